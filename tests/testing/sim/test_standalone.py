@@ -41,6 +41,12 @@ def test_both_drivers_of_the_read_plan_are_simulated() -> None:
     assert outcome.inline_reads >= 0.4 * (outcome.inline_reads + outcome.awaited_reads) and outcome.awaited_reads > 10
 
 
+@pytest.mark.slow
+def test_a_third_of_the_searches_reuse_a_plan() -> None:
+    outcome = played(1)
+    assert 2 * outcome.cached_search_plans >= outcome.new_search_plans > 0
+
+
 @pytest.mark.extended
 def test_run_is_independent_of_python_hash_seed() -> None:
     other = "1" if os.environ.get("PYTHONHASHSEED") != "1" else "2"

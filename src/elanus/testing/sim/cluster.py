@@ -43,6 +43,7 @@ from elanus.testing.invariants import check_all
 from elanus.testing.sim.broker import SimBroker
 from elanus.testing.sim.bucket import Bucket, BucketClient
 from elanus.testing.sim.etcd import MetaServer
+from elanus.testing.sim.gateway import entry_of
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.meta import MetaClient
 from elanus.testing.sim.network import Network, SimTransport
@@ -145,7 +146,9 @@ class Cluster:
             return
         self.processes[host.name], self._logs[host.name] = process, log
         if process.proxy is not None:
-            self.network.serve(host, {Frontend: process.proxy, Backups: process.proxy.files}, host.name)
+            self.network.serve(
+                host, {Frontend: entry_of(process.proxy, self.plan), Backups: process.proxy.files}, host.name
+            )
         self.trace.note(host.name, "serves", f"node {process.node_id}")
 
     def _noting(self, host: Host) -> Callable[[Event], None]:

@@ -33,6 +33,8 @@ class Tally:
     """The reasons why runs did not count."""
     inline_reads: int = 0
     awaited_reads: int = 0
+    cached_search_plans: int = 0
+    new_search_plans: int = 0
 
     def add(self, outcome: Outcome, cpu_s: float) -> None:
         """Add one run."""
@@ -46,6 +48,8 @@ class Tally:
         self.moves += outcome.moves
         self.inline_reads += outcome.inline_reads
         self.awaited_reads += outcome.awaited_reads
+        self.cached_search_plans += outcome.cached_search_plans
+        self.new_search_plans += outcome.new_search_plans
         self.calls += outcome.score.calls
         self.acknowledged += outcome.score.acknowledged
         self.unknown += outcome.score.unknown
@@ -85,6 +89,7 @@ class Tally:
             f"{calls} operations: {sum(self.acknowledged.values())} acknowledged, {self.refused} refused, "
             f"{self.unknown} unknown; {self.moves} channels moved, {self.exits} processes ended themselves",
             f"{self.inline_reads} of {self.inline_reads + self.awaited_reads} shard reads ran inline",
+            f"{self.cached_search_plans} shard searches reused a plan, and {self.new_search_plans} made one",
             "acknowledged: " + ", ".join(f"{kind} {count}" for kind, count in sorted(self.acknowledged.items())),
             "not counted for want of: "
             + (", ".join(f"{why} {count}" for why, count in self.lacked.items()) or "nothing"),

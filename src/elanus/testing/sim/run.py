@@ -30,6 +30,7 @@ from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
+from elanus.nodes.streaming.shard_plan import SEARCH_PLANS
 from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.testing.client import Client
 from elanus.testing.fakes.virtual_time import Deadlock
@@ -53,6 +54,8 @@ REST_S: Final = 1.0
 LOOKING_S_MAX: Final = 5.0
 CHECKS_MAX: Final = 10
 INDEXED_ROWS_MIN: Final = 2
+QUOTAS: Final = {"collection.searchRate.max.vps": "20", "collection.queryRate.max.qps": "1000"}
+"""The rate limits of the shared collection."""
 
 
 @dataclass
@@ -70,6 +73,8 @@ class Outcome:
     moves: int = 0
     inline_reads: int = 0
     awaited_reads: int = 0
+    cached_search_plans: int = 0
+    new_search_plans: int = 0
 
     @property
     def digest(self) -> str:
@@ -202,7 +207,10 @@ class Run:
             try:
                 load = self.plan.load
                 await client.create(
-                    shard_count=self.plan.shard_count, replicas=load.replicas, index_type=load.index_type
+                    shard_count=self.plan.shard_count,
+                    replicas=load.replicas,
+                    index_type=load.index_type,
+                    properties=QUOTAS,
                 )
                 for partition in PARTITIONS[1:]:
                     await client.create_partition(partition)
@@ -363,6 +371,8 @@ def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_
 
     async def main() -> None:
         run, (inline, awaited) = Run(plan, make), count_reads()
+        cached_plans = SEARCH_PLANS[True].value
+        new_plans = SEARCH_PLANS[False].value
         outcome.trace, outcome.score, outcome.struck = run.trace, run.score, run.trace.struck
         try:
             async with asyncio.timeout(lasts_s_max):
@@ -373,6 +383,8 @@ def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_
         finally:
             outcome.exits, outcome.moves = run.shape.exits, run.shape.moves
             outcome.inline_reads, outcome.awaited_reads = count_reads()[0] - inline, count_reads()[1] - awaited
+            outcome.cached_search_plans = int(SEARCH_PLANS[True].value - cached_plans)
+            outcome.new_search_plans = int(SEARCH_PLANS[False].value - new_plans)
             for host in run.shape.hosts.values():
                 host.end()
 

@@ -33,6 +33,7 @@ from elanus.testing.invariants import check_all
 from elanus.testing.sim.broker import SimBroker
 from elanus.testing.sim.bucket import Bucket
 from elanus.testing.sim.etcd import MetaServer
+from elanus.testing.sim.gateway import entry_of
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.network import Network, SimTransport
 from elanus.testing.sim.plan import Plan
@@ -69,6 +70,7 @@ class Standalone:
     moves = 0
 
     def __init__(self, plan: Plan, trace: Trace, network: Network, parts: MakeRoles | None = None) -> None:
+        self._plan = plan
         self.trace = trace
         self.network = network
         self.log_history = LogHistory()
@@ -121,7 +123,7 @@ class Standalone:
         files = StoredFiles(
             world.process.runtime, cast("Coordinator", world.process.coordinator), world.process.objects
         )
-        self.network.serve(host, {Frontend: world.proxy, Backups: files}, ADDRESS)
+        self.network.serve(host, {Frontend: entry_of(world.process.proxy, self._plan), Backups: files}, ADDRESS)
         self.trace.note(host.name, "serves", "")
         for worker in self._read_workers:
             self._start_read_worker(worker)
@@ -157,7 +159,7 @@ class Standalone:
         except ElanusError as error:
             self._worker_exit(host, "join", error)
             return
-        self.network.serve(host, {Frontend: roles.proxy}, host.name)
+        self.network.serve(host, {Frontend: entry_of(roles.proxy, self._plan)}, host.name)
         self.trace.note(host.name, "serves", f"as {roles.node_id}")
 
     def _exit(self, task: str, error: BaseException) -> None:

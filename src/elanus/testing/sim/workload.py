@@ -37,6 +37,7 @@ EMPHASIS: Final = 6
 EMPHASIS_OF: Final = {"flush": 12, "compact": 6, "balance": 12}
 """Emphasis factors for expensive operations, tuned to find the bugs they expose."""
 KEYS_OF_CLIENT: Final = 1000
+SEARCHES_PER_SHAPE: Final = 2
 THINK_S_MAX: Final = 0.1
 MAIN: Final = "main"
 OTHER: Final = FieldSchema(0, "other", DataType.INT64)
@@ -276,11 +277,18 @@ class Worker:
         self._saw(keys, found, partition, begun, level)
 
     async def do_search(self) -> None:
-        keys, partition, (level, consistency) = self._some_keys(), self._partition(), self._level()
+        """Repeat one shape with other vectors, filters and consistency levels, as applications do."""
+        partition = self._partition()
+        for _ in range(SEARCHES_PER_SHAPE):
+            await self._search(partition)
+
+    async def _search(self, partition: str) -> None:
+        keys = self._some_keys()
+        level, consistency = self._level()
         begun = (self._history.tick(), self._site.now_s())
         call = self._client.search_rows(
             [float(keys[0] % KEYS_OF_CLIENT), 1.0],
-            len(keys),
+            2 * self._load.hot_keys,  # no fewer than the keys, and constant, so that searches repeat their shape
             filter=f"id in {keys}",
             output_fields=("id", *_SET_FIELDS),
             consistency=consistency,

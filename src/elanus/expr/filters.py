@@ -238,8 +238,9 @@ class _KeyLists:
 
     def bind(self, text: str, schema: CollectionSchema, templates: Mapping[str, object] | None) -> Filter | None:
         """Return the filter if the text is such a list, and otherwise None."""
-        last_text, last_schema, last_templates, bound = self._last
-        if text is last_text and schema is last_schema and not templates and not last_templates:
+        last_text, last_digest, last_templates, bound = self._last
+        digest = schema_digest(schema)
+        if text is last_text and digest == last_digest and not templates and not last_templates:
             return bound
         _, primary, empty = self._schemas.peek(id(schema)) or self._learn(schema)
         keys = None if empty is None else parse_key_list(text, primary, templates)
@@ -249,7 +250,7 @@ class _KeyLists:
             members = NumberSet.of_sorted(keys) if isinstance(keys, np.ndarray) else StringSet(keys)
             cache_key = f"{text}\0{template_key(templates)!r}" if templates else text
             bound = Filter(text, InSet(empty.root.operand, members), empty.field_ids, cache_key, keys=keys)
-        self._last = text, schema, templates, bound
+        self._last = text, digest, templates, bound
         return bound
 
     def _learn(self, schema: CollectionSchema) -> tuple[CollectionSchema, Any, Any]:

@@ -17,7 +17,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.errors import check
+from elanus.base.errors import InvariantError
 from elanus.base.platform import SYSTEM
 from elanus.index.contract import Floats, Rows
 from elanus.model.types import Metric
@@ -140,7 +140,10 @@ class Vectors:
         # The kernels read raw memory: a wrong layout would not fail, but silently give wrong results.
         known = self.values.dtype.itemsize in WIDENING_NS.get(self.values.dtype.kind, {})
         is_valid = self.values.ndim == 2 and known and self.values.flags.c_contiguous
-        check(is_valid, f"vectors are {self.values.dtype} {self.values.shape}, not contiguous numbers (n, dim)")
+        if not is_valid:  # Formatting a dtype takes ten times as long as the test.
+            raise InvariantError(
+                f"vectors are {self.values.dtype} {self.values.shape}, not contiguous numbers (n, dim)"
+            )
 
     def __len__(self) -> int:
         return len(self.values)

@@ -20,7 +20,7 @@ from elanus.legacy.bound_reads import Location, fetch_columns, merge_locations, 
 from elanus.model.columns import STRING, Column
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.protocols.codec import decode, decode_few_rows, encode, encode_few_rows
+from elanus.nodes.protocols.codec import decode, decode_as, encode, encode_as
 from elanus.nodes.protocols.reads import DECLINED, SegmentRead
 
 R = TypeVar("R", ShardRead, SegmentRead)
@@ -83,6 +83,14 @@ class RemoteRows(msgspec.Struct, array_like=True, eq=False, dict=True):
 encode_message: Final = msgspec.msgpack.Encoder().encode
 decode_rows: Final = msgspec.msgpack.Decoder(RemoteRows).decode
 _decode_filter: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, Any]]).decode
+
+
+def encode_few_rows(columns: dict[int, Column]) -> bytes:
+    return encode_as(columns, dict[int, Column])
+
+
+def decode_few_rows(data: bytes) -> dict[int, Column]:
+    return dict(decode_as(data, dict[int, Column]))
 
 
 def decode_shard_call(data: bytes) -> ShardCall:

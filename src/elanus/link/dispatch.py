@@ -115,7 +115,7 @@ class CallDispatcher:
             if method.traits.is_raw:
                 reply: bytes = await call(bytes(data))
             else:
-                reply = method.encode_result(await call(**method.decode_call(data)))
+                reply = method.encode_result(await call(**method.decode_call(data)), data)
             if len(reply) > INTERNAL_MESSAGE_BYTES_MAX:
                 raise ReplyLostError(f"{name}: the reply of {len(reply)} bytes is too large to send")
             return reply

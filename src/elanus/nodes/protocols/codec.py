@@ -7,6 +7,9 @@ in place on arrival and are read-only. Structs are maps keyed by field name. A m
 fields can be added. Most fields at their default are omitted, so a default must never change. A union sends its
 member's index.
 
+A caller of a read marks its call to say that it accepts a few strings as a list, which costs far less than an IPC
+stream. Release 0.2.0 neither sends nor heeds that mark.
+
 Encoding is strict: a value that does not match its annotation raises `InvariantError` at the sender. Running roles
 behind `through_codec` therefore exposes anything that works only because caller and callee share memory: a NumPy
 integer, a list in place of a tuple, a live object, or a mutated argument.
@@ -38,6 +41,11 @@ from elanus.nodes.protocols.call_traits import Traits, traits_of
 T = TypeVar("T")
 
 _ARROW_CODE: Final = 1
+_STRING_LIST_CODE: Final = 100
+_BINARY_LIST_CODE: Final = 101
+_ACCEPTS_LISTS: Final = "+lists"
+"""The first key of a marked call. No parameter can have this name."""
+_ENCODED_MARK: Final = msgspec.msgpack.encode(_ACCEPTS_LISTS)
 _TEXTS: Final = frozenset((str, bytes))
 _ANY_KINDS: Final = frozenset((type(None), bool, int, float, str, bytes))
 _COMBINATIONS_MAX: Final = 1024
@@ -67,7 +75,7 @@ def encode(value: object) -> bytes:
 
 def encode_as(value: object, kind: Any) -> bytes:
     """Encode a value whose annotation is `kind`."""
-    return msgspec.msgpack.encode(_pair(kind).pack(value))
+    return _encode_tree(_pair(kind).pack(value))
 
 
 def decode(data: bytes | memoryview, kind: type[T]) -> T:
@@ -107,10 +115,31 @@ def _unpack_array(tree: Any) -> Any:
     return array
 
 
+class _Strings:
+    """The values of `FewStrings` in a tree, whose encoder chooses their form."""
+
+    def __init__(self, items: list[bytes], kind: pa.DataType) -> None:
+        self.items = items
+        self.kind = kind
+
+    def as_stream(self) -> msgspec.msgpack.Ext:
+        return _pack_arrow(pa.array(self.items, self.kind))
+
+    def as_list(self) -> msgspec.msgpack.Ext:
+        code = _STRING_LIST_CODE if self.kind == STRING else _BINARY_LIST_CODE
+        return msgspec.msgpack.Ext(code, msgspec.msgpack.encode(self.items))
+
+
+_encode_tree: Final = msgspec.msgpack.Encoder(enc_hook=_Strings.as_stream).encode
+_encode_with_lists: Final = msgspec.msgpack.Encoder(enc_hook=_Strings.as_list).encode
+
+
 def _from_extension(code: int, data: memoryview) -> Any:
     if code == _ARROW_CODE:
         with pa.ipc.open_stream(pa.py_buffer(data)) as reader:
             return reader.read_next_batch().column(0)
+    if code >= _STRING_LIST_CODE:
+        return _Strings(msgspec.msgpack.decode(data), STRING if code == _STRING_LIST_CODE else BINARY)
     return np.frombuffer(data, _CODE_DTYPES[code])
 
 
@@ -118,47 +147,30 @@ def _pack_column(column: Any) -> Any:
     if not isinstance(column, Column):
         raise _refuse(column, "a Column")
     valid = None if column.valid is None else _pack_array(column.valid)
+    if isinstance(column, FewStrings):
+        return [_Strings(column.items, column.kind), valid]
     if isinstance(column.values, np.ndarray):
         return [_pack_array(column.values), valid]
     if not isinstance(column.values, pa.Array) or column.values.null_count:
         raise _refuse(column.values, "an Arrow array without nulls")
-    batch = pa.RecordBatch.from_arrays([column.values], names=["values"])
+    return [_pack_arrow(column.values), valid]
+
+
+def _pack_arrow(values: pa.Array) -> msgspec.msgpack.Ext:
+    batch = pa.RecordBatch.from_arrays([values], names=["values"])
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batch.schema, options=IPC_OPTIONS) as writer:
         writer.write_batch(batch)
-    return [msgspec.msgpack.Ext(_ARROW_CODE, memoryview(sink.getvalue())), valid]
+    return msgspec.msgpack.Ext(_ARROW_CODE, memoryview(sink.getvalue()))
 
 
 def _unpack_column(tree: Any) -> Column:
     values, valid = tree
-    return Column(
-        values if isinstance(values, pa.Array) else _unpack_array(values),
-        None if valid is None else _unpack_array(valid),
-    )
-
-
-def encode_few_rows(columns: dict[int, Column]) -> bytes:
-    """Encode a few rows' columns by field id. Unlike `encode`, it sends `FewStrings` as a list, without Arrow."""
-    trees: dict[int, Any] = {}
-    for field_id, column in columns.items():
-        if isinstance(column, FewStrings):
-            valid = None if column.valid is None else _pack_array(column.valid)
-            trees[field_id] = column.items, valid, column.kind == STRING
-        else:
-            trees[field_id] = _pack_column(column)
-    return msgspec.msgpack.encode(trees)
-
-
-def decode_few_rows(data: bytes) -> dict[int, Column]:
-    """Decode the result of `encode_few_rows`."""
-    columns: dict[int, Column] = {}
-    for field_id, tree in msgspec.msgpack.decode(data, ext_hook=_from_extension).items():
-        if len(tree) == 2:
-            columns[field_id] = _unpack_column(tree)
-        else:
-            items, valid, is_text = tree
-            columns[field_id] = FewStrings(items, STRING if is_text else BINARY, valid and _unpack_array(valid))
-    return columns
+    if valid is not None:
+        valid = _unpack_array(valid)
+    if isinstance(values, _Strings):
+        return FewStrings(values.items, values.kind, valid)
+    return Column(values if isinstance(values, pa.Array) else _unpack_array(values), valid)
 
 
 def _pack_batch(batch: Any) -> Any:
@@ -300,6 +312,8 @@ def _mapping(key: _Pair, item: _Pair) -> _Pair:
     def pack(value: Any) -> Any:
         if type(value) is not dict:
             raise _refuse(value, "dict")
+        if not value:
+            return value
         packed = {key.pack(name): item.pack(one) for name, one in value.items()}
         return value if is_plain else packed
 
@@ -446,7 +460,11 @@ class RoleCall(NamedTuple):
             bound: dict[str, Any] = self.signature.bind(None, *positional, **named).arguments
         else:
             bound = dict(zip(pairs, positional, strict=True))
-        return msgspec.msgpack.encode({name: pair.pack(bound[name]) for name, pair in pairs.items() if name in bound})
+        tree: dict[str, Any] = {_ACCEPTS_LISTS: True} if self.traits.spills else {}
+        for name, pair in pairs.items():
+            if name in bound:
+                tree[name] = pair.pack(bound[name])
+        return _encode_tree(tree)
 
     def decode_call(self, data: bytes | memoryview) -> dict[str, Any]:
         """Decode arguments as keywords, ignoring unknown ones."""
@@ -455,8 +473,14 @@ class RoleCall(NamedTuple):
         tree = msgspec.msgpack.decode(data, ext_hook=_from_extension)
         return {name: pair.unpack(tree[name]) for name, pair in self.parameters.items() if name in tree}
 
-    def encode_result(self, value: Any) -> bytes:
-        return cast("bytes", value) if self.traits.is_raw else msgspec.msgpack.encode(self.result.pack(value))
+    def encode_result(self, value: Any, call: bytes | memoryview = b"") -> bytes:
+        """Encode the result of the encoded `call`, in a form that its sender accepts."""
+        if self.traits.is_raw:
+            return cast("bytes", value)
+        tree = self.result.pack(value)
+        if call[1 : 1 + len(_ENCODED_MARK)] == _ENCODED_MARK:  # after the one byte of a small map's header
+            return _encode_with_lists(tree)
+        return _encode_tree(tree)
 
     def decode_result(self, data: bytes | memoryview) -> Any:
         if self.traits.is_raw:
@@ -486,12 +510,13 @@ class _CodecWrapper:
 
 def _carried(call: Callable[..., Any], method: RoleCall) -> Callable[..., Any]:
     async def carry(*positional: Any, **named: Any) -> Any:
-        arguments = method.decode_call(method.encode_call(positional, named))
+        data = method.encode_call(positional, named)
+        arguments = method.decode_call(data)
         try:
             result = await call(**arguments)
         except ElanusError as error:
             raise decode_error(encode_error(error)) from error
-        return method.decode_result(method.encode_result(result))
+        return method.decode_result(method.encode_result(result, data))
 
     return carry
 

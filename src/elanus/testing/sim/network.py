@@ -224,7 +224,7 @@ class Network:
         good = True
         try:
             result = await role(**method.decode_call(request))
-            reply = method.encode_result(result)
+            reply = method.encode_result(result, request)
         except ElanusError as error:
             good, reply = False, encode_error(error)
             if isinstance(error, InvariantError):

@@ -161,3 +161,11 @@ def test_searches_differing_only_in_vector_share_their_other_values() -> None:
     )
     assert third.output_fields is second.output_fields
     assert (first.queries.tolist(), second.queries.tolist()) == ([[1, 2]], [[3, 4]])
+
+
+def test_requests_of_one_shape_keep_their_own_principals() -> None:
+    for principal in ("ada", "bo", "", "eve", "ada"):
+        search = part(collection_name="principals", rls_principal=principal) + queries(101, floats(1, 2))
+        query = messages().QueryRequest(collection_name="principals", expr="id > 0", rls_principal=principal)
+        assert request_cache.search(search, "").principal == principal
+        assert request_cache.query(query.SerializeToString(), "").principal == principal

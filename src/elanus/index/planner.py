@@ -202,7 +202,7 @@ def _plan_scan(vectors: Vectors | ScoredVectors, request: VectorSearch, mask: Ro
     if not (
         type(vectors) is Vectors  # Its subclasses may have to fetch or verify rows.
         and len(request.queries) == 1
-        and request.k < passing <= min(SHORT_ROWS_MAX, SHORT_FLOATS_MAX // vectors.dimension)
+        and 0 < request.k <= passing <= min(SHORT_ROWS_MAX, SHORT_FLOATS_MAX // vectors.dimension)
         and vectors.is_wide
     ):
         return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))

@@ -20,6 +20,7 @@ from elanus.search.plan.disk_searches import DiskSearchPlan, rescores_late
 from elanus.search.plan.drivers import Offloader
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.first_rows import FirstRowsPlan, fetches_late
+from elanus.search.plan.many_segments import ManySegmentsPlan, cuts_off_by_score
 from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan
 from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.reader import SegmentReader, Visibility
@@ -67,8 +68,12 @@ class SegmentExecutor:
         if schema.is_protected or read.policy:
             filter_ = restrict(filter_, read.policy, schema)
         if read.vector is not None:
-            is_on_disk = self.vectors_exceed_memory and rescores_late(read.vector, len(readers))
-            return (DiskSearchPlan if is_on_disk else SegmentSearchPlan)(
+            search_kind = SegmentSearchPlan
+            if self.vectors_exceed_memory and rescores_late(read.vector, len(readers)):
+                search_kind = DiskSearchPlan
+            elif cuts_off_by_score(read.vector, len(readers)):
+                search_kind = ManySegmentsPlan
+            return search_kind(
                 readers,
                 read=read,
                 schema=schema,

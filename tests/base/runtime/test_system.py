@@ -79,7 +79,7 @@ def test_outcomes_of_concurrent_calls_keep_their_order() -> None:
 def test_calls_run_on_bounded_threads_and_propagate_errors() -> None:
     async def work(runtime: RealRuntime) -> None:
         names = await asyncio.gather(*(runtime.compute.run(lambda: threading.current_thread().name) for _ in range(50)))
-        assert set(names) <= {"serving-0", "serving-1"}
+        assert set(names) <= {"serving-0", "serving-1", "serving-2"}
         assert await runtime.compute.run_io(divmod, 7, 2) == (3, 1)
         with pytest.raises(ZeroDivisionError):
             await runtime.compute.run_io(divmod, 7, 0)

@@ -1,6 +1,7 @@
 """Thread pools for work that would block the event loop.
 
-- Serving: one thread per core; `initialize` restricts the native libraries to one thread on each.
+- Serving: one thread per core, and a spare one for short calls while long scans occupy the others. `initialize`
+  restricts the native libraries to one thread on each.
 - Background: a few lower-priority threads that may use all cores.
 - Disk: a few threads that mostly block.
 - Aside: one thread at normal priority, because a thread that waits for a core while holding the GIL blocks all others.
@@ -190,7 +191,7 @@ class PoolCompute:
             if initialize_background is not None:
                 initialize_background()
 
-        self._serving = ThreadPool("serving", cores, initialize_serving)
+        self._serving = ThreadPool("serving", cores + 1, initialize_serving)
         self._background = ThreadPool("background", BACKGROUND_THREADS, background)
         self._disk = ThreadPool("disk", DISK_THREADS)
         self._aside = ThreadPool("aside", 1)

@@ -142,7 +142,7 @@ class ShortScan:
         self._inverse_norms = vectors.inverse_norms_of(rows) if metric is Metric.COSINE else None
 
     def run(self, queries: Floats) -> BestRows:
-        """Return what `search_exact` would. There must be more rows than k."""
+        """Return what `search_exact` would. There must be at least k rows."""
         check(queries.shape == (1, self._values.shape[1]), "queries and vectors differ in dimension")
         scores = scan_rows(prepare(queries, self._metric), self._values, self._rows, self._is_distance)
         if self._inverse_norms is not None:

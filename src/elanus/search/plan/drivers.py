@@ -33,6 +33,8 @@ Step: TypeAlias = tuple[float, Any]
 list of calls, which run concurrently and return a list."""
 Steps: TypeAlias = Generator[Step, Any, T]
 
+LONG_STEP_US: Final = 50_000.0
+"""Longer steps leave the serving pool's spare thread to shorter ones, which would otherwise queue behind them."""
 BATCH_SEGMENTS_MAX: Final = 32
 """Segments in one hand-off to a thread. Their masks exist at the same time, and are built without yielding the loop."""
 
@@ -136,6 +138,7 @@ class Offloader:
     def __init__(self, compute: Compute, threads: int) -> None:
         self._compute = compute
         self._lanes = Lanes(threads)
+        self._long_steps = asyncio.Semaphore(threads)
 
     async def run(self, plan: ReadPlan[T]) -> T:
         """Run the steps that are left, and return the result."""
@@ -150,21 +153,25 @@ class Offloader:
     async def _run_batch(self, plan: ReadPlan[Any], batch: list[tuple[Steps[None], Step]]) -> None:
         """Run these steps in one hand-off to a thread, and then those that follow them."""
         while batch:
-            results = await self._call([step[1] for _, step in batch], plan.is_background)
+            results = await self._call([step for _, step in batch], plan.is_background)
             budget = LoopBudget()
             resumed = [(steps, _resume(steps, one, budget)) for (steps, _), one in zip(batch, results, strict=True)]
             batch = [(steps, step) for steps, step in resumed if step is not None]
 
-    async def _call(self, calls: list[Any], is_background: bool) -> list[Any]:
+    async def _call(self, steps: list[Step], is_background: bool) -> list[Any]:
         """Return the result of each step's call. A list of calls gets a thread for each, and the others share one."""
+        calls = [call for _, call in steps]
         if is_background:
             return await self._compute.run_background(_call_on_one_core, calls)
+        is_long = sum(cost_us for cost_us, _ in steps) > LONG_STEP_US
+        run = self._run_long if is_long else self._compute.run
         single = [call for call in calls if not isinstance(call, list)]
-        results = iter(await self._compute.run(_call_all, single) if single else ())
-        return [
-            await asyncio.gather(*map(self._compute.run, call)) if isinstance(call, list) else next(results)
-            for call in calls
-        ]
+        results = iter(await run(_call_all, single) if single else ())
+        return [await asyncio.gather(*map(run, call)) if isinstance(call, list) else next(results) for call in calls]
+
+    async def _run_long(self, function: Callable[..., T], *arguments: Any) -> T:
+        async with self._long_steps:
+            return await self._compute.run(function, *arguments)
 
 
 def _take_batch(plan: ReadPlan[Any]) -> list[tuple[Steps[None], Step]]:

@@ -17,7 +17,7 @@ from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
 from elanus.segment.reader import SegmentReader
 
 SEGMENTS_MIN: Final = 3
-"""Fetching from fewer segments costs less than fetching after the merge."""
+"""Fetching a few rows from fewer segments costs less than fetching after the merge."""
 _LOCATIONS_ID: Final = -2
 """The id of a column that holds each row's segment position and row number."""
 _ROW_BITS: Final = 32

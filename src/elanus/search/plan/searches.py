@@ -121,7 +121,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._early_ids = read.output_field_ids
 
     def _fetches_late(self) -> bool:
-        return len(self.readers) >= SEGMENTS_MIN and self.vector.is_plain
+        has_many_hits = self.vector.k * len(self.vector.queries) > SMALL_ROWS
+        segments_min = 2 if has_many_hits else SEGMENTS_MIN
+        return len(self.readers) >= segments_min and self.vector.is_plain
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         reader, filter_ = self.readers[position], self.filter

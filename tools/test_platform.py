@@ -35,6 +35,7 @@ GROUPS = {
         "tests/meta/test_conformance.py::test_case",
         "tests/wal/test_conformance.py::test_file_on_the_real_disk",
         "tests/wal/test_kill.py",
+        "tests/functions/test_encoders.py::test_prompts",
         "tests/app/test_stored.py::test_a_store_opens_with_all_acknowledged_rows[2]",
     ],
     "commands and console": [END_TO_END, "-k", "import_export or console"],

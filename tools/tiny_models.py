@@ -25,6 +25,7 @@ def write_safetensors(path: Path, arrays: Mapping[str, np.ndarray]) -> None:
         header[name] = {"dtype": f"F{8 * array.itemsize}", "shape": array.shape, "data_offsets": offsets}
         body += array.tobytes()
     text = json.dumps(header).encode()
+    text += b" " * (-len(text) % 8)
     path.write_bytes(len(text).to_bytes(8, "little") + text + body)
 
 

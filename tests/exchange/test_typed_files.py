@@ -37,7 +37,7 @@ PARQUET_TYPES: list[tuple[pa.DataType, Any, Any]] = [
     *((kind, 2.5, 2.5) for kind in (pa.float16(), pa.float32(), pa.float64())),
     *((kind, NAN, None) for kind in (pa.float16(), pa.float64())),
     (pa.float64(), float("inf"), None),
-    *((kind(9, 3), Decimal("1.234"), 1.234) for kind in (pa.decimal32, pa.decimal64, pa.decimal128, pa.decimal256)),
+    *((kind(9, 3), Decimal("1.234"), 1.234) for kind in (pa.decimal128, pa.decimal256)),
     (pa.decimal128(38, 18), Decimal(0), 0.0),
     (pa.decimal128(38, 2), Decimal("12345678901234567890.12"), "12345678901234567890.12"),
     *((kind, "é ", "é ") for kind in (pa.string(), pa.large_string(), pa.string_view())),
@@ -70,6 +70,7 @@ PARQUET_TYPES: list[tuple[pa.DataType, Any, Any]] = [
 """A type, a value, and what a query returns for it."""
 ARROW_TYPES = [
     *PARQUET_TYPES,
+    *((kind(9, 3), Decimal("1.234"), 1.234) for kind in (pa.decimal32, pa.decimal64)),
     (pa.month_day_nano_interval(), (1, 2, 3), LEFT_OUT),
     (pa.list_view(pa.int32()), [1, 2], [1, 2]),
     (pa.list_(pa.int32(), 2), [1, 2], [1, 2]),
@@ -81,7 +82,7 @@ ARROW_TYPES = [
 @pytest.mark.slow
 @pytest.mark.parametrize("extension", ["parquet", "arrow"])
 def test_every_type_arrives(
-    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str], extension: str
+    server: LocalServer, tmp_path: Path, capsys: pytest.CaptureFixture[str], extension: str
 ) -> None:
     save, cases = (pq.write_table, PARQUET_TYPES) if extension == "parquet" else (write_arrow, ARROW_TYPES)
     columns = {f"c{number}x": pa.array([value, None], kind) for number, (kind, value, _) in enumerate(cases)}
@@ -89,8 +90,10 @@ def test_every_type_arrives(
     name = f"types_{extension}"
     main(["import", str(path), "--to", server.uri, "--into", name, "--yes", "--no-wait"])
     notes = capsys.readouterr().out
+    client = MilvusClient(server.uri)  # With pymilvus 2.6, the import closes the connection of an earlier client.
     filled, empty = client.query(name, "id >= 0", output_fields=["*"], consistency_level="Strong")
     client.drop_collection(name)
+    client.close()
     for column, (kind, value, expected) in zip(columns, cases, strict=True):
         assert filled.get(column, LEFT_OUT) == expected, kind
         assert empty.get(column) is None, kind
@@ -124,6 +127,10 @@ def test_last_chunk_decides_for_the_whole_column(tmp_path: Path, usual: Any, las
 
 def test_lists_too_long_for_json_are_found_before_writing(tmp_path: Path) -> None:
     assert len(outcome_of(write(tmp_path, "parquet", [[["a"]], [["a" * 70_000]]], "x")).faults) == 1
+
+
+def test_word_among_json_numbers_is_noted(tmp_path: Path) -> None:
+    assert "x has values of several types" in outcome_of(write(tmp_path, "jsonl", [1.5, "n/a"], "x")).notes
 
 
 def test_objects_in_json_lists_keep_their_own_keys(tmp_path: Path) -> None:

@@ -105,6 +105,14 @@ def test_engine_does_not_change_the_revision(tmp_path: Path, monkeypatch: pytest
         load(tmp_path, revision=revision)
 
 
+def test_loaded_model_keeps_its_weights_when_its_directory_is_overwritten(tmp_path: Path) -> None:
+    write_bert(tmp_path)
+    encoder, weights = load(tmp_path), tmp_path / "model.safetensors"
+    before = encoder.embed(["owl"])
+    weights.write_bytes(bytes(weights.stat().st_size))
+    np.testing.assert_array_equal(encoder.embed(["owl"]), before)
+
+
 def test_batches_are_hardly_padded() -> None:
     lengths = np.random.default_rng(0).integers(5, 100, 256)
     batches = group_by_length(lengths.tolist())

@@ -104,6 +104,8 @@ class ColumnSurvey:
         self._first_quantity: AmbiguousValue | None = None
         self._first_error_cell: AmbiguousValue | None = None
         self._has_long_decimals = False
+        self._has_scalar_documents = False
+        """Whether numbers or strings became JSON documents, because one Arrow type could not hold their chunk."""
         self._lossy = LossyValues(name)
         self._largest_integer = 0
         """The largest magnitude among typed integers, also those inside lists."""
@@ -139,6 +141,8 @@ class ColumnSurvey:
             if pa.types.is_large_list(array.type):
                 self.widths |= set(pc.unique(pc.list_value_length(present)).to_pylist())
                 self.has_null_elements |= present.flatten().null_count > 0
+            elif pa.types.is_large_binary(array.type):
+                self._has_scalar_documents |= not pc.all(pc.match_substring_regex(present, r"^[\[{]")).as_py()
             elif pa.types.is_floating(array.type):
                 self.are_whole &= _are_whole(present)
             elif pa.types.is_decimal(array.type):
@@ -261,7 +265,7 @@ class ColumnSurvey:
             return ColumnType(DataType.VARCHAR, note=note)
         if kinds == {DataType.INT64, DataType.DOUBLE} and self._largest_integer <= _DOUBLE_EXACT_MAX:
             return ColumnType(DataType.DOUBLE)
-        if len(kinds) > 1:
+        if len(kinds) > 1 or self._has_scalar_documents:
             return ColumnType(DataType.JSON, note=f"{self.name} has values of several types")
         (kind,) = kinds
         if kind is DataType.INT64 and self.is_beyond:

@@ -94,10 +94,10 @@ def gelu(x: Floats) -> Floats:
     return np.asarray(0.5 * x * (1.0 + erf), dtype=np.float32)
 
 
-def read_safetensors(path: Path) -> dict[str, Floats]:
+def read_safetensors(path: Path, *, copies: bool = False) -> dict[str, Floats]:
     """Return the float arrays of a safetensors file: an 8-byte header length, a JSON header, then raw values.
 
-    Aligned float32 arrays stay mapped, so processes share them. The others are converted.
+    Aligned float32 arrays stay mapped, so processes share them, unless `copies` is set. The others are converted.
     """
     data = np.asarray(np.memmap(path, dtype=np.uint8, mode="r"))
     length = int.from_bytes(data[:8].tobytes(), "little")
@@ -109,5 +109,5 @@ def read_safetensors(path: Path) -> dict[str, Floats]:
             values = data[8 + length + start : 8 + length + end].view(_STORED_TYPES[entry["dtype"]])
             if entry["dtype"] == "BF16":
                 values = (values.astype(np.uint32) << 16).view(np.float32)
-            arrays[name] = np.require(values, np.float32, ["ALIGNED"]).reshape(entry["shape"])
+            arrays[name] = values.astype(np.float32, copy=copies or not values.flags.aligned).reshape(entry["shape"])
     return arrays

@@ -138,9 +138,9 @@ def load_encoder(files: ModelFiles) -> Encoder:
         if weights.suffix == ".onnx":
             network = OnnxNetwork(weights)
         else:
-            network = BertNetwork(read_safetensors(weights), config.architecture)
+            network = BertNetwork(read_safetensors(weights, copies=files.may_change), config.architecture)
         tokenizer = load_tokenizer(files.paths[files.tokenizer], config)
-        dense_weights = [read_safetensors(files.paths[layer.weights]) for layer in config.dense_layers]
+        dense_weights = [read_safetensors(files.paths[layer.weights], copies=True) for layer in config.dense_layers]
     except (OSError, MemoryError, UnusableModelError):
         raise
     except Exception as error:  # The errors of ONNX Runtime and tokenizers have no narrower base class.

@@ -52,6 +52,8 @@ class ModelFiles:
     weights: str
     revision: str
     size_bytes: int
+    may_change: bool = False
+    """The files are the user's, who may overwrite them while the model runs, so they must not stay mapped."""
 
 
 def fetch_model(name: str, revision: str = "", *, is_reranker: bool = False, bytes_max: int = 0) -> ModelFiles:
@@ -160,7 +162,7 @@ def _open_directory(directory: Path, revision: str, is_reranker: bool, bytes_max
             f"its files have changed: their revision is {digest}, and the function's is {revision}. Restore them, or "
             "alter the function's parameter revision if the stored vectors still fit"
         )
-    return replace(files, revision=digest)
+    return replace(files, revision=digest, may_change=True)
 
 
 def _hash_file(path: Path) -> str:

@@ -233,7 +233,7 @@ class LocalModels:
     async def _unload_idle(self, count_max: int) -> None:
         """Unload the least recently used models while there are too many, or their files are too large."""
         while True:
-            models = {key: model for key, model in self._encoders.items() if key.name not in BUILTINS}
+            models = {key: model for key, model in self._encoders.items() if key.revision or key.name not in BUILTINS}
             is_too_large = 0 < self._bytes_max < sum(model.size_bytes for model in models.values())
             idle = [key for key, model in models.items() if not model.calls_in_flight]
             if not idle or not (is_too_large or len(models) > count_max):

@@ -7,11 +7,13 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from elanus.app.bucket.stores import take_over
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.memory import open_memory
 from elanus.meta.sqlite import open_sqlite
+from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.conformance.meta import ManualClock
 
 
@@ -36,7 +38,13 @@ def play(kind: str, directory: Path, scenario: Callable[[Harness], Awaitable[Non
         clock = ManualClock()
         real = real_runtime(lambda name, error: failures.append(f"{name}: {error!r}"))
         runtime = Runtime(clock, real.random, real.tasks, real.compute, real.files)
-        store = open_memory(runtime) if kind == "memory" else await open_sqlite(runtime, str(directory / "meta.db"))
+        store: LocalMetaStore
+        if kind == "bucket":
+            store = (await take_over(runtime, MemoryObjectStore())).meta
+        elif kind == "sqlite":
+            store = await open_sqlite(runtime, str(directory / "meta.db"))
+        else:
+            store = open_memory(runtime)
         try:
             await asyncio.wait_for(scenario(Harness(store, clock, runtime)), 20)
         finally:

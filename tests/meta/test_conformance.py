@@ -19,7 +19,7 @@ from elanus.testing.conformance.meta import CASES, Case, Step, check_history, hi
 from elanus.testing.fakes.virtual_time import run
 from tests.meta.meta_worlds import Harness, play
 
-KINDS = ("memory", "sqlite")
+KINDS = ("memory", "sqlite", "bucket")
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)

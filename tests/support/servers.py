@@ -39,13 +39,13 @@ class StartRefusedError(Exception):
 
 
 class LocalServer:
-    """An `elanus serve` process on a directory, on port 0 unless the flags say otherwise.
+    """An `elanus serve` process on a directory or a bucket URL, on port 0 unless the flags say otherwise.
 
     It comes from the fork server unless `anew` is set or it runs behind a `prefix` command.
     """
 
-    def __init__(self, directory: Path, *flags: str, prefix: tuple[str, ...] = (), anew: bool = False) -> None:
-        self.folder = directory
+    def __init__(self, directory: Path | str, *flags: str, prefix: tuple[str, ...] = (), anew: bool = False) -> None:
+        self.folder = Path(directory)
         self.started_s = time.monotonic()
         self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
         words = ["serve", "--data", str(directory)]

@@ -12,6 +12,7 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from importlib import import_module
 
 import elanus
 from elanus.app.commands import (
@@ -30,6 +31,7 @@ from elanus.app.commands import (
 )
 from elanus.app.commands.demo import demonstrate
 from elanus.app.config import settings
+from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.launch import serve_with_processes
 from elanus.app.server.access import is_unauthenticated
@@ -52,6 +54,7 @@ from elanus.base.platform import SYSTEM
 
 FLAGS = (
     "--data",
+    "--cache",
     "--read-only",
     "--host",
     "--port",
@@ -64,7 +67,7 @@ FLAGS = (
 )
 
 SERVE = (
-    "Run a standalone server: all roles on one data directory, with no other services, using all cores. "
+    "Run a standalone server: all roles on one data directory or in one bucket, with no other services. "
     "Ctrl-C or SIGTERM stops it after in-flight calls finish. Settings come from the defaults, the "
     "--config file, ELANUS_* variables and these options, each overriding the previous."
 )
@@ -181,11 +184,16 @@ def _serve(args: argparse.Namespace) -> None:
     warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
     ready = partial(_announce, chosen)
     serve_with_processes(chosen, ready)
+    if is_bucket_url(chosen.storage.data):
+        run_and_exit(import_module("elanus.app.bucket.server").BucketServer.start, chosen, ServerHooks(ready, forever))
     run_and_exit(Standalone.start, chosen, ServerHooks(ready, forever))
 
 
 def _announce(chosen: Settings, running: ServerAddresses) -> None:
-    line = f"Elanus {elanus.__version__} serves {SYSTEM.absolute_path(chosen.storage.data)} on {running.address}"
+    location = chosen.storage.data
+    if not is_bucket_url(location):
+        location = SYSTEM.absolute_path(location)
+    line = f"Elanus {elanus.__version__} serves {location} on {running.address}"
     if running.metrics_port >= 0:
         line += f", metrics on port {running.metrics_port}"
     sys.stdout.write(f"{line}\n{console_line(chosen.server, running.address)}")

@@ -82,6 +82,10 @@ class FencedError(ElanusError):
     action = Action.FENCED
 
 
+class ReplacedError(FencedError):
+    """Another process has taken over this server's store in a bucket. The server exits, and must not be restarted."""
+
+
 class OutcomeUnknownError(ElanusError):
     """The write may or may not have happened. No SDK retries this code."""
 

@@ -9,6 +9,9 @@
     wal/<pchannel>/<term>/<sequence>                                          a slot of the object-store WAL
     wal/<pchannel>/<term>/head                                                marks that the term was opened
     wal/<pchannel>/truncated/<term>-<sequence>                                earlier slots may be deleted
+    wal/metadata/…                                                            the journal of a server on a bucket
+    wal/metadata/claims/<term>                                                makes a server the store's owner
+    wal/metadata/checkpoints/<revision>                                       all of its metadata
     collection/<moment id>-<token>.moment                                     manifest of a pinned backup point
     collection/<restore id>-<token>.restore                                   plan of a restore
     collection/<collection id>/<vchannel>/
@@ -44,6 +47,9 @@ CATALOG_PREFIX: Final = "catalog/"
 COLLECTIONS_PREFIX: Final = "collection/"
 FILE_RESOURCES_PREFIX: Final = "file-resource/"
 LOG_PREFIX: Final = "wal/"
+METADATA_CHANNEL: Final = "metadata"
+METADATA_CHECKPOINTS_PREFIX: Final = f"{LOG_PREFIX}{METADATA_CHANNEL}/checkpoints/"
+SERVER_CLAIMS_PREFIX: Final = f"{LOG_PREFIX}{METADATA_CHANNEL}/claims/"
 SPILL_PREFIX: Final = "spill/"
 
 _WORD: Final = re.compile(r"[A-Za-z0-9_-]+")
@@ -287,6 +293,21 @@ def parse_log_truncated(key: str) -> tuple[int, int]:
     """Return (term, sequence) of a truncation marker."""
     term, _, sequence = key.rpartition("/")[2].partition("-")
     return int(term), int(sequence)
+
+
+def server_claim(term: int) -> str:
+    """Return the key whose writer owns a standalone store in a bucket for this term."""
+    return f"{SERVER_CLAIMS_PREFIX}{term:08d}"
+
+
+def parse_server_claim(key: str) -> int:
+    """Return the term of a claim."""
+    return int(key.removeprefix(SERVER_CLAIMS_PREFIX))
+
+
+def metadata_checkpoint(revision: int) -> str:
+    """Return the key of a checkpoint of the metadata journal."""
+    return f"{METADATA_CHECKPOINTS_PREFIX}{revision:020d}"
 
 
 def token_of(key: str) -> str | None:

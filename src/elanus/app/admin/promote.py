@@ -7,18 +7,19 @@ its operator; unflushed records are counted and the move is refused. See `store_
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from elanus.app.admin.store_migration import PrintLine, Stores, TransferError, TransferReport, transfer
+from elanus.app.config.local_paths import local_path_fault
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects
 from elanus.app.server.data_directory import META_NAME, check_directory, lock_directory, take_lock
 from elanus.app.server.process import Host
-from elanus.app.server.standalone import Standalone
+from elanus.app.server.standalone import SingleServer, Standalone
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.meta.catalog import fetch, fetch_all
@@ -38,12 +39,14 @@ async def promote(settings: Settings, environment: Mapping[str, str], print_line
         raise TransferError(f"{directory} holds no store")
     if not await _was_moved(settings, directory):
         print_line("flushing")
-        await _flush(settings)
+        await flush_store(settings, Standalone.start)
     return await _move(settings, directory, environment, print_line, up=True)
 
 
 async def demote(settings: Settings, environment: Mapping[str, str], print_line: PrintLine) -> TransferReport:
     """Move the stopped cluster at `cluster.meta` and `cluster.store` to the directory `storage.data`."""
+    if fault := local_path_fault(settings.storage.data):
+        raise TransferError(fault)
     directory = SYSTEM.absolute_path(settings.storage.data)
     return await _move(settings, directory, environment, print_line, up=False)
 
@@ -90,10 +93,10 @@ async def _was_moved(settings: Settings, directory: str) -> bool:
         lock.release()
 
 
-async def _flush(settings: Settings) -> None:
-    """Run a private server on the directory until every shard is flushed."""
+async def flush_store(settings: Settings, start: Callable[[Settings], Awaitable[SingleServer]]) -> None:
+    """Run a private server on the store until every shard is flushed."""
     server_settings = msgspec.structs.replace(settings.server, host="127.0.0.1", port=0, unix_path="")
-    server = await Standalone.start(msgspec.structs.replace(settings, server=server_settings))
+    server = await start(msgspec.structs.replace(settings, server=server_settings))
     try:
         for stored in await fetch_all(server.meta, ShardPointer, SHARDS):
             if not stored.record.dropped:
@@ -102,7 +105,7 @@ async def _flush(settings: Settings) -> None:
         await server.stop(0.0)
 
 
-async def _flush_shard(server: Standalone, vchannel: str) -> None:
+async def _flush_shard(server: SingleServer, vchannel: str) -> None:
     await server.roles.streaming.flush(vchannel)
     while True:
         status = await server.roles.streaming.status(vchannel)

@@ -8,8 +8,8 @@ import math
 import os
 import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -20,7 +20,8 @@ from elanus.app.admin.backup_coverage import BackupSummary, Retention, restorabl
 from elanus.app.admin.backup_location import Backup, BackupError, BackupLocation, backup_in, find_damaged, format_second
 from elanus.app.admin.continuous_backup import BackupSchedule, ContinuousBackup
 from elanus.app.admin.restore import RestoreSelection, restore
-from elanus.app.config.local_paths import local_path_fault
+from elanus.app.bucket.inspection import open_backup_source
+from elanus.app.config.local_paths import is_bucket_url, local_path_fault
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings
 from elanus.app.server.data_directory import META_NAME
@@ -33,6 +34,7 @@ from elanus.meta.backup_manifest import BACKUPS_PREFIX
 from elanus.model.durations import parse_duration_ms
 from elanus.model.history import format_time, parse_time
 from elanus.model.segment import FileRef
+from elanus.nodes.protocols.backup import Backups
 from elanus.objects import paths
 from elanus.objects.posix import TEMPORARY_DIRECTORY, PosixObjectStore, open_posix
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
@@ -52,6 +54,8 @@ def make_backup(args: argparse.Namespace) -> None:
     args = argparse.Namespace(**_LATER_OPTIONS | vars(args))
     if args.every_ms and (args.verify or args.forget):
         raise BackupError("--verify and --forget are for a single backup: run that beside the one with --every")
+    if args.every_ms and is_bucket_url(args.server):
+        raise BackupError("--every needs a running server: pass its URL to --from")
     _run(partial(_back_up_continuously if args.every_ms else _back_up_once, args))
 
 
@@ -63,7 +67,7 @@ def _retention(args: argparse.Namespace) -> Retention | None:
 
 async def _back_up_once(args: argparse.Namespace, runtime: Runtime) -> None:
     location = BackupLocation(await _open(runtime, args.place, writes=True))
-    with closing(BackupClient(runtime, args.server, args.token)) as server:
+    async with _open_source(args, runtime) as server:
         writer = BackupWriter(runtime, server, location, _print_progress)
         report = await writer.back_up(math.inf if args.verify else VERIFIED_BYTES)
     deleted_count = 0
@@ -71,6 +75,17 @@ async def _back_up_once(args: argparse.Namespace, runtime: Runtime) -> None:
         deleted_count = await _delete_old(args, location, report.backup)
     finally:
         _print_report(report, deleted_count)
+
+
+@asynccontextmanager
+async def _open_source(args: argparse.Namespace, runtime: Runtime) -> AsyncIterator[Backups]:
+    if is_bucket_url(args.server):
+        bucket = await open_location(runtime, os.environ, args.server, writes=False)
+        async with open_backup_source(runtime, bucket) as source:
+            yield source
+    else:
+        with closing(BackupClient(runtime, args.server, args.token)) as server:
+            yield server
 
 
 async def _delete_old(args: argparse.Namespace, location: BackupLocation, newest: Backup) -> int:

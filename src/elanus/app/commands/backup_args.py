@@ -30,7 +30,7 @@ _WORK: Final = "elanus.app.commands.backup"
 def add(commands: Any) -> None:
     command = commands.add_parser("backup", help="back up a store while it stays online", description=BACKUP)
     command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
-    _add_server(command, "--from")
+    _add_server(command, "--from", f"{SERVER}, or a server's bucket URL")
     command.add_argument(
         "--keep",
         metavar="N",
@@ -97,8 +97,8 @@ def add(commands: Any) -> None:
     command.set_defaults(action=lambda args: import_module(_WORK).restore_backup(args))
 
 
-def _add_server(command: argparse.ArgumentParser, name: str) -> None:
-    command.add_argument(name, dest="server", metavar="SERVER", required=True, help=SERVER)
+def _add_server(command: argparse.ArgumentParser, name: str, text: str = SERVER) -> None:
+    command.add_argument(name, dest="server", metavar="SERVER", required=True, help=text)
     command.add_argument(
         "--token",
         metavar="USER:PASSWORD",

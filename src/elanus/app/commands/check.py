@@ -19,7 +19,11 @@ from elanus.app.admin.backup_client import BackupClient
 from elanus.app.admin.check import CheckReport, ProblemKind, StoppedStore, check_server, check_store, inspected
 from elanus.app.admin.repair import plan_repair
 from elanus.app.admin.repair_steps import Step, Workspace
+from elanus.app.bucket.inspection import check_bucket
+from elanus.app.bucket.journal import load_metadata
+from elanus.app.bucket.stores import take_over
 from elanus.app.commands.backup import backup_directory
+from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.config.store_urls import open_meta, open_objects
@@ -64,6 +68,9 @@ def run_check(args: argparse.Namespace) -> None:
         if args.store.startswith(SERVER_SCHEMES):
             with closing(BackupClient(runtime, args.store, args.token, CONNECT_S_MAX)) as server:
                 return await check_server(server, _show_progress)
+        if is_bucket_url(args.store) and not args.meta:
+            bucket = await open_location(runtime, os.environ, args.store, writes=False)
+            return await check_bucket(runtime, bucket, _show_progress)
         async with _take(runtime, args) as target, target.inspect() as store:
             return await check_store(store, _show_progress)
 
@@ -144,6 +151,9 @@ async def _take(runtime: Runtime, args: argparse.Namespace) -> AsyncIterator[_Ta
         finally:
             await meta.close()
         return
+    if is_bucket_url(args.store):
+        yield await _take_bucket(runtime, args)
+        return
     directory = SYSTEM.absolute_path(args.store)
     if not any(runtime.files.exists(f"{directory}/{name}") for name in (META_NAME, "objects")):
         raise SettingsError(f"{args.store} holds no store: name a data directory, or add --meta for a cluster")
@@ -155,6 +165,21 @@ async def _take(runtime: Runtime, args: argparse.Namespace) -> AsyncIterator[_Ta
         yield _Target(runtime, PosixObjectStore(runtime, f"{directory}/objects", None), directory)
     finally:
         lock.release()
+
+
+async def _take_bucket(runtime: Runtime, args: argparse.Namespace) -> _Target:
+    """Take over the store of a server on a bucket for a repair. A dry run only reads it."""
+    if not args.dry_run and not args.yes:
+        raise SettingsError("a repair takes the bucket over from its server: look with --dry-run, then pass --yes")
+    bucket = await open_location(runtime, os.environ, args.store, writes=not args.dry_run)
+    # Repair has no step for these, and must not report the store as intact.
+    for problem in (await check_bucket(runtime, bucket, _show_progress)).problems:
+        if problem.kind in (ProblemKind.METADATA, ProblemKind.WAL, ProblemKind.CLUSTER_ID):
+            raise CorruptedError(f"{problem.reason}; put the object back, restore a backup, or run `elanus rebuild`")
+    if args.dry_run:
+        return _Target(runtime, bucket, shared_meta=await load_metadata(runtime, bucket))
+    stores = await take_over(runtime, bucket)
+    return _Target(runtime, stores.objects, shared_meta=stores.meta)
 
 
 async def _open_backup(runtime: Runtime, location: str) -> ObjectStore:

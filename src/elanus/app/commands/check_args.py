@@ -19,7 +19,10 @@ REPAIR: Final = (
     "Repair a stopped store. Shows each step and what it would lose, then asks. Whatever is replaced or given up is "
     "saved. Steps that lose data run only with --allow-data-loss. The exit code is 1 if a problem remains."
 )
-_STOPPED: Final = "the data directory of a stopped server; with --meta, the object store URL of a stopped cluster"
+_STOPPED: Final = (
+    "the data directory of a stopped server, or a server's bucket URL; "
+    "with --meta, the object store URL of a stopped cluster"
+)
 _WORK: Final = "elanus.app.commands.check"
 
 

@@ -24,7 +24,7 @@ class Flag(NamedTuple):
 
 
 FLAGS: Final[dict[str, Flag]] = {
-    "--data": Flag("storage.data", "DIR", "data directory; created if missing"),
+    "--data": Flag("storage.data", "DIR", "data directory, or s3://BUCKET/PREFIX, az://…, gs://…; created if missing"),
     "--meta": Flag("cluster.meta", "URL", "the cluster's metadata store: etcd://HOST:PORT/PREFIX, or etcds:// for TLS"),
     "--store": Flag(
         "cluster.store",

@@ -12,7 +12,9 @@ from elanus.app.admin.move_log import LogMoveReport, move_log
 from elanus.app.admin.promote import demote, promote
 from elanus.app.admin.rebuild import RebuildReport, rebuild
 from elanus.app.admin.store_migration import PrintLine, TransferReport
+from elanus.app.bucket.promote import promote_bucket
 from elanus.app.commands import flags
+from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import Settings
 
 NEEDED = ("--meta", "--store")
@@ -55,7 +57,7 @@ def run_move_log(args: argparse.Namespace) -> None:
 
 def run_promote(args: argparse.Namespace) -> None:
     """Run `elanus promote`."""
-    _move(args, promote)
+    _move(args, promote_bucket if is_bucket_url(args.folder) else promote)
 
 
 def run_demote(args: argparse.Namespace) -> None:

@@ -11,7 +11,8 @@ from elanus.app.commands import flags
 PROMOTE = (
     "Move a data directory to a cluster. Files are copied and verified by their checksums, then the "
     "catalog is written, and the directory can no longer be served. No server may be running on it. If "
-    "interrupted, run the same command to resume."
+    "interrupted, run the same command to resume. DIR may be the URL of a server's bucket: that server is "
+    "replaced, and if --store is the same URL, no file is copied."
 )
 DEMOTE = (
     "Move a cluster's data to a directory, for `elanus serve`. Flush everything and stop every process of "

@@ -14,3 +14,8 @@ def local_path_fault(text: str) -> str:
     if _URL.match(text) is None:
         return ""
     return f"{text} is a URL, but a local directory is needed; for a directory of that name, write ./{text}"
+
+
+def is_bucket_url(text: str) -> bool:
+    """Return whether the text is the URL of a prefix in S3, Azure Blob Storage or Google Cloud Storage."""
+    return text.startswith(("s3://", "az://", "gs://"))

@@ -23,7 +23,7 @@ import msgspec
 from msgspec import Meta
 
 from elanus.app.config.indexes import IndexSettings
-from elanus.app.config.local_paths import local_path_fault
+from elanus.app.config.local_paths import is_bucket_url, local_path_fault
 from elanus.app.config.memory import LIMIT_BYTES_MIN, MemorySettings
 from elanus.app.config.models import ModelSettings
 from elanus.app.config.monitoring import MonitoringSettings
@@ -228,7 +228,10 @@ class AuditSettings(Section, frozen=True, kw_only=True):
 class StorageSettings(Section, frozen=True, kw_only=True):
     """The data directory and snapshot locations."""
 
-    data: Annotated[str, Meta(min_length=1, description="Data directory; created if missing.")] = "./elanus-data"
+    data: Annotated[
+        str,
+        Meta(min_length=1, description="Data directory, or s3://BUCKET/PREFIX, az://… or gs://…; created if missing."),
+    ] = "./elanus-data"
     read_only: Annotated[
         bool, Meta(description="Serve the data directory without changing it, and refuse writes. Not for clusters.")
     ] = False
@@ -751,9 +754,10 @@ def _leaf(name: str, value: object, kind: Any, origin: Mapping[str, str]) -> obj
 
 
 def _check_relations(settings: Settings) -> None:
-    for name, directory in (("storage.data", settings.storage.data), ("cluster.cache", settings.cluster.cache)):
-        if fault := local_path_fault(directory):
-            raise SettingsError(f"{name}: {fault}")
+    if not is_bucket_url(settings.storage.data) and (fault := local_path_fault(settings.storage.data)):
+        raise SettingsError(f"storage.data: {fault}; a bucket is s3://BUCKET/PREFIX, az://… or gs://…")
+    if fault := local_path_fault(settings.cluster.cache):
+        raise SettingsError(f"cluster.cache: {fault}")
     segment, server, cluster = settings.segment, settings.server, settings.cluster
     if segment.flush_bytes_max > segment.segment_bytes_max:
         raise SettingsError(

@@ -21,7 +21,7 @@ from elanus.app.distributed.member import ClusterProcess
 from elanus.app.distributed.start_wait import StartWait
 from elanus.app.prefork.shared_metrics import PUBLISH_INTERVAL_S, MetricsSlot
 from elanus.app.server.access import is_unauthenticated
-from elanus.app.server.cluster_id import settle_cluster_id, settle_log
+from elanus.app.server.cluster_id import check_not_standalone, settle_cluster_id, settle_log
 from elanus.app.server.listener import open_listener
 from elanus.app.server.metrics import cpu_seconds, merge_pages, resident_bytes
 from elanus.app.server.process import Host
@@ -94,6 +94,7 @@ class Node:
         protocol = ClusterProtocol()
         open_store = partial(open_objects, may_prune=lambda: protocol.active >= PRUNES_DIRECTORIES)
         objects = await wait("object store", partial(open_store, host.runtime, cluster.store, os.environ))
+        await wait("etcd and object store", partial(check_not_standalone, self._meta, objects))
         cluster_id = await wait(
             "etcd and object store",
             partial(settle_cluster_id, host.runtime, self._meta, objects, meta_name=cluster.meta),

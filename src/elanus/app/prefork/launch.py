@@ -20,6 +20,7 @@ from typing import Final
 
 import msgspec
 
+from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.embedded_endpoint import runtime_directory
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
@@ -126,6 +127,8 @@ def process_count(settings: Settings) -> int:
         why = "one process listens on a Unix socket (server.unix_path)"
     elif settings.storage.read_only:
         why = "a read-only server has one process (start several servers instead)"
+    elif is_bucket_url(settings.storage.data):
+        why = "a server on a bucket has one process"
     if why:
         if requested > 1:
             raise SettingsError(f"server.processes = {requested}, but {why}: leave it at 1")

@@ -37,15 +37,13 @@ async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectSt
 
     Raises ForeignStoreError, naming `meta_name` (a file or an address), if the stores do not match, or MovedError.
     """
-    moved = await fetch(meta, PromotionRecord, PROMOTED)
-    if moved is not None:
-        raise MovedError(f"this store was moved to {moved.record.target}; the copy left here can no longer be started")
+    await check_not_moved(meta)
     stored = await fetch(meta, Cluster, CLUSTER)
-    recorded = await _read_cluster_id(objects)
+    recorded = await read_cluster_id(objects)
     if stored is None and not recorded:
         with suppress(ObjectExistsError):
             await objects.put(paths.CLUSTER, runtime.random.token().encode())
-        recorded = await _read_cluster_id(objects)
+        recorded = await read_cluster_id(objects)
     if stored is None and not await objects.list(paths.COLLECTIONS_PREFIX):
         with suppress(ConflictError):
             await run(meta, create(Cluster(cluster_id=recorded)))
@@ -58,6 +56,22 @@ async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectSt
     if stored.record.cluster_id != recorded:
         raise ForeignStoreError(f"{meta_name} and objects/{paths.CLUSTER}.object name different stores")
     return recorded
+
+
+async def check_not_moved(meta: MetaStore) -> None:
+    """Raise MovedError if the store was promoted or demoted."""
+    moved = await fetch(meta, PromotionRecord, PROMOTED)
+    if moved is not None:
+        raise MovedError(f"this store was moved to {moved.record.target}; the copy left here can no longer be started")
+
+
+async def check_not_standalone(meta: MetaStore, objects: ObjectStore) -> None:
+    """Raise ForeignStoreError if a new cluster is about to start in the bucket of a standalone server."""
+    if await fetch(meta, Cluster, CLUSTER) is None and await objects.stat(paths.server_claim(1)) is not None:
+        raise ForeignStoreError(
+            "a standalone server created this object store: give it to the cluster with `elanus promote`, or run "
+            "`elanus rebuild` if that was done and etcd is lost"
+        )
 
 
 async def settle_log(meta: MetaStore, url: str) -> None:
@@ -76,7 +90,8 @@ async def settle_log(meta: MetaStore, url: str) -> None:
         raise MovedError(f"the log is on {recorded.url}, not on {url}: start with `--wal {recorded.url}`")
 
 
-async def _read_cluster_id(objects: ObjectStore) -> str:
+async def read_cluster_id(objects: ObjectStore) -> str:
+    """Return the id in the object store, or an empty string."""
     try:
         return (await objects.get(paths.CLUSTER)).decode(errors="replace")
     except ObjectNotFoundError:

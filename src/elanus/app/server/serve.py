@@ -25,7 +25,7 @@ from typing import Any, NoReturn, Protocol, TextIO, runtime_checkable
 from elanus.app.config.settings import ServerSettings, Settings
 from elanus.app.server.health import STARTING, HealthServer, Probes, bind
 from elanus.base.addresses import is_loopback as is_loopback  # re-exported
-from elanus.base.errors import Action, ElanusError, InUseError
+from elanus.base.errors import Action, ElanusError, InUseError, ReplacedError
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.event_loop import new_event_loop
 from elanus.objects.remote import StoreRefusesError
@@ -37,6 +37,7 @@ STARTUP_GC_THRESHOLD = 50_000
 EXIT_FAILED = 1
 EXIT_WRONG_SETTINGS = 2  # argparse's code for invalid flags; restarting would not help
 EXIT_IN_USE = 3
+EXIT_REPLACED = 4  # a restart would take the store back from its new server
 EXIT_CUT = 70
 ERROR_PREFIX = "elanus: "
 """The prefix of the line that says why a process exited."""
@@ -141,7 +142,7 @@ def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
 def run_and_exit(start: Start, settings: Settings, hooks: ServerHooks, stderr: TextIO | None = None) -> NoReturn:
     """Call `run`, then exit with a matching code. Fatal errors go to `stderr` (default: standard error).
 
-    Any failure after the server has served exits with `EXIT_FAILED`, since a restart may help.
+    Any failure after the server has served exits with `EXIT_FAILED`, since a restart may help, except a takeover.
     """
     served = False
 
@@ -152,6 +153,8 @@ def run_and_exit(start: Start, settings: Settings, hooks: ServerHooks, stderr: T
 
     try:
         run(start, settings, ServerHooks(ready, hooks.until))
+    except ReplacedError as error:
+        exit_with_error(error.message, EXIT_REPLACED, stderr)
     except ElanusError as error:
         code, reason = exit_code(error), error.message
     except ModuleNotFoundError as error:

@@ -10,10 +10,12 @@ A read-only server shares the lock, copies the catalog into memory, and recovers
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from dataclasses import replace
 from functools import partial
 
-from elanus.app.config.settings import Settings
+from elanus.app.config.local_paths import local_path_fault
+from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.embedded_endpoint import reader_token
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
 from elanus.app.server.access import is_unauthenticated
@@ -24,7 +26,7 @@ from elanus.app.server.high_water_marks import StoreMarks, torn_conditions
 from elanus.app.server.listener import open_listener
 from elanus.app.server.metrics import merge_pages
 from elanus.app.server.process import Host
-from elanus.app.server.roles import ProcessContext, Roles
+from elanus.app.server.roles import AllRoles, ProcessContext, Roles
 from elanus.app.server.standalone_roles import NODE_ID, StandaloneRoles
 from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import CorruptedError
@@ -39,7 +41,58 @@ from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.wal.local.log import FileLog
 
 
-class Standalone:
+class SingleServer(ABC):
+    """What a server with all roles reports, wherever its store is. A subclass opens the store and starts the roles."""
+
+    meta: LocalMetaStore
+    roles: AllRoles
+    _store: StandaloneRoles
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._host = Host(settings, fault=self.fault, identify=self._identify)
+        self.runtime = self._host.runtime
+        self.events = self._host.events
+        self.address = ""
+
+    @abstractmethod
+    def _identify(self) -> ProcessIdentity:
+        """Describe this process for the status report."""
+
+    @abstractmethod
+    async def stop(self, grace_s: float) -> None:
+        """Reject new calls, wait up to `grace_s` for in-flight ones, and close everything."""
+
+    def fault(self) -> str:
+        """Return why the server cannot serve, or an empty string."""
+        if self._host.failure():
+            return self._host.failure()
+        closed = [name for name in self.roles.coordinator.pchannels if not self.roles.streaming.is_open(name)]
+        return f"the WAL is not open for the channels {', '.join(closed)}" if closed else ""
+
+    def metrics(self) -> bytes:
+        """Return the metrics as Prometheus text. Those of read workers have a `process` label and lag a little."""
+        own, workers = self._host.telemetry.page(), self._store.read_workers
+        return own if workers is None else merge_pages(own, workers.metrics())
+
+    async def collect_metrics(self) -> None:
+        """Gather the metrics of the whole store for the next call of `metrics`."""
+        await self._host.telemetry.collect_store(self.roles.known_coordinator)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return non-fatal warnings for the operator."""
+        return self._host.warnings()
+
+    async def degraded(self) -> list[str]:
+        """Return one line for each collection that is loading or quarantined, and for refused writes."""
+        return await self._host.condition_lines(self.roles.known_coordinator)
+
+    async def wait_failed(self) -> None:
+        """Wait for a failure that ends the server, and raise it."""
+        await self._host.wait_failed()
+
+
+class Standalone(SingleServer):
     """A running standalone server, created by `start` and shut down by `stop`."""
 
     def __init__(
@@ -51,20 +104,16 @@ class Standalone:
         token: str = "",
         mode: str = "standalone",
     ) -> None:
-        self._settings = settings
+        super().__init__(settings)
         self._worker_config = worker_config
         self._worker_transport: StreamTransport | None = None
         self._lock = lock
         self._token = token
         self._mode = mode
         self._directory = SYSTEM.absolute_path(settings.storage.data)
-        self._host = Host(settings, fault=self.fault, identify=self._identify)
         self._is_read_only = settings.storage.read_only
-        self.runtime = self._host.runtime
         if self._is_read_only:
             self.runtime = replace(self.runtime, files=OverlayFiles(self.runtime.files))
-        self.events = self._host.events
-        self.address = ""
 
     @classmethod
     async def start(
@@ -79,6 +128,8 @@ class Standalone:
         If `token` is set, every request must carry it. `mode` appears in the status report.
         Raises InUseError, DiskFullError, or CorruptedError naming the file.
         """
+        if fault := local_path_fault(settings.storage.data):
+            raise SettingsError(f"storage.data: {fault}")
         directory = SYSTEM.absolute_path(settings.storage.data)
         if settings.storage.read_only:
             lock = lock_for_reading(directory)
@@ -187,34 +238,6 @@ class Standalone:
         is_open = bool(self.address) and is_unauthenticated(self._settings)
         directory = "" if self._is_read_only else self._directory  # Its free space does not matter then.
         return ProcessIdentity(self._mode, NODE_ID, (), directory, self.address, is_open)
-
-    def fault(self) -> str:
-        """Return why the server cannot serve, or an empty string."""
-        if self._host.failure():
-            return self._host.failure()
-        closed = [name for name in self.roles.coordinator.pchannels if not self.roles.streaming.is_open(name)]
-        return f"the WAL is not open for the channels {', '.join(closed)}" if closed else ""
-
-    def metrics(self) -> bytes:
-        """Return the metrics as Prometheus text. Those of read workers have a `process` label and lag a little."""
-        own, workers = self._host.telemetry.page(), self._store.read_workers
-        return own if workers is None else merge_pages(own, workers.metrics())
-
-    async def collect_metrics(self) -> None:
-        """Gather the metrics of the whole store for the next call of `metrics`."""
-        await self._host.telemetry.collect_store(self.roles.known_coordinator)
-
-    def warnings(self) -> tuple[str, ...]:
-        """Return non-fatal warnings for the operator."""
-        return self._host.warnings()
-
-    async def degraded(self) -> list[str]:
-        """Return one line for each collection that is loading or quarantined, and for refused writes."""
-        return await self._host.condition_lines(self.roles.known_coordinator)
-
-    async def wait_failed(self) -> None:
-        """Wait for a failure that ends the server, and raise it."""
-        await self._host.wait_failed()
 
     async def stop(self, grace_s: float) -> None:
         """Reject new calls, finish in-flight ones and close every file. All acknowledged writes are in the WAL."""

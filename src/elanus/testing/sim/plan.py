@@ -20,6 +20,11 @@ READ_WORKER_KINDS: Final[Mapping[str, Sequence[str]]] = {
     **STANDALONE_KINDS,
     **{f"mirror-{number}": ("delay", "loss", "partition", "pause", "crash") for number in (1, 2)},
 }
+BUCKET_SERVER_KINDS: Final[Mapping[str, Sequence[str]]] = dict.fromkeys(
+    ("server-1", "server-2"),
+    ("delay", "loss", "object_503", "object_409", "object_412", "object_late", "pause", "crash", "clock_step"),
+)
+"""No stale listings: a server on a bucket finds its metadata by listing."""
 CLUSTER_MACHINES: Final[Mapping[str, str]] = {
     f"{role}-{number}": role for role in ("coordinator", "streaming", "query", "data", "proxy") for number in (1, 2)
 }
@@ -122,6 +127,12 @@ def plan_with_read_workers(seed: int) -> Plan:
     """Plan a standalone run with two read workers on the same machine."""
     faults = draw(random.Random(f"{seed} mirrors"), READ_WORKER_KINDS, FAULT_COUNT, LASTS_S)
     return msgspec.structs.replace(plan_standalone(seed), shape="mirrored", mirrors=2, faults=faults)
+
+
+def plan_on_bucket(seed: int) -> Plan:
+    """Plan a run of two standalone servers on one prefix of a bucket."""
+    faults = draw(random.Random(f"{seed} bucket servers"), BUCKET_SERVER_KINDS, FAULT_COUNT, LASTS_S)
+    return msgspec.structs.replace(plan_standalone(seed), shape="bucket", faults=faults)
 
 
 def plan_on_windows(seed: int) -> Plan:
@@ -251,6 +262,12 @@ _SHAPES: Final[Mapping[str, Shape]] = {
 SHAPES: Final[Mapping[str, Shape]] = {
     **_SHAPES,
     "windows": msgspec.structs.replace(_SHAPES["standalone"], draw=plan_on_windows),
+    "bucket": Shape(
+        plan_on_bucket,
+        ("standalone",),
+        1,
+        _possible(BUCKET_SERVER_KINDS, dict.fromkeys(BUCKET_SERVER_KINDS, "standalone")),
+    ),
     "rivals": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_rivals),
     "unique": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_unique),
     "history": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_history),

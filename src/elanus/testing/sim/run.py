@@ -35,6 +35,7 @@ from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.testing.client import Client
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import GuaranteeViolation
+from elanus.testing.sim.bucket_servers import BucketServers
 from elanus.testing.sim.cluster import Cluster
 from elanus.testing.sim.conflict_workload import ConflictWorker
 from elanus.testing.sim.faults import Injector, Machines
@@ -307,8 +308,13 @@ def one_thread() -> None:
 
 
 def make_standalone(parts: MakeRoles | None = None) -> MakeShape:
-    """Return a factory for a standalone server with these roles."""
-    return lambda plan, trace, network: Standalone(plan, trace, network, _indexing(plan, parts or Roles))
+    """Return a factory for a standalone server with these roles, or for two on a bucket if the plan says so."""
+
+    def make(plan: Plan, trace: Trace, network: Network) -> Shape:
+        kind = BucketServers if plan.shape == "bucket" else Standalone
+        return kind(plan, trace, network, _indexing(plan, parts or Roles))
+
+    return make
 
 
 def make_cluster(make: MakeRoles = Roles) -> MakeShape:

@@ -96,7 +96,8 @@ class _ReplayHorizon:
 class ObjectWriter:
     """A `LogWriter` for a chain of slots."""
 
-    def __init__(self, slots: Slots, store: ObjectStore, opened: _OpenState) -> None:
+    def __init__(self, slots: Slots, store: ObjectStore, opened: _OpenState, put_within_s: float | None = None) -> None:
+        self._put_within_s = put_within_s
         self._slots = slots
         self._runtime = slots.runtime
         self._store = store
@@ -149,7 +150,7 @@ class ObjectWriter:
         else:
             parts = await self._runtime.compute.run_io(encode_data, *arguments)
         name, backoff = self._slots.name(key), Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
-        deadline_s = self._runtime.clock.monotonic_s() + PUT_WITHIN_S
+        deadline_s = self._runtime.clock.monotonic_s() + (self._put_within_s or PUT_WITHIN_S)
         while True:
             try:
                 await self._store.put(name, parts)
@@ -252,7 +253,9 @@ class ObjectFollower:
 class ObjectLog:
     """A `SharedLog` and `BucketLog` on an object store with put-if-absent (see `objects.conditional_put_check`)."""
 
-    def __init__(self, runtime: Runtime, store: ObjectStore) -> None:
+    def __init__(self, runtime: Runtime, store: ObjectStore, *, put_within_s: float | None = None) -> None:
+        """`put_within_s` replaces `PUT_WITHIN_S`."""
+        self._put_within_s = put_within_s
         self._runtime = runtime
         self._store = store
         self._writers: dict[str, ObjectWriter] = {}
@@ -277,7 +280,7 @@ class ObjectLog:
         if newer is not None and newer.term > term:
             raise FencedError(f"{pchannel}: term {term} was fenced by term {newer.term} while it was opening")
         self._opened[pchannel] = opened
-        writer = self._writers[pchannel] = ObjectWriter(slots, self._store, opened)
+        writer = self._writers[pchannel] = ObjectWriter(slots, self._store, opened, self._put_within_s)
         return writer
 
     async def _start(self, slots: Slots, replay_from: Position) -> Key:

@@ -1,0 +1,175 @@
+"""`elanus serve`, `check`, `repair`, `backup` and `promote` on MinIO and Azurite."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+
+import grpc
+import obstore
+import pytest
+from pymilvus import MilvusClient, MilvusException
+
+from elanus.app.server.serve import EXIT_REPLACED
+from tests.support import services
+from tests.support.servers import LocalServer, StartRefusedError, cluster, elanus
+
+pytestmark = pytest.mark.extended
+
+Serve = Callable[..., LocalServer]
+WAIT_S_MAX = 60
+
+
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[services.Service]:
+    service = services.start_minio(tmp_path_factory.mktemp("minio"))
+    yield service
+    service.kill()
+
+
+@pytest.fixture
+def url(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    scheme = getattr(request, "param", "s3")
+    if scheme == "az":
+        azurite = services.start_azurite(tmp_path)
+        request.addfinalizer(azurite.kill)
+        environment = services.azure_environment(azurite.port)
+    else:
+        environment = services.s3_environment(request.getfixturevalue("minio").port)
+    for name, value in environment.items():
+        monkeypatch.setenv(name, value)
+    return f"{scheme}://{services.BUCKET}/{tmp_path.name}"
+
+
+@pytest.fixture
+def serve(url: str, tmp_path: Path) -> Iterator[Serve]:
+    def start(*flags: str, location: str = url, cache: str = "cache") -> LocalServer:
+        server = LocalServer(location, "--cache", str(tmp_path / cache), *flags)
+        stack.callback(server.kill)
+        return server.wait_ready()
+
+    with ExitStack() as stack:
+        yield start
+
+
+def insert(client: MilvusClient, keys: range, timeout_s: float = WAIT_S_MAX) -> None:
+    client.insert("docs", [{"id": key, "vector": [key, 1.0]} for key in keys], timeout=timeout_s)
+
+
+def fill(server: LocalServer) -> None:
+    """Store the keys below 100, half of them flushed."""
+    with closing(MilvusClient(server.uri)) as client:
+        client.create_collection("docs", dimension=2, metric_type="L2", num_shards=2)
+        insert(client, range(50))
+        client.flush("docs")
+        insert(client, range(50, 100))
+
+
+def read_keys(uri: str) -> set[int]:
+    with closing(MilvusClient(uri)) as client:
+        client.load_collection("docs")
+        return {row["id"] for row in client.query("docs", "id >= 0", ["id"], consistency_level="Strong")}
+
+
+@contextmanager
+def writing(server: LocalServer) -> Iterator[list[int]]:
+    """Insert single rows until the block ends, and yield the acknowledged keys."""
+    acknowledged, has_begun, has_ended = list(range(100)), threading.Event(), threading.Event()
+
+    def write() -> None:
+        with closing(MilvusClient(server.uri)) as client:
+            for key in itertools.takewhile(lambda _: not has_ended.wait(0.01), itertools.count(100)):
+                with suppress(MilvusException, grpc.RpcError):
+                    insert(client, range(key, key + 1), timeout_s=2)
+                    acknowledged.append(key)
+                if len(acknowledged) > 120:
+                    has_begun.set()
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        assert has_begun.wait(WAIT_S_MAX)
+        yield acknowledged
+    finally:
+        has_ended.set()
+        thread.join()
+
+
+def succeed(*words: str) -> str:
+    result = elanus(*words)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+@pytest.mark.parametrize("url", ["s3", "az"], indirect=True)
+def test_killed_server_is_replaced_on_an_empty_disk(serve: Serve, url: str) -> None:
+    fill(first := serve())
+    with writing(first) as acknowledged:
+        first.kill()
+    second = serve(cache="empty")
+    with closing(MilvusClient(second.uri)) as client:
+        assert client.search("docs", [[7.0, 1.0]], limit=1)[0][0]["id"] == 7
+    assert read_keys(second.uri) >= set(acknowledged)
+    assert url in second.announcement and second.stop() == 0
+
+
+def test_second_server_takes_over(serve: Serve) -> None:
+    fill(first := serve())
+    for flags in (("--port", first.address.rpartition(":")[2]), ("--read-only",), ("--processes", "2")):
+        with pytest.raises(StartRefusedError):
+            serve(*flags)
+    with writing(first) as acknowledged:
+        second = serve()
+        assert first.process.wait(WAIT_S_MAX) == EXIT_REPLACED
+    assert "taken this store over" in first.errors()
+    assert read_keys(second.uri) >= set(acknowledged)
+    serve()
+    assert second.process.wait(WAIT_S_MAX) == EXIT_REPLACED  # while idle
+
+
+def test_check_and_backup_never_take_over(serve: Serve, url: str, tmp_path: Path, minio: services.Service) -> None:
+    assert "holds no store" in elanus("check", url).stderr
+    fill(server := serve())
+    backups = str(tmp_path / "backups")
+    with writing(server) as acknowledged:
+        assert "no problems" in succeed("check", url)
+        backed_up = set(acknowledged)
+        succeed("backup", backups, "--from", url)
+    assert read_keys(server.uri) >= set(acknowledged) and server.stop() == 0
+    restored = serve(location=f"{url}-restored")
+    succeed("restore", backups, "--to", restored.uri)
+    assert read_keys(restored.uri) >= backed_up
+
+    options = {name.lower(): value for name, value in services.s3_environment(minio.port).items()}
+    bucket = obstore.store.from_url(url, config=options, client_options={"allow_http": True})  # type: ignore[call-overload]
+    bucket.delete(next(entry["path"] for entry in bucket.list().collect() if "/vector-" in entry["path"]))
+    listing = bucket.list().collect()
+    assert "/vector-" in elanus("check", url).stdout
+    assert "step:" in elanus("repair", url, "--dry-run").stdout
+    succeed("backup", backups, "--from", url)
+    assert bucket.list().collect() == listing
+    succeed("repair", url, "--yes", "--from-backup", backups)
+    assert read_keys(serve(cache="empty").uri) >= set(acknowledged)
+
+
+@pytest.mark.parametrize("suffix", ["", "-cluster"], ids=["in_place", "copied"])
+def test_promote(serve: Serve, url: str, suffix: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    etcd = services.start_etcd(tmp_path)
+    request.addfinalizer(etcd.kill)
+    fill(server := serve())
+    target = ("--store", url + suffix, "--meta", f"etcd://127.0.0.1:{etcd.port}/cluster")
+    succeed("promote", url, *target, "--set", f"cluster.cache={tmp_path}/cache")
+    assert server.process.wait(WAIT_S_MAX) == EXIT_REPLACED
+    with pytest.raises(StartRefusedError, match="was moved"):
+        serve()
+    if suffix:
+        with pytest.raises(StartRefusedError, match="a cluster's object store"):
+            serve(location=url + suffix)
+    else:
+        again = elanus("promote", url, "--store", url, "--meta", f"etcd://127.0.0.1:{etcd.port}/other")
+        assert "belongs to a cluster already" in again.stderr
+    with cluster(tmp_path / "cluster", *target) as address:
+        assert read_keys(f"http://{address}") == set(range(100))

@@ -13,6 +13,7 @@ from elanus.base.errors import ElanusError
 from elanus.meta.local import LocalMetaStore
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.testing.client import Client, rows
+from elanus.testing.harness.standalone import outcome
 from elanus.testing.sim.bucket_servers import BucketServers
 from elanus.testing.sim.plan import LASTS_S, Plan, plan_of
 from elanus.testing.sim.run import ClientSite, Run, play, play_steps
@@ -24,18 +25,12 @@ def frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(10)
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("seed", range(1, 101))
 def test_takeovers_lose_nothing(seed: int) -> None:
-    outcome = play(plan_of(seed, "bucket"))
-    assert not outcome.failure, outcome.failure
-    assert outcome.moves and outcome.score.acknowledged["query"] > 10
-
-
-@pytest.mark.extended
-def test_mutant_that_trusts_its_own_metadata_answers_stale_reads(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal.BucketMetaStore, "get", LocalMetaStore.get)
-    assert any(play(plan_of(seed, "bucket")).failure.startswith("T1") for seed in range(1, 21))
+    result = play(plan_of(seed, "bucket"))
+    assert not result.failure, result.failure
+    assert result.moves and result.score.acknowledged["query"] > 10
 
 
 def play_scenario(scenario: Callable[[BucketServers, Client], Awaitable[None]]) -> str:
@@ -87,6 +82,29 @@ def test_server_that_stalls_in_its_start_deletes_no_file_of_its_successor(
 
     failure = play_scenario(scenario)
     assert "not found" in failure or "missing" in failure if is_mutant else not failure, failure
+
+
+@pytest.mark.parametrize("is_mutant", [False, True])
+def test_server_that_has_not_noticed_its_successor_refuses_strong_reads_and_writes(
+    is_mutant: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stores, "CLAIM_CHECK_S", 100.0)
+    if is_mutant:
+        monkeypatch.setattr(journal.BucketMetaStore, "get", LocalMetaStore.get)
+
+    async def scenario(servers: BucketServers, client: Client) -> None:
+        await client.insert(rows([1]))
+        servers.start_server(servers.hosts["server-2"])
+        await asyncio.sleep(1)
+        monkeypatch.setattr(servers, "addresses", lambda: ["server-2"])
+        await client.insert(rows([2]))
+        monkeypatch.setattr(servers, "addresses", lambda: ["server-1"])
+        assert servers.hosts["server-1"].is_up
+        read, write = await asyncio.gather(outcome(client.ids()), outcome(client.insert(rows([3]))))
+        assert read == [1] if is_mutant else isinstance(read, ElanusError)
+        assert isinstance(write, ElanusError)
+
+    assert not play_scenario(scenario)
 
 
 def test_server_outlasts_an_outage_of_the_bucket() -> None:

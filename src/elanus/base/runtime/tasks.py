@@ -103,6 +103,9 @@ class TaskScope:
             coroutine.close()
             raise UnavailableError(f"{name}: this node no longer runs this work; retry the request")
         if len(self._jobs) >= self._sweep_at:
+            for job, ended in self._jobs:
+                if job.done():
+                    ended.close()  # as in `end`
             self._jobs = [one for one in self._jobs if not one[0].done()]
             self._sweep_at = 2 * len(self._jobs) + _JOBS_BEFORE_SWEEP
         job = self._tasks.spawn(self._run(coroutine), name=name)

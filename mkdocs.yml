@@ -74,6 +74,7 @@ nav:
           - guides/audit.md
           - guides/sizing.md
           - guides/quotas.md
+          - guides/bucket.md
           - guides/deployment.md
           - guides/kubernetes.md
           - guides/operate-cluster.md

@@ -57,7 +57,7 @@ def play_scenario(scenario: Callable[[BucketServers, Client], Awaitable[None]]) 
 def test_server_that_stalls_in_its_start_deletes_no_file_of_its_successor(
     is_mutant: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stores, "CLAIM_CHECK_S", 100.0)
+    monkeypatch.setattr(stores, "CLAIM_CHECK_S", 1000.0)
     if is_mutant:
         monkeypatch.setattr(stores, "FencedObjects", lambda bucket, _: bucket)
     start_collector = Collector.start
@@ -88,19 +88,24 @@ def test_server_that_stalls_in_its_start_deletes_no_file_of_its_successor(
 def test_server_that_has_not_noticed_its_successor_refuses_strong_reads_and_writes(
     is_mutant: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stores, "CLAIM_CHECK_S", 100.0)
+    monkeypatch.setattr(stores, "CLAIM_CHECK_S", 1000.0)
     if is_mutant:
         monkeypatch.setattr(journal.BucketMetaStore, "get", LocalMetaStore.get)
 
     async def scenario(servers: BucketServers, client: Client) -> None:
         await client.insert(rows([1]))
+        await asyncio.sleep(100)  # Background work would reveal the successor.
+        await client.upsert(rows([1]))
         servers.start_server(servers.hosts["server-2"])
         await asyncio.sleep(1)
         monkeypatch.setattr(servers, "addresses", lambda: ["server-2"])
         await client.insert(rows([2]))
         monkeypatch.setattr(servers, "addresses", lambda: ["server-1"])
         assert servers.hosts["server-1"].is_up
-        read, write = await asyncio.gather(outcome(client.ids()), outcome(client.insert(rows([3]))))
+        reading = asyncio.ensure_future(outcome(client.ids()))
+        await asyncio.sleep(0.1)
+        write = await outcome(client.insert(rows([3])))
+        read = await reading
         assert read == [1] if is_mutant else isinstance(read, ElanusError)
         assert isinstance(write, ElanusError)
 

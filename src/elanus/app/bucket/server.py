@@ -46,15 +46,18 @@ class BucketServer(SingleServer):
         """Take over the store at `storage.data`, recover and serve. Raises ForeignStoreError or ReplacedError."""
         _check_settings(settings)
         server = cls(settings)
+        await server._start()
+        return server
+
+    async def _start(self) -> None:
         try:
-            await server._host.unless_failed(server._open())
+            await self._host.unless_failed(self._open())
         except Exception:
-            await server._raise_if_replaced()
+            await self._raise_if_replaced()
             raise
         finally:
-            if not server.address:
-                await server._close()
-        return server
+            if not self.address:
+                await self._close()
 
     async def _open(self) -> None:
         host, runtime, settings = self._host, self.runtime, self._settings

@@ -219,3 +219,25 @@ def test_a_log_opens_over_a_slow_link(server: SlowS3) -> None:
         assert [bytes(record) async for _, record in log.read("p", ORIGIN)] == records
 
     play(server, scenario)
+
+
+@pytest.mark.usefixtures("small_parts")
+@pytest.mark.parametrize("cuts", [0, 3])
+def test_large_file_of_a_collection_is_uploaded_in_parts_and_never_overwritten(
+    server: SlowS3, cuts: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(remote, "CONCURRENT_PARTS_FROM_BYTES", MIB)
+    data, key = content(2 * MIB + 5), paths.vector(paths.segment_directory(1, "shard", 2, "token"), 100)
+
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
+        if cuts:
+            server.limit(cut_bytes=128 * KIB, cuts=cuts)
+        await store.put(key, [data[:7], b"", data[7:]])
+        assert any("partNumber=9" in request for request in server.requests)
+        assert not any(paths.SPILL_PREFIX in request for request in server.requests)
+        await store.put(key, data)
+        with pytest.raises(ObjectExistsError):
+            await store.put(key, data[::-1])
+        assert server.objects == {f"p/{key}": data}
+
+    play(server, scenario)

@@ -1,4 +1,7 @@
-"""Multipart uploads to S3, for large objects over unreliable links.
+"""Multipart uploads, which send a large object over several connections, and survive unreliable links.
+
+A collection's file is uploaded straight to its key, because that contains its writer's token: no other bytes compete
+for it. The rest of this text concerns all other keys.
 
 An interrupted request starts over, so on a flaky link a large put never finishes. In a multipart upload only the
 affected part starts over. But obstore completes a multipart upload unconditionally, although S3 supports a condition.
@@ -37,7 +40,8 @@ class CopiesUnsafeError(StorageError):
 class MultipartUploader:
     """Makes multipart uploads through `store`, an obstore store that retries each request itself."""
 
-    def __init__(self, runtime: Runtime, library: Any, store: Any) -> None:
+    def __init__(self, runtime: Runtime, library: Any, store: Any, parts_at_once: int = PARTS_AT_ONCE) -> None:
+        self._parts_at_once = parts_at_once
         self._runtime = runtime
         self._library = library
         self._store = store
@@ -51,9 +55,15 @@ class MultipartUploader:
         if not self._proven:
             await self._prove()
         passing = self._temporary_key()
-        how = {"use_multipart": True, "chunk_size": PART_BYTES, "max_concurrency": PARTS_AT_ONCE}
-        await self._library.put_async(self._store, passing, content, **how)
+        await self.upload(passing, content)
         return passing
+
+    async def upload(self, key: str, content: Sequence[memoryview]) -> None:
+        """Upload the concatenated buffers, replacing any object under the key. Raises obstore's errors."""
+        # obstore applies its limit only between two buffers.
+        parts = [view[start : start + PART_BYTES] for view in content for start in range(0, len(view), PART_BYTES)]
+        options = {"use_multipart": True, "chunk_size": PART_BYTES, "max_concurrency": self._parts_at_once}
+        await self._library.put_async(self._store, key, parts, **options)
 
     async def forget(self, *names: str) -> None:
         """Delete temporary keys. If that fails, garbage collection removes them when they expire."""

@@ -317,6 +317,11 @@ def token_of(key: str) -> str | None:
     return match[1] if match and not key.startswith(LOG_PREFIX) else None
 
 
+def is_collection_file(key: str) -> bool:
+    """Return whether the key is that of a shard's file with a writer's token, and so can have only one content."""
+    return shard_of(key) is not None and token_of(key) is not None
+
+
 def fencing_token_of(token: str) -> FencingToken | None:
     """Return the fencing token embedded in a writer token, if any."""
     match = _WRITER.fullmatch(token)

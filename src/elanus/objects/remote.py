@@ -3,7 +3,7 @@
 A put is a single conditional request (put-if-absent). If the reply is lost or says that the key exists, the stored
 object is compared with our bytes; a match means that an earlier attempt of ours succeeded. So puts are idempotent. A
 conflict with nothing stored comes from two concurrent puts and is retried. An interrupted large put is retried as a
-multipart upload if the store supports that safely (`multipart`).
+multipart upload if the store supports that safely, and a collection's large file starts as one (`multipart`).
 
 A read is resumable. If a request is interrupted or stalls, the next one asks for the remaining bytes, and the call
 continues as long as it makes progress.
@@ -19,6 +19,7 @@ most `REQUESTS_MAX` requests are in flight; the rest wait.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import timedelta
 from http import HTTPStatus
@@ -44,6 +45,7 @@ from elanus.objects.store import (
     check_readable_key,
     size_of,
 )
+from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
 
 T = TypeVar("T")
 
@@ -51,13 +53,15 @@ REQUESTS_MAX: Final = 128
 PUT_BYTES_MAX: Final = 5 * GIB
 """S3's size limit for a single request."""
 PARTS_FROM_BYTES: Final = 64 * MIB
-"""Smaller objects are never uploaded in parts."""
+"""A smaller put is not retried in parts."""
+CONCURRENT_PARTS_FROM_BYTES: Final = 2 * PART_BYTES
+"""A collection's file of this size is uploaded in concurrent parts."""
 READ_CHUNK_BYTES: Final = 32 * KIB
 """A read must receive this many bytes within one request timeout."""
 PACE_SPREAD: Final = 16
 """Ratio of a put's timeout on the slowest link to that on the fastest."""
 PUTS_SHARING: Final = 8
-"""Expected number of large concurrent puts (those of the WAL) that may share the link."""
+"""Expected number of large concurrent puts (those of the WAL) that may share the link. More get more time."""
 REQUEST_S_MAX: Final = 7 * 24 * 3600.0
 """obstore's own request timeout, set so high that our timeouts always fire first."""
 _COMPARE_BYTES: Final = 4 * MIB
@@ -157,7 +161,10 @@ class RemoteObjectStore:
         self._name = f"{location.scheme}://{location.bucket}"
         self._library, self._store = connect_library(location)
         self._location = location
-        self._sender: MultipartUploader | None = None
+        self._uploaders: dict[int, MultipartUploader] = {}
+        """By the number of concurrent parts."""
+        self._puts_in_flight = 0
+        self._uploads = TransferWindow()
         self._request_slots = asyncio.Semaphore(REQUESTS_MAX)
         self._pace = _MinimumThroughput(retry_timeout.bytes_per_s_min)
 
@@ -168,16 +175,21 @@ class RemoteObjectStore:
         if size > PUT_BYTES_MAX:
             raise StorageError(f"object {key} has {size} bytes; the limit for a remote store is {PUT_BYTES_MAX}")
         parts = list(buffers(data))
+        if size >= CONCURRENT_PARTS_FROM_BYTES and await self._try_concurrent_parts(key, parts, size):
+            return
         content = parts[0] if len(parts) == 1 else parts
 
         async def send() -> None:
             put = self._library.put_async(self._store, key, content, mode="create", use_multipart=False)
             began_s = self._runtime.clock.monotonic_s()
+            self._puts_in_flight += 1
             try:
-                await self._in_time(key, put, size)
+                await self._in_time(key, put, size * math.ceil(self._puts_in_flight / PUTS_SHARING))
             except _TimeOut:
                 self._pace.missed(began_s, self._runtime.clock.monotonic_s())
                 raise
+            finally:
+                self._puts_in_flight -= 1
             self._pace.arrived(size, self._runtime.clock.monotonic_s() - began_s)
 
         whole = self._with_fallback(send, lambda reply: reply.may_need_checksum, checksum_algorithm="SHA256")
@@ -212,6 +224,26 @@ class RemoteObjectStore:
                 raise StorageError(f"{self._name}: object {key} may or may not be stored: {failure}")
             await self._runtime.clock.sleep(pauses.next_s())
 
+    async def _try_concurrent_parts(self, key: str, parts: Sequence[memoryview], size: int) -> bool:
+        """Upload a collection's new file over several connections. On False, the conditional put must decide."""
+        if not paths.is_collection_file(key) or await self.stat(key) is not None:
+            return False
+        uploader = self._uploader(WINDOW_BYTES_MAX // PART_BYTES)
+        async with self._uploads.admit(size):
+            try:
+                await self._call(key, lambda: self._in_time(key, uploader.upload(key, parts), size))
+            except (StorageError, ObjectExistsError, ObjectNotFoundError):
+                return False  # For example, the bucket's policy demands a condition.
+        return True
+
+    def _uploader(self, parts_at_once: int) -> MultipartUploader:
+        if parts_at_once not in self._uploaders:
+            # The concurrent parts share the link.
+            part_s = self._timeouts.attempt_s + parts_at_once * PART_BYTES / self._timeouts.bytes_per_s_min
+            library, store = connect_library(self._location, repeats_after_s=part_s)
+            self._uploaders[parts_at_once] = MultipartUploader(self._runtime, library, store, parts_at_once)
+        return self._uploaders[parts_at_once]
+
     def _in_parts(self, key: str, parts: Sequence[memoryview], size: int) -> Callable[[], Awaitable[None]] | None:
         """Return a function that attempts a multipart upload, or None if the object must be sent whole.
 
@@ -223,19 +255,14 @@ class RemoteObjectStore:
 
         async def attempt() -> None:
             nonlocal passing
-            if self._sender is None:
-                # The concurrent parts share the link.
-                part_s = self._timeouts.attempt_s + PARTS_AT_ONCE * PART_BYTES / self._timeouts.bytes_per_s_min
-                self._sender = MultipartUploader(
-                    self._runtime, *connect_library(self._location, repeats_after_s=part_s)
-                )
-            passing = passing or await self._sender.send(parts)
+            uploader = self._uploader(PARTS_AT_ONCE)
+            passing = passing or await uploader.send(parts)
             try:
                 await self._in_time(key, self._library.copy_async(self._store, passing, key, overwrite=False), size)
             except self._library.exceptions.AlreadyExistsError:
-                await self._sender.forget(passing)
+                await uploader.forget(passing)
                 raise
-            await self._sender.forget(passing)
+            await uploader.forget(passing)
 
         return attempt
 
@@ -356,7 +383,7 @@ class RemoteObjectStore:
                 _, self._store = connect_library(location)
             except StoreRefusesError:
                 return False
-            self._location, self._sender = location, None
+            self._location, self._uploaders = location, {}
         return True
 
     async def _read(self, key: str, received: _ResumableRead) -> bytes:

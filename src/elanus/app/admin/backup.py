@@ -6,11 +6,9 @@ file that is there already is reused if its size is right, and a random sample o
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 import msgspec
@@ -21,7 +19,6 @@ from elanus.app.admin.store_migration import PrintLine
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.backup_manifest import (
     BackupManifest,
     backup_key,
@@ -29,15 +26,14 @@ from elanus.meta.backup_manifest import (
     decode_backup_manifest,
 )
 from elanus.model.segment import FileRef
-from elanus.nodes.protocols.backup import CHUNK_BYTES_MAX, BackupReceipt, Backups, ChunkRequest
+from elanus.nodes.protocols.backup import BackupReceipt, Backups, ChunkRequest
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
 from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import ObjectStore, list_sizes, stat_sizes
+from elanus.objects.transfers import TransferWindow
 
-LARGE_BYTES: Final = 64 * MIB
-"""Only one file above this size is held in memory at a time."""
 PROGRESS_EVERY_BYTES: Final = 256 * MIB
 VERIFIED_BYTES: Final = 256 * MIB
 """How much of the reused files a single backup verifies by default."""
@@ -221,15 +217,17 @@ class _Download:
         self._runtime = runtime
         self._server = server
         self._backup_point_id = moment_id
-        self._large = asyncio.Lock()
+        self._ranges = TransferWindow()
         self._copied_bytes = 0
 
     async def fetch(self, file: FileRef) -> list[bytes]:
         """Download and verify a file, and return its chunks."""
-        chunks: list[bytes] = []
-        for offset in range(0, file.size_bytes, CHUNK_BYTES_MAX):
-            request = ChunkRequest(moment_id=self._backup_point_id, key=file.key, offset=offset, length=CHUNK_BYTES_MAX)
-            chunks.append(await self._server.read_piece(request))
+
+        async def read(offset: int, length: int) -> bytes:
+            request = ChunkRequest(moment_id=self._backup_point_id, key=file.key, offset=offset, length=length)
+            return await self._server.read_piece(request)
+
+        chunks = await self._ranges.map_ranges(read, file.size_bytes)
         found = sum(map(len, chunks)), await self._runtime.compute.run_io(checksum, chunks)
         if found != (file.size_bytes, file.checksum):
             raise CorruptedError(f"{file.key} fails its checksum: the server's copy is damaged")
@@ -240,10 +238,9 @@ class _Download:
         total = self._copied_bytes + sum(file.size_bytes for file in files)
 
         async def bring(file: FileRef) -> None:
-            async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
-                await target.put(file.key, await self.fetch(file))
+            await target.put(file.key, await self.fetch(file))
             before, self._copied_bytes = self._copied_bytes, self._copied_bytes + file.size_bytes
             if before // PROGRESS_EVERY_BYTES != self._copied_bytes // PROGRESS_EVERY_BYTES:
                 print_line(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
 
-        await run_concurrently([partial(bring, file) for file in files])
+        await TransferWindow().map(bring, files, lambda file: file.size_bytes)

@@ -17,6 +17,7 @@ from elanus.app.embedded import address
 from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.thread_pools import ThreadPool
 from elanus.client.endpoint import Endpoint, TlsSettings
 from elanus.client.route_client import RouteClient
 from elanus.model.health import Condition
@@ -39,6 +40,7 @@ from elanus.wire.serving.backup_http import PREFIX, REFUSED
 T = TypeVar("T")
 
 RETRY_DEADLINE_S: Final = 60.0
+CALLS_AT_ONCE: Final = 16
 PAUSE_S: Final = 0.2
 PAUSE_S_MAX: Final = 2.0
 IDLE_S_MAX: Final = 900.0
@@ -92,6 +94,7 @@ class BackupClient:
         """`token` is `USER:PASSWORD`, or empty for a server without authentication."""
         self._runtime = runtime
         self._address = address
+        self._threads = ThreadPool("backup", CALLS_AT_ONCE)
         self._retry_deadline_s = retry_timeout_s
         self._routes = RouteClient(parse_endpoint(address, token), IDLE_S_MAX)
 
@@ -146,7 +149,7 @@ class BackupClient:
         end_s = clock.monotonic_s() + self._retry_deadline_s
         while True:
             try:
-                return msgspec.msgpack.decode(await self._runtime.compute.run_io(self._request, name, body), type=kind)
+                return msgspec.msgpack.decode(await self._threads.run(self._request, name, body), type=kind)
             except ElanusError as error:
                 if isinstance(error, NotOfferedError) and name in _OPTIONAL_CALLS:
                     raise
@@ -172,3 +175,4 @@ class BackupClient:
     def close(self) -> None:
         """Close the pooled connections."""
         self._routes.close()
+        self._threads.close()

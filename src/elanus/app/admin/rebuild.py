@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 import msgspec
 
@@ -52,7 +53,11 @@ from elanus.nodes.coordinator.metadata.catalog_checkpoints import checkpoint_key
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.objects.transfers import TransferWindow
 from elanus.wal.log import SharedLog
+
+CHANNELS_AT_ONCE: Final = 8
+"""Each channel has its own read-ahead (`wal.object_store.reader`)."""
 
 
 class DataLossError(CorruptedError):
@@ -115,10 +120,13 @@ async def rebuild_meta(
         raise TransferError(f"the cluster's log was on {stored.url}, not on {log_url}: pass it with --wal")
     names = await objects.list("")
     channels = {pchannel: ChannelHistory(log, pchannel, draft) for pchannel in draft.pchannels()}
-    for channel in channels.values():
+
+    async def read(channel: ChannelHistory) -> None:
         await channel.read()
         caveat = "" if channel.is_proven else "; this WAL cannot show whether a shard's newest manifests are missing"
         print_line(f"{channel.name}: {draft.records} records read so far{caveat}")
+
+    await TransferWindow(CHANNELS_AT_ONCE).map(read, list(channels.values()))
     shards = await RebuildPlanner(objects, names, draft, channels).plan()
     recovery_points = _recovery_points(shards, channels)
     for collection, timestamps in recovery_points.items():
@@ -129,10 +137,12 @@ async def rebuild_meta(
             f"nothing was rebuilt, because this would be lost:{losses}\n"
             "Put the missing objects back, restore a backup instead, or accept the loss with --allow-data-loss"
         )
-    for channel in channels.values():
-        await channel.fence()
-    for shard in shards:
+
+    async def add_pointer(shard: ShardPlan) -> None:
         await _add_pointer(runtime, objects, shard, channels[pchannel_of(shard.manifest.vchannel)], draft)
+
+    await TransferWindow(CHANNELS_AT_ONCE).map(ChannelHistory.fence, list(channels.values()))
+    await TransferWindow().map(add_pointer, shards)
     draft.raise_bounds(compose(runtime.clock.now_ms()), names)
     cluster_id = await _new_id(runtime, objects, old.cluster_id)
     await write_catalog(meta, objects, draft.values, cluster_id)

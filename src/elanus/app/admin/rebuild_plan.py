@@ -20,14 +20,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from functools import partial
 
 import msgspec
 
 from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.rebuild_channel import ChannelHistory
 from elanus.base.errors import CorruptedError
-from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.manifests import without_index_files
 from elanus.meta.records import (
     Collection,
@@ -48,6 +46,7 @@ from elanus.nodes.coordinator.metadata.ddl import without_partitions
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
 from elanus.objects.store import ObjectStore
+from elanus.objects.transfers import TransferWindow
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,7 +99,7 @@ class RebuildPlanner:
         await self._replay_ddl()
         collections = self._surviving_collections()
         candidates = {vchannel: _Candidates() for collection in collections for vchannel in collection.vchannels}
-        await run_concurrently([partial(self._read_manifests, *item) for item in candidates.items()])
+        await TransferWindow().map(lambda item: self._read_manifests(*item), list(candidates.items()))
         shards = [
             await self._plan_shard(collection, vchannel, candidates[vchannel])
             for collection in collections

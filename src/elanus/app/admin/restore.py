@@ -7,21 +7,22 @@ that never finishes. A standby, whose own object store contains the backup, link
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from elanus.app.admin.backup_location import Backup, BackupError
-from elanus.app.admin.store_migration import PrintLine
-from elanus.base.crc32 import crc32
+from elanus.app.admin.store_migration import PrintLine, is_intact
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
 from elanus.meta.records import Database
+from elanus.model.errors import BadParameterError
 from elanus.model.segment import FileRef
 from elanus.nodes.backup.restore_plan import CollectionRelocator, Name, count_needed_ids, renamed
 from elanus.nodes.protocols.backup import (
@@ -35,8 +36,9 @@ from elanus.nodes.protocols.backup import (
     RestoreRequest,
 )
 from elanus.nodes.protocols.transport import NotOfferedError
-from elanus.objects.checksums import checksum, read_verified
+from elanus.objects.checksums import checksum
 from elanus.objects.store import Content, ObjectStore, buffers
+from elanus.objects.transfers import TransferWindow
 
 PROGRESS_EVERY_BYTES: Final = 256 * MIB
 
@@ -148,51 +150,65 @@ class _Upload:
         self._restore_id = restore_id
         self._report = print_line
         self._sent_bytes = 0
+        self._ranges = TransferWindow()
+        self._files = TransferWindow()
+        """The server holds a file in memory while it joins the parts."""
         components = source_path.strip("/").split("/")
         self._directories = ["/".join(components[start:]) for start in range(len(components)) if components[start]]
         """Where the source may lie in the server's object store, whose root is not known here."""
 
     async def read(self, file: FileRef) -> bytes:
-        return await read_verified(self._runtime, self._source, file)
+        data = b"".join(await self._ranges.map_ranges(partial(self._source.get_range, file.key), file.size_bytes))
+        if (len(data), await self._runtime.compute.run_io(checksum, data)) != (file.size_bytes, file.checksum):
+            raise CorruptedError(f"{file.key} of the backup is damaged")
+        return data
 
     async def write(self, key: str, data: Content) -> FileRef:
         whole = b"".join(buffers(data))
-        file = FileRef(key, len(whole), await self._runtime.compute.run_io(checksum, whole))
-        chunks = [whole[at : at + CHUNK_BYTES_MAX] for at in range(0, len(whole), CHUNK_BYTES_MAX)]
-        parts = [await self._part(chunk) for chunk in chunks[:-1]]
-        return await self._file(file, parts, chunks[-1])
+
+        async def read(offset: int, length: int) -> bytes:
+            return whole[offset : offset + length]
+
+        return await self._send(FileRef(key, len(whole), await self._runtime.compute.run_io(checksum, whole)), read)
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
+        copy = msgspec.structs.replace(file, key=key)
         if await self._copy_on_server(file, key):
-            return msgspec.structs.replace(file, key=key)
-        parts: list[str] = []
-        state, data = 0, b""
-        for offset in range(0, file.size_bytes, CHUNK_BYTES_MAX):
-            if data:
-                parts.append(await self._part(data))
-            data = await self._source.get_range(file.key, offset, CHUNK_BYTES_MAX)
-            state = await self._runtime.compute.run_io(crc32, data, state)
-        if state != file.checksum:
-            raise CorruptedError(f"{file.key} of the backup is damaged")
-        return await self._file(msgspec.structs.replace(file, key=key), parts, data)
+            return copy
+        try:
+            return await self._send(copy, partial(self._source.get_range, file.key))
+        except BadParameterError as error:  # The server verifies the checksum.
+            if await is_intact(self._runtime, self._source, file):
+                raise
+            raise CorruptedError(f"{file.key} of the backup is damaged") from error
 
     async def _copy_on_server(self, file: FileRef, key: str) -> bool:
         """Ask the server to copy the file. After its first refusal, all files are uploaded."""
         with suppress(NotOfferedError):
             for directory in self._directories:
                 request = FileCopy(restore_id=self._restore_id, directory=directory, source=file, key=key)
-                if await self._server.copy_file(request):
+                async with self._files.admit(file.size_bytes):
+                    is_copied = await self._server.copy_file(request)
+                if is_copied:
                     self._directories = [directory]
                     return True
         self._directories = []
         return False
 
-    async def _part(self, data: bytes) -> str:
-        return await self._server.write_part(NewPart(restore_id=self._restore_id, data=data))
+    async def _send(self, file: FileRef, read: Callable[[int, int], Awaitable[bytes]]) -> FileRef:
+        """Upload a file, of which `read` returns the range with an offset and a length."""
 
-    async def _file(self, file: FileRef, parts: Sequence[str], data: bytes) -> FileRef:
-        request = NewFile(restore_id=self._restore_id, file=file, parts=tuple(parts), data=data)
-        await self._server.write_file(request)
+        async def send_part(offset: int, length: int) -> str:
+            return await self._server.write_part(NewPart(restore_id=self._restore_id, data=await read(offset, length)))
+
+        async with self._files.admit(file.size_bytes):
+            if file.size_bytes <= CHUNK_BYTES_MAX:  # Parts would pass through the server's object store.
+                data = b"".join(await self._ranges.map_ranges(read, file.size_bytes))
+                request = NewFile(restore_id=self._restore_id, file=file, data=data)
+            else:
+                parts = await self._ranges.map_ranges(send_part, file.size_bytes)
+                request = NewFile(restore_id=self._restore_id, file=file, parts=tuple(parts))
+            await self._server.write_file(request)
         before, self._sent_bytes = self._sent_bytes, self._sent_bytes + file.size_bytes
         if before // PROGRESS_EVERY_BYTES != self._sent_bytes // PROGRESS_EVERY_BYTES:
             self._report(f"{self._sent_bytes // MIB} MiB sent")

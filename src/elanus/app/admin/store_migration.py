@@ -17,7 +17,6 @@ If interrupted, the same command resumes and skips files that are already comple
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -62,10 +61,11 @@ from elanus.model.timestamp import compose
 from elanus.objects import paths
 from elanus.objects.checksums import READ_BYTES, map_verified, read_verified
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.objects.transfers import TransferWindow
 from elanus.wal.log import Confirm, Log, SharedLog
 from elanus.wal.records import decode_record
 
-FILES_AT_ONCE: Final = 4
+PROGRESS_EVERY_FILES: Final = 4
 RECORDS_PER_TRANSACTION: Final = 16
 """Catalog records are small, but a schema may take up to 64 KiB."""
 TERMS_AHEAD: Final = 1
@@ -242,12 +242,17 @@ async def _copy_all(
     runtime: Runtime, source: Stores, target: Stores, files: Sequence[FileRef], print_line: PrintLine
 ) -> int:
     """Copy the missing files and return how many were copied."""
-    copied = 0
-    for start in range(0, len(files), FILES_AT_ONCE):
-        some = files[start : start + FILES_AT_ONCE]
-        copied += sum(await asyncio.gather(*(_copy(runtime, source.objects, target.objects, file) for file in some)))
-        print_line(f"{min(len(files), start + FILES_AT_ONCE)} of {len(files)} files")
-    return copied
+    done_count = 0
+
+    async def copy(file: FileRef) -> bool:
+        nonlocal done_count
+        is_copied = await _copy(runtime, source.objects, target.objects, file)
+        done_count += 1
+        if done_count % PROGRESS_EVERY_FILES == 0 or done_count == len(files):
+            print_line(f"{done_count} of {len(files)} files")
+        return is_copied
+
+    return sum(await TransferWindow().map(copy, files, lambda file: file.size_bytes))
 
 
 async def _copy(runtime: Runtime, source: ObjectStore, target: ObjectStore, file: FileRef) -> bool:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -13,7 +12,6 @@ import msgspec
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.backup_manifest import (
     BACKUP_ENDING,
     BACKUPS_PREFIX,
@@ -26,9 +24,10 @@ from elanus.model.segment import FileRef
 from elanus.objects.checksums import map_verified
 from elanus.objects.export_locations import ExportLocation
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore, is_key
+from elanus.objects.transfers import (
+    window_for,
+)
 
-LARGE_BYTES: Final = 64 * MIB
-"""Larger files are copied one at a time, because a remote store holds them in memory."""
 DESCRIPTION_BYTES_MAX: Final = 64 * MIB
 
 
@@ -57,23 +56,21 @@ class Export:
         self._runtime = runtime
         self._objects = objects
         self._location = location
-        self._large = asyncio.Lock()
 
     async def copy(self, point: BackupManifest, key: str, copied: Callable[[], None]) -> None:
         """Run the export, calling `copied` after each file. Raises BadParameterError if other files use its keys."""
         try:
-            await run_concurrently([partial(self._bring, file, copied) for file in point.files.values()])
+            window, files = window_for(self._runtime, self._objects), list(point.files.values())
+            await window.map(partial(self._bring, copied=copied), files, lambda file: file.size_bytes)
             await self._location.objects.put(self._location.directory + key, encode_backup_manifest(point))
         except ObjectExistsError as error:
             raise BadParameterError(f"{error.message}: export to a location that contains nothing else") from error
 
     async def _bring(self, file: FileRef, copied: Callable[[], None]) -> None:
         target = self._location.at(file)
-        async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
-            there = await self._location.objects.stat(target.key)
-            if there is None or there.size_bytes != file.size_bytes:
-                data = await map_verified(self._runtime, self._objects, file)
-                await self._location.objects.put(target.key, data)
+        stored = await self._location.objects.stat(target.key)
+        if stored is None or stored.size_bytes != file.size_bytes:
+            await self._location.objects.put(target.key, await map_verified(self._runtime, self._objects, file))
         copied()
 
 

@@ -26,7 +26,8 @@ from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.protocols.health import CollectionCheck
 from elanus.objects import paths
 from elanus.objects.checksums import checksum, map_verified
-from elanus.objects.store import CopyingStore, ObjectNotFoundError, ObjectStore, is_key, size_of
+from elanus.objects.store import CopyingStore, ObjectNotFoundError, ObjectStore, delete_all, is_key, size_of
+from elanus.objects.transfers import TransferWindow
 
 PART_MS: Final = 3_600_000
 """Lifetime of an uploaded part that has not yet been assembled into a file."""
@@ -94,8 +95,7 @@ class StoredFiles:
         there = await self._objects.stat(file.key)
         if there is None or there.size_bytes != file.size_bytes:
             await self._put(request)
-        for part in request.parts:
-            await self._objects.delete(part)
+        await delete_all(self._objects, request.parts)
 
     async def copy_file(self, request: FileCopy) -> bool:
         await self._check_destination(request.restore_id, request.key)
@@ -118,7 +118,7 @@ class StoredFiles:
     async def _put(self, request: NewFile) -> None:
         file = request.file
         try:
-            content = [*[await self._objects.map(part) for part in request.parts], memoryview(request.data)]
+            content = [*await TransferWindow().map(self._objects.map, request.parts), memoryview(request.data)]
         except ObjectNotFoundError as error:
             raise BadParameterError(f"{file.key}: send its parts again: {error.message}") from error
         found = size_of(content), await self._runtime.compute.run_io(checksum, content)

@@ -335,6 +335,24 @@ def test_zone_label_reaches_the_servers(monkeypatch: pytest.MonkeyPatch) -> None
         assert settings_of(container).cluster.labels == f"zone=$({zone['name']}){labels}"
 
 
+def test_rollouts_and_autoscalers_allow_for_a_whole_handover() -> None:
+    values = {"handoverSeconds": 900, "minReadySeconds": 20, "roles": {"query": {"autoscaling": {"enabled": True}}}}
+    documents = render(SHARED | values)
+    (scaler,) = of_kind(documents, "HorizontalPodAutoscaler")
+    assert scaler["spec"]["behavior"]["scaleDown"]["policies"][0]["periodSeconds"] >= 960
+    for spec in (deployment["spec"] for deployment in of_kind(documents, "Deployment")):
+        pod = spec["template"]
+        assert spec["minReadySeconds"] == 20
+        assert spec["progressDeadlineSeconds"] > 20 + pod["spec"]["terminationGracePeriodSeconds"]
+        evictable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
+        assert evictable.split(",") == [volume["name"] for volume in pod["spec"]["volumes"] if "emptyDir" in volume]
+
+
+def test_resized_memory_restarts_the_server() -> None:
+    (container,) = pods(render(SHARED))[0]["containers"]
+    assert container["resizePolicy"] == [{"resourceName": "memory", "restartPolicy": "RestartContainer"}]
+
+
 def test_autoscalers_use_metrics_that_exist() -> None:
     scales = {"autoscaling": {"enabled": True}}
     documents = render(SHARED | {"roles": dict.fromkeys(("query", "data"), scales)})

@@ -35,7 +35,7 @@ from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.storage import SegmentDestination, open_segment, write_segment
-from elanus.segment.memory_estimate import footprint
+from elanus.segment.memory_estimate import VECTORS_ON_DISK, footprint
 from elanus.segment.sealed import SealedSegment
 
 ROWS, DIMENSION, BITS, SPACE, ENTRIES = 30_000, 128, 4096, 5000, 60
@@ -163,6 +163,8 @@ async def load_and_search(
         segment.column(field_id)
     for start in range(0, len(queries), 8):
         index.search(queries[start : start + 8], 10, None, kind.thorough)
+    if file.resolved_type in VECTORS_ON_DISK:
+        return segment, index
     # Candidates are rescored from the column, unless the index is exact.
     exact = index if isinstance(index, ExactIndex) else None
     params = {} if exact is None else kind.thorough

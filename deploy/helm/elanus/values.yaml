@@ -31,6 +31,8 @@ cacheBytesMax: 16000000000
 terminationGraceSeconds: 60
 # How much longer a streaming or query pod may stay. It does so only while other pods are loading its data.
 handoverSeconds: 1800
+# A further pause of a rollout, between a new pod becoming ready and the next old one terminating.
+minReadySeconds: 0
 # How long a terminating proxy still accepts connections, while Kubernetes and load balancers remove its address.
 # It is part of `terminationGraceSeconds`.
 drainSeconds: 10

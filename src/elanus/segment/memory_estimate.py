@@ -13,6 +13,8 @@ from elanus.model.segment import SegmentEntry
 
 DECODED_RATIO: Final = 2
 """Assumed ratio of decoded size to file size for entries that do not record `scalar_bytes`."""
+VECTORS_ON_DISK: Final = frozenset({"DISKANN", "IVF_RABITQ"})
+"""Index types for more vectors than memory. A search reads only its candidates' raw vectors, so these do not count."""
 
 
 def footprint(entry: SegmentEntry) -> int:
@@ -20,6 +22,8 @@ def footprint(entry: SegmentEntry) -> int:
     scalars = entry.scalar_bytes or DECODED_RATIO * entry.scalars.size_bytes
     readable = [one for one in entry.indexes if is_readable(one)]
     indexes = sum(resident_bytes(one.resolved_type, one.file.size_bytes, one.params) for one in readable)
-    alone = {one.field_id for one in readable if answers_alone(one.resolved_type)}
+    alone = {
+        one.field_id for one in readable if answers_alone(one.resolved_type) or one.resolved_type in VECTORS_ON_DISK
+    }
     vectors = sum(file.size_bytes for field_id, file in entry.vectors.items() if field_id not in alone)
     return scalars + vectors + indexes

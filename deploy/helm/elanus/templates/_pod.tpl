@@ -90,7 +90,12 @@ metadata:
   labels:
     {{- merge (fromYaml $selector) $values.podLabels | toYaml | nindent 4 }}
   annotations:
-    {{- merge (dict) $values.podAnnotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9091") | toYaml | nindent 4 }}
+    {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9091" }}
+    {{- /* Otherwise the cache keeps the cluster autoscaler from freeing a machine. A standalone pod has no stand-in. */}}
+    {{- if not $standalone }}
+    {{- $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "cache" }}
+    {{- end }}
+    {{- merge (dict) $values.podAnnotations $annotations | toYaml | nindent 4 }}
 spec:
   {{- include "elanus.podBasics" $root | nindent 2 }}
   terminationGracePeriodSeconds: {{ add $values.terminationGraceSeconds $handoverSeconds }}
@@ -189,6 +194,11 @@ spec:
         {{- with get $values.probes $probe }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+      {{- end }}
+      {{- /* A server reads its memory budget when it starts. Resizing in place is on by default from 1.33. */}}
+      {{- if semverCompare ">=1.33.0-0" $root.Capabilities.KubeVersion.Version }}
+      resizePolicy:
+        - {resourceName: memory, restartPolicy: RestartContainer}
       {{- end }}
       resources:
         {{- include "elanus.resources" (list $root (index . 2)) | nindent 8 }}

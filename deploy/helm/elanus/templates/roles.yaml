@@ -3,6 +3,7 @@
 {{- $name := printf "%s-%s" $.Release.Name $role }}
 {{- $selector := include "elanus.selector" (list $ $role) }}
 {{- $scales := ($spec.autoscaling).enabled }}
+{{- $stopSeconds := has $role (list "streaming" "query") | ternary (int $.Values.handoverSeconds) 0 | add $.Values.terminationGraceSeconds }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -17,7 +18,10 @@ spec:
   selector:
     matchLabels:
       {{- $selector | nindent 6 }}
-  # A pod terminates only once its replacement is ready, so there is always one to hand over to.
+  minReadySeconds: {{ int $.Values.minReadySeconds }}
+  progressDeadlineSeconds: {{ add 600 $stopSeconds $.Values.minReadySeconds }}
+  # A pod terminates only once its replacement is ready, so there is always one to hand over to. A new streaming or
+  # query pod is not ready until the previous handover has ended.
   strategy:
     type: RollingUpdate
     rollingUpdate:
@@ -57,11 +61,11 @@ spec:
     {{- with $spec.autoscaling.jobsPerPod }}
     {{- include "elanus.perPodMetric" (list $ "elanus_jobs" .) | nindent 4 }}
     {{- end }}
-  # One pod at a time, so that each has handed over its work before the next terminates.
+  # One pod at a time, so that each has handed over its work before the next terminates. 1800 is the API's limit.
   behavior:
     scaleDown:
       policies:
-        - {type: Pods, value: 1, periodSeconds: {{ min 1800 (mul 2 $.Values.terminationGraceSeconds) }}}
+        - {type: Pods, value: 1, periodSeconds: {{ min 1800 (add $stopSeconds $.Values.terminationGraceSeconds) }}}
 {{- end }}
 {{- if and $.Values.disruptionBudgets (or $scales (gt (int $spec.replicas) 1)) }}
 ---

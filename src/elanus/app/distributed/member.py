@@ -60,6 +60,8 @@ class ClusterProcess:
         self.coordinator: CoordinatorRole | None = None
         self.handover_steps = 0
         """How often `drain` has seen the handover make progress."""
+        self.awaits_handover = False
+        """Whether this node is new, and a draining node of its role has held work ever since. See `_await_handover`."""
         self._is_leaving = False
         self._labels = dict(pair.split("=") for pair in context.settings.cluster.labels.split(",") if pair)
         self.membership = Membership(context.runtime, context.meta, transport)
@@ -92,7 +94,31 @@ class ClusterProcess:
         await process._announce()
         if process.proxy is not None:
             roles.start_policy_refresh(process.proxy, process.node_id)
+        if role_name in ("streaming", "query") and process._has_draining_peer():
+            process.awaits_handover = True
+            roles.context.runtime.tasks.spawn(process._await_handover(), name="wait for a handover")
         return process
+
+    async def _await_handover(self) -> None:
+        """Clear `awaits_handover` once no draining node of this role holds work, or after `cluster.handover_s_max`.
+
+        This node takes work meanwhile, but is not ready. A rollout stops the next old node when a new one is ready, and
+        would otherwise drain them all at once, onto the first few new ones.
+        """
+        clock, coordinator = self._context.runtime.clock, self._active(0.0)
+        deadline_s = clock.monotonic_s() + self._context.settings.cluster.handover_s_max
+        while self._has_draining_peer() and clock.monotonic_s() < deadline_s:
+            with suppress(ElanusError):  # Without a coordinator, no handover can finish.
+                nodes = (await coordinator.balance_report()).nodes
+                draining = [node for node in nodes if node.is_draining and node.role == self.role_name]
+                if not any(node.segments or node.owned_channels for node in draining):
+                    break
+            await clock.sleep(PROGRESS_POLL_S)
+        self.awaits_handover = False
+
+    def _has_draining_peer(self) -> bool:
+        records = self.membership.peers.records.values()
+        return any(record.draining and record.role == self.role_name for record in records)
 
     async def _stay_agreed(self) -> None:
         """Recheck `access.enabled` on every membership change; a SettingsError ends the process.

@@ -52,7 +52,7 @@ class Node:
         self.metrics_port = -1
         self._settings = settings
         self._metrics_slot = metrics_slot
-        self._host = Host(settings, fault=self.fault, identify=self._identify)
+        self._host = Host(settings, fault=self._serving_fault, identify=self._identify)
         self._started_s = self._host.runtime.clock.monotonic_s()
         self._wait = StartWait(self._host.runtime, self._host.events, settings.cluster.start_wait_s)
         self._leaving = False
@@ -177,6 +177,12 @@ class Node:
         return ProcessIdentity("cluster", self._node_id, (self.role_name,), directory, address, is_open, self._cache)
 
     def fault(self) -> str:
+        """Return why the process is not ready, or an empty string."""
+        if self._node_id and self.process.awaits_handover:
+            return self._serving_fault() or f"waiting until a draining {self.role_name} node has handed over"
+        return self._serving_fault()
+
+    def _serving_fault(self) -> str:
         """Return why the process cannot serve, or an empty string."""
         return self._host.failure() or ("leaving" if self._leaving else "")
 
@@ -224,7 +230,7 @@ class Node:
             cpu_s=cpu_seconds(),
             client_address=identity.client_address,
             metrics_port=self.metrics_port,
-            fault=self.fault(),
+            fault=self._serving_fault(),
             certificates=self._host.certificates,
             lets_everybody_in=identity.is_open,
         )

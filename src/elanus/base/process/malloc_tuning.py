@@ -14,6 +14,8 @@ from elanus.base.platform import SYSTEM
 from elanus.base.platform.cgroups import cgroup_files
 
 _LIMITS: Final = {"": "/sys/fs/cgroup/{}/memory.max", "memory": "/sys/fs/cgroup/memory/{}/memory.limit_in_bytes"}
+_SOFT_LIMITS: Final = {"": "/sys/fs/cgroup/{}/memory.high"}
+"""Above this, the kernel throttles a process instead of killing it. systemd sets it as `MemoryHigh`."""
 ARENAS: Final = 2
 LARGE_BYTES: Final = 4 * MIB
 """Blocks of at least this size get their own mmap and are returned to the OS when freed."""
@@ -21,7 +23,7 @@ LARGE_BYTES: Final = 4 * MIB
 
 @cache
 def _limit_files() -> tuple[Path, ...]:
-    return cgroup_files(_LIMITS)
+    return cgroup_files(_LIMITS) + cgroup_files(_SOFT_LIMITS)
 
 
 def machine_memory_bytes() -> int:

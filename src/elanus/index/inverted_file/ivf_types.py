@@ -155,6 +155,10 @@ class IvfRabitq(IvfType):
     def code_bytes(self, dimension: int, params: Mapping[str, Setting]) -> int:
         return dimension // 8 + FACTOR_BYTES
 
+    def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
+        """Count the mapped file and a copy of it, since faiss cannot search these lists in place."""
+        return 2 * file_bytes
+
     def empty(self, lists: IvfSpec) -> Any:
         """Create a random rotation followed by lists of binary codes."""
         faiss = library()

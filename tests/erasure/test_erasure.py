@@ -322,6 +322,35 @@ def test_snapshots_and_forks_are_named_and_untouched() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("on_request", [False, True])
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_dropped_collection_leaves_only_what_its_snapshot_holds(has_snapshot: bool, on_request: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=FIELDS)
+        await client.create()
+        await client.insert(LIVE)
+        if has_snapshot:
+            await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="kept"))
+        await client.insert([MARKED])
+        await client.flush()
+        await client.drop()
+        if on_request:
+            assert (await erase(client)).snapshots == ("kept",) * has_snapshot
+        else:
+            await world.sleep(DEADLINE_S)
+        assert await marked_files(world) == []
+        if has_snapshot:
+            await world.crash(power_seed=3)
+            await world.proxy.restore_snapshot(RestoreSnapshotRequest(collection="c", name="kept", new_name="back"))
+            await world.sleep(5)
+            await world.proxy.drop_snapshot(SnapshotRequest(collection="c", name="kept"))
+            assert (await erase(client)).forks == ("back",)
+            await check_erased(Client(world, "back", FIELDS))
+
+    play(scenario, Options(**({} if on_request else SHORT)))
+
+
 def test_requests_without_a_collection_or_an_erasure_are_refused() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -406,6 +406,10 @@ class DroppedCollection(CatalogRecord, frozen=True, kw_only=True):
     """Tombstone of a fully dropped collection. Any file that still appears in its directory is garbage."""
 
     collection_id: int
+    database_id: int = 0
+    name: str = ""
+    """The name by which it can still be erased."""
+    origin_id: int = 0
 
     @property
     def key(self) -> str:

@@ -204,7 +204,7 @@ async def _named_files(runtime: Runtime, source: Stores) -> list[FileRef]:
     found: dict[str, FileRef] = {}
     for stored in await fetch_all(source.meta, ShardPointer, SHARDS):
         for file in (stored.record.file, stored.record.previous):
-            if file is None:
+            if file is None or stored.record.dropped:
                 continue
             manifest = decode(Manifest, await read_verified(runtime, source.objects, file), file.key)
             found.update((one.key, one) for one in (file, *manifest.files))

@@ -15,7 +15,7 @@ ERASE: Final = (
 
 def add(commands: Any) -> None:
     command = commands.add_parser("erase", help="remove deleted rows from all files now", description=ERASE)
-    command.add_argument("collection", metavar="COLLECTION", help="the collection")
+    command.add_argument("collection", metavar="COLLECTION", help="an existing or dropped collection")
     command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_store(command)
     command.set_defaults(action=lambda args: import_module("elanus.app.commands.erase").run(args))

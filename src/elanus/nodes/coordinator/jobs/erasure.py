@@ -6,7 +6,8 @@ steps that the deadline would bring, and waits for each. They are idempotent, so
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -32,7 +33,11 @@ POLL_S_MAX: Final = 1.0
 ORPHANS_SHOWN_MAX: Final = 100
 
 
-class ErasureJob:
+Step = Callable[[], Awaitable[str]]
+"""Returns what it waits for, or an empty string when it is done."""
+
+
+class ErasureJob(ABC):
     """One collection's erasure under one leader. `error` is set if it has failed for good."""
 
     def __init__(self, leader: Leader, collection_id: int, point: ErasurePoint) -> None:
@@ -42,32 +47,18 @@ class ErasureJob:
         self.error: ElanusError | None = None
         self.is_superseded = False
         """Set to end the job, because that of a later request covers its rows."""
-        self._collection_id = collection_id
-        self._flushed_files: list[str] = []
-        """What flushes had written when the job began."""
-        self._flushed_through: dict[str, Position] = {}
-        self._clean_versions: dict[str, int] = {}
-        """By shard, the version of a manifest that references nothing to erase."""
+        self.collection_id = collection_id
         self._backup_ids: set[int] | None = None
         self._purged_node_ids: set[int] = set()
 
-    @property
-    def _collection(self) -> Collection:
-        """Raises CollectionNotFoundError after a drop, and QuarantinedError."""
-        self.leader.quarantine.check(self._collection_id)
-        return self.leader.catalog.collection(CollectionRequest(collection_id=self._collection_id)).record
+    @abstractmethod
+    def _steps(self) -> Sequence[tuple[ErasureStage, Step]]:
+        """Return the steps in their order, each with its stage."""
 
     async def run(self) -> None:
         events = self.leader.context.events
-        steps = (
-            (ErasureStage.WAL, self._roll_wals),
-            (ErasureStage.SEGMENTS, self._check_segments),
-            (ErasureStage.FILES, self._release_files),
-            (ErasureStage.FILES, self._check_files),
-            (ErasureStage.CACHES, self._purge_caches),
-        )
         try:
-            for stage, step in steps:
+            for stage, step in self._steps():
                 self._update(stage=stage, waiting_for="")
                 await self._repeat(step)
                 if self.is_superseded:
@@ -76,20 +67,20 @@ class ErasureJob:
             if error.action is Action.FENCED:
                 raise
             self.error = error
-            events.warning("erasure.failed", collection=self._collection_id, error=error.message)
+            events.warning("erasure.failed", collection=self.collection_id, error=error.message)
         else:
             self._update(stage=ErasureStage.DONE, waiting_for="")
-            events.info("erasure.finished", collection=self._collection_id, as_of=self.state.as_of)
+            events.info("erasure.finished", collection=self.collection_id, as_of=self.state.as_of)
 
     def _update(self, **changes: Any) -> None:
         self.state = replace(self.state, **changes)
 
-    async def _repeat(self, step: Callable[[], Awaitable[str]]) -> None:
+    async def _repeat(self, step: Step) -> None:
         """Repeat a step for as long as it returns what it waits for, or raises a transient error."""
         backoff = Backoff(None, POLL_S, POLL_S_MAX)
         while not self.is_superseded:
             try:
-                with isolate_errors(self.leader.tasks, f"erasure of collection {self._collection_id}"):
+                with isolate_errors(self.leader.tasks, f"erasure of collection {self.collection_id}"):
                     waiting_for = await step()
             except ElanusError as error:
                 if error.action not in TRANSIENT_ACTIONS:
@@ -99,6 +90,84 @@ class ErasureJob:
                 return
             self._update(waiting_for=waiting_for)
             await self.leader.context.runtime.clock.sleep(backoff.next_s())
+
+    async def _await_backups(self) -> str:
+        """Wait for the backups that pin files now; later ones cannot reference an erased row."""
+        running = await self.leader.pins.running_backups()
+        self._backup_ids = running if self._backup_ids is None else self._backup_ids & running
+        if self._backup_ids:
+            return "the end of a backup or restore"
+        await self.leader.pins.delete_used_plans()
+        return ""
+
+    async def _purge_caches(self) -> str:
+        for node_id, process in sorted(self.leader.peers.monitors.items()):
+            if node_id not in self._purged_node_ids:
+                await process.purge_own_cache()
+                self._purged_node_ids.add(node_id)
+        return ""
+
+
+class DropErasureJob(ErasureJob):
+    """Erases the dropped collections of one name. Their channels are no longer known, so it rolls all."""
+
+    def __init__(self, leader: Leader, collection_ids: Sequence[int]) -> None:
+        super().__init__(leader, max(collection_ids), ErasurePoint(0, leader.context.runtime.clock.now_ms()))
+        self._collection_ids = collection_ids
+
+    def _steps(self) -> Sequence[tuple[ErasureStage, Step]]:
+        return (
+            (ErasureStage.WAL, self._roll_wals),
+            (ErasureStage.FILES, self._await_backups),
+            (ErasureStage.FILES, self._check_files),
+            (ErasureStage.CACHES, self._purge_caches),
+        )
+
+    async def _roll_wals(self) -> str:
+        for pchannel in self.leader.pchannels:
+            await self.leader.channels.call_owner(pchannel, partial(_roll_wal, pchannel))
+        return ""
+
+    async def _check_files(self) -> str:
+        leader = self.leader
+        for collection_id in self._collection_ids:
+            await leader.reconcile(collection_id)
+            keys = await leader.context.objects.list(paths.collection_prefix(collection_id))
+            stored = leader.catalog.collections.get(collection_id)
+            pinned = set() if stored is None else leader.collector.pinned_files(stored.record)
+            if not pinned.issuperset(keys):
+                if stored is None:
+                    await leader.collector.collect_dropped()
+                return leader.load_failure(collection_id) or "garbage collection"
+        return ""
+
+
+class RowErasureJob(ErasureJob):
+    """Erases the dead rows of an existing collection."""
+
+    def __init__(self, leader: Leader, collection_id: int, point: ErasurePoint) -> None:
+        super().__init__(leader, collection_id, point)
+        self._flushed_files: list[str] = []
+        """What flushes had written when the job began."""
+        self._flushed_through: dict[str, Position] = {}
+        self._clean_versions: dict[str, int] = {}
+        """By shard, the version of a manifest that references nothing to erase."""
+
+    def _steps(self) -> Sequence[tuple[ErasureStage, Step]]:
+        return (
+            (ErasureStage.WAL, self._roll_wals),
+            (ErasureStage.SEGMENTS, self._check_segments),
+            (ErasureStage.FILES, self._await_backups),
+            (ErasureStage.FILES, self._release_files),
+            (ErasureStage.FILES, self._check_files),
+            (ErasureStage.CACHES, self._purge_caches),
+        )
+
+    @property
+    def _collection(self) -> Collection:
+        """Raises CollectionNotFoundError after a drop, and QuarantinedError."""
+        self.leader.quarantine.check(self.collection_id)
+        return self.leader.catalog.collection(CollectionRequest(collection_id=self.collection_id)).record
 
     async def _manifests(self) -> list[Manifest]:
         manifests = []
@@ -110,7 +179,7 @@ class ErasureJob:
         return manifests
 
     async def _list_files(self) -> list[str]:
-        return await self.leader.context.objects.list(paths.collection_prefix(self._collection_id))
+        return await self.leader.context.objects.list(paths.collection_prefix(self.collection_id))
 
     async def _roll_wals(self) -> str:
         self._flushed_through = {manifest.vchannel: manifest.flushed_through for manifest in await self._manifests()}
@@ -129,7 +198,7 @@ class ErasureJob:
             output_ids = [field.field_id for field in collection.schema.fields if field.is_function_output]
             if any(entry.lacks_output(field_id) for entry in entries for field_id in output_ids):
                 return "the backfill of a function"
-            failure = background.merge_failure(self._collection_id)
+            failure = background.merge_failure(self.collection_id)
             return f"a retry: {failure}" if failure else "the rewrite of segments"
         for manifest in manifests:
             if any(file.after < self._flushed_through[manifest.vchannel] for file in manifest.deletes):
@@ -141,11 +210,6 @@ class ErasureJob:
 
     async def _release_files(self) -> str:
         collector = self.leader.collector
-        running = await self.leader.pins.running_backups()
-        self._backup_ids = running if self._backup_ids is None else self._backup_ids & running
-        if self._backup_ids:
-            return "the end of a backup or restore"
-        await self.leader.pins.delete_used_plans()
         for vchannel, version in self._clean_versions.items():
             await collector.supersede(vchannel, version)
         collector.schedule_scan(self._clean_versions)
@@ -153,21 +217,14 @@ class ErasureJob:
 
     async def _check_files(self) -> str:
         collector, vchannels = self.leader.collector, self._collection.vchannels
-        await self.leader.reconcile(self._collection_id)
+        await self.leader.reconcile(self.collection_id)
         if not all(collector.has_collected(vchannel, self._clean_versions[vchannel] + 1) for vchannel in vchannels):
-            return self.leader.load_failure(self._collection_id) or "reads that use the replaced segments"
+            return self.leader.load_failure(self.collection_id) or "reads that use the replaced segments"
         orphans = set(self._flushed_files)
         for vchannel in vchannels:
             orphans = collector.unknown_files(vchannel, orphans)
         orphans.intersection_update(await self._list_files())
         self._update(orphaned_files=tuple(sorted(orphans)[:ORPHANS_SHOWN_MAX]))
-        return ""
-
-    async def _purge_caches(self) -> str:
-        for node_id, process in sorted(self.leader.peers.monitors.items()):
-            if node_id not in self._purged_node_ids:
-                await process.purge_own_cache()
-                self._purged_node_ids.add(node_id)
         return ""
 
 

@@ -90,6 +90,16 @@ def files_of(manifest: Manifest) -> set[str]:
     return {file.key for file in manifest.files}
 
 
+def tombstone_of(collection: Collection) -> DroppedCollection:
+    """Return what remains of a collection's record after its drop."""
+    return DroppedCollection(
+        collection_id=collection.collection_id,
+        database_id=collection.database_id,
+        name=collection.name,
+        origin_id=collection.origin_id,
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class FencingState:
     """The fencing state of a shard's writers.
@@ -221,6 +231,11 @@ class Collector:
             self._seen_version.pop(vchannel, None)
         return {paths.collection_of(next(iter(keys))) for keys in pins.values()}
 
+    def pinned_files(self, collection: Collection) -> set[str]:
+        """Return the collection's files that a snapshot or a running backup references."""
+        shards = (pins.get(vchannel, ()) for pins in self._pinned.values() for vchannel in collection.vchannels)
+        return set[str]().union(*shards)
+
     def expect(self, described_by: str, collection_ids: Iterable[int]) -> None:
         """Protect the files of collections that are being restored and are not yet in the catalog."""
         self._described.add(described_by)
@@ -232,7 +247,11 @@ class Collector:
         if collection.state is CollectionState.DROPPING:
             if self._suspensions:
                 return False
-            if not any(vchannel in pins for pins in self._pinned.values() for vchannel in collection.vchannels):
+            pinned = self.pinned_files(collection)
+            for key in await self._objects.list(paths.collection_prefix(collection.collection_id)):
+                if key not in pinned:
+                    await self._objects.delete(key)
+            if not pinned:
                 await self._remove_collection(collection)
             return True
         settled = True
@@ -357,9 +376,7 @@ class Collector:
         return files_of(decode(Manifest, data, pointer.previous.key)) | {pointer.previous.key}
 
     async def _remove_collection(self, collection: Collection) -> None:
-        """Complete a drop: delete the files first, then the records needed to find them."""
-        for key in await self._objects.list(paths.collection_prefix(collection.collection_id)):
-            await self._objects.delete(key)
+        """Complete a drop whose files are deleted: remove the records that were needed to find them."""
         for vchannel in collection.vchannels:
             self._known.pop(vchannel, None)
             self._seen_version.pop(vchannel, None)
@@ -375,7 +392,7 @@ class Collector:
             await run(self._meta, part, (self._guard,))
         record = await fetch(self._meta, Collection, collection.key)
         if record is not None:
-            mark = create(DroppedCollection(collection_id=collection.collection_id))
+            mark = create(tombstone_of(collection))
             await run(self._meta, combine((remove(record), mark)), (self._guard,))
         if self._drop_count % TRIM_EVERY == 0:
             await self._trim_tombstones()

@@ -461,3 +461,71 @@ def test_connect_works_with_many_files_open(folder: Path) -> None:
         client = elanus.connect(folder)
         assert client.list_collections() == []
         client.close()
+
+
+def replace_files(folder: Path, saved: Path) -> None:
+    for path in list(folder.rglob("*")):
+        if path.is_file():
+            path.unlink()
+    overwrite_files(folder, saved)
+
+
+def overwrite_files(folder: Path, saved: Path) -> None:
+    shutil.copytree(saved, folder, dirs_exist_ok=True)
+
+
+def swap_directory(folder: Path, saved: Path) -> None:
+    folder.rename(folder.with_name("old"))
+    saved.rename(folder)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("put_back", [replace_files, overwrite_files, swap_directory])
+def test_replaced_store_loses_no_acknowledged_write(folder: Path, put_back: Callable[[Path, Path], None]) -> None:
+    client = elanus.connect(folder)
+    make_notes(client)
+    client.insert("notes", rows(0, 3))
+    saved = shutil.copytree(folder, folder.with_name("saved"))
+    client.insert("notes", rows(3, 10))
+    put_back(folder, saved)
+    expected = 3
+    with contextlib.suppress(pymilvus.MilvusException):  # It succeeds if a new helper receives it.
+        expected += client.insert("notes", rows(20, 1))["insert_count"]
+    assert count(elanus.connect(folder)) == expected
+    elanus.stop(folder)
+    assert count(client) == expected
+
+
+@pytest.mark.extended
+def test_store_is_found_after_losing_its_sockets_or_its_name(folder: Path) -> None:
+    building = folder.with_name("building")
+    client = elanus.connect(building)
+    make_notes(client)
+    shutil.rmtree(os.environ["ELANUS_RUNTIME_DIR"])
+    elanus.connect(building).insert("notes", rows(0, 3))
+    assert count(client) == 3
+    building.rename(folder)
+    assert count(elanus.connect(folder)) == 3
+    with pytest.raises(pymilvus.MilvusException, match="moved or removed"):
+        client.list_collections()
+    assert not building.exists()
+
+
+@pytest.mark.extended
+def test_helper_of_an_older_release_is_replaced_unless_used(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ELANUS_EMBEDDED_IDLE_EXIT_S", "60")
+    notebook = elanus.connect(folder)
+    pid = helper_pid(folder)
+    Path(runtime_directory(os.path.realpath(folder)), "release").write_text(f"{pid} 0.1.9")
+    with pytest.raises(InUseError, match=rf"{elanus.__version__}.*0\.1\.9.*process {pid}"):
+        elanus.connect(folder)
+    notebook.close()
+    elanus.connect(folder).close()
+    assert helper_pid(folder) != pid
+
+
+@pytest.mark.parametrize("name", ["readonly", "readOnly", "READ_ONLY", "is_read_only", "read_onyl"])
+def test_misspelt_read_only_is_rejected(folder: Path, name: str) -> None:
+    with pytest.raises(TypeError, match="did you mean 'read_only'"):
+        elanus.connect(folder, **{name: True})
+    assert not folder.exists()

@@ -23,16 +23,13 @@ CALLER = """
 import sys
 from elanus.app.embedded import _import_client
 _import_client()
-print([name for name in ("pandas", "pyarrow", "requests") if name in sys.modules])
-from pymilvus.orm import schema, types
-assert types.infer_dtype_bydata(1.5) == types.DataType.DOUBLE
-import pandas
-assert schema.pd.DataFrame is pandas.DataFrame and schema.is_valid_insert_data(pandas.DataFrame())
+values = [value for name, module in sys.modules.items() if "pymilvus" in name for value in vars(module).values()]
+print([value for value in values if type(value).__module__ == "elanus.base.deferred_imports"])
 """
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("code", [HELPER, CALLER], ids=["helper", "caller"])
-def test_heavy_modules_are_imported_on_first_use(code: str) -> None:
+def test_only_the_helper_defers_imports(code: str) -> None:
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120)
     assert (done.returncode, done.stdout.strip()) == (0, "[]"), done.stderr

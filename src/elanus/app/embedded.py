@@ -25,7 +25,6 @@ from __future__ import annotations
 import gc
 import os
 import re
-import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable
@@ -34,7 +33,6 @@ from typing import TYPE_CHECKING, Any
 
 from elanus.app.embedded_endpoint import reader_token, stop_helper
 from elanus.app.embedded_link import HelperLink, keep_serving, leave_helper, link_to, store_directory
-from elanus.base.deferred_imports import defer_imports
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, UnavailableError
 from elanus.client.idempotence import is_idempotent, unknown_outcome_text
 
@@ -49,12 +47,6 @@ RETRY_PAUSE_S = 0.05
 NEVER_SENT = "failed to connect to all addresses"
 
 _FACTORY = "elanus.client.factory"
-_UNUSED_BY_CLIENT = {
-    "pandas": ("DataFrame",),
-    "pandas.api.types": ("infer_dtype", "is_array_like", "is_float", "is_list_like", "is_scalar"),
-    "requests": (),
-}
-"""These take half of the time that importing pymilvus does."""
 _SERVER_URL = re.compile(r"(?:https?|tcp)://|unix:/")
 
 
@@ -67,8 +59,9 @@ def connect(path: str | os.PathLike[str], *, read_only: bool = False, **options:
     With `read_only`, the client refuses writes, and the directory may be one that cannot be written to.
 
     Raises InUseError if a server other than a helper holds the directory, or if read-only clients keep a writer out,
-    or StorageError if it is unusable.
+    StorageError if it is unusable, or TypeError for a misspelt `read_only`.
     """
+    _reject_near_misses(options)
     if _is_url(path) and not read_only:
         return _import_client()(path, **options)
     link = _link_to(path, read_only)
@@ -99,6 +92,7 @@ def connect(path: str | os.PathLike[str], *, read_only: bool = False, **options:
 
 async def connect_async(path: str | os.PathLike[str], *, read_only: bool = False, **options: Any) -> AsyncElanusClient:
     """Like `connect`, but return a connected `pymilvus.AsyncMilvusClient` for the running event loop."""
+    _reject_near_misses(options)
     in_thread = import_module("asyncio").to_thread
     link = None if _is_url(path) and not read_only else _link_to(path, read_only)
     if link is not None:
@@ -114,6 +108,13 @@ async def connect_async(path: str | os.PathLike[str], *, read_only: bool = False
         )
         weakref.finalize(client, link.drop)
     return client
+
+
+def _reject_near_misses(options: dict[str, Any]) -> None:
+    """Raise TypeError for an option that resembles `read_only`, since pymilvus ignores unknown ones."""
+    for name in options:
+        if import_module("difflib").get_close_matches(name.lower().replace("_", ""), ["readonly"], cutoff=0.8):
+            raise TypeError(f"unexpected keyword argument {name!r}; did you mean 'read_only'?")
 
 
 def _is_url(path: str | os.PathLike[str]) -> bool:
@@ -138,13 +139,12 @@ def _embedded_options(link: HelperLink, options: dict[str, Any]) -> dict[str, An
 
 
 def _import_client() -> Callable[..., ElanusClient]:
-    """Import the client with the garbage collector paused, and without what pymilvus imports for its other uses."""
+    """Import the client with the garbage collector paused."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
-        with defer_imports(_UNUSED_BY_CLIENT if threading.active_count() == 1 else {}):
-            factory = import_module(_FACTORY)
-            factory.load_client("sync_client")
+        factory = import_module(_FACTORY)
+        factory.load_client("sync_client")
     finally:
         if was_enabled:
             gc.enable()

@@ -5,6 +5,7 @@ Both derive the same runtime directory from the store's path. It is private to t
     LOCK       held for the helper's life, so there is at most one per store
     log        the helper's output since it began to serve
     read-only  locked while the helper is one that does not write
+    release    the process id and the version of the helper; those up to 0.2.0 write none
     s          the Unix socket for Milvus clients
     p          the Unix socket for presence: every client keeps one connection open to it
 
@@ -19,10 +20,12 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import re
 import socket
 import time
 from typing import Final, NamedTuple
 
+import elanus
 from elanus.base.errors import InUseError, StorageError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import LOCK_FILE_NAME
@@ -32,6 +35,7 @@ PRESENCE_SOCKET: Final = "p"
 SERVICE_FILE: Final = "service"
 PRESENCE_FILE: Final = "presence"
 READ_ONLY_FILE: Final = "read-only"
+RELEASE_FILE: Final = "release"
 LOOPBACK: Final = "127.0.0.1"
 GREETING: Final = b"elanus\n"
 """The helper's reply to a presence connection that it has counted."""
@@ -42,6 +46,8 @@ STOP: Final = b"stop\n"
 HAS_CLIENTS: Final = b"clients\n"
 STOP_S_MAX: Final = 120.0
 """How long a stop waits, also for a helper that is still replaying its WAL."""
+IDLE_EXIT_S_MAX: Final = 15.0
+"""How long a stop waits for a helper that does not answer. Those before 0.2.0 ignore `STOP`, but exit when idle."""
 STOP_POLL_S: Final = 0.02
 _NUMBER_BYTES_MAX: Final = 16
 
@@ -81,6 +87,26 @@ def is_helper_read_only(runtime_dir: str) -> bool:
     return bool(_number_if_locked(f"{runtime_dir}/{READ_ONLY_FILE}"))
 
 
+def record_release(runtime_dir: str) -> None:
+    """Tell clients the version of this helper. It must hold LOCK."""
+    with open(f"{runtime_dir}/{RELEASE_FILE}", "w", encoding="ascii") as file:
+        file.write(f"{os.getpid()} {elanus.__version__}")
+
+
+def outdated_release(runtime_dir: str) -> str:
+    """Return the running helper's version if it is older than this process's, or else an empty string."""
+    helper_pid = _number_if_locked(f"{runtime_dir}/{LOCK_FILE_NAME}")
+    with contextlib.suppress(FileNotFoundError), open(f"{runtime_dir}/{RELEASE_FILE}", encoding="ascii") as file:
+        pid, _, version = file.read().partition(" ")
+        if pid == str(helper_pid):
+            return version if _version_numbers(version) < _version_numbers(elanus.__version__) else ""
+    return "0.2.0 or earlier" if helper_pid else ""
+
+
+def _version_numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]
+
+
 def runtime_directory(directory: str, socket_name: str = SERVER_SOCKET) -> str:
     """Return the runtime directory of a store, which is short enough for a socket of that name. Raises StorageError.
 
@@ -93,14 +119,19 @@ def runtime_directory(directory: str, socket_name: str = SERVER_SOCKET) -> str:
         raise StorageError(
             f"{base} is {excess} bytes too long to hold sockets; name a shorter one in ELANUS_RUNTIME_DIR"
         )
-    for path in (base, own):
+    make_runtime_directory(own)
+    return own
+
+
+def make_runtime_directory(runtime_dir: str) -> None:
+    """Create a runtime directory unless it exists. Raises StorageError if it is not private."""
+    for path in (os.path.dirname(runtime_dir), runtime_dir):
         with contextlib.suppress(FileExistsError):
             SYSTEM.make_private_directory(path)
         if not SYSTEM.is_private_directory(path):
             raise StorageError(
                 f"{path} is not a private folder of this user; remove it, or name another in ELANUS_RUNTIME_DIR"
             )
-    return own
 
 
 def stored_endpoint(runtime_dir: str) -> HelperEndpoint | None:
@@ -171,7 +202,11 @@ def _request_stop(runtime_dir: str) -> str:
                 if presence.recv(len(HAS_CLIENTS)):
                     return "has clients: close them first"
     except TimeoutError:
-        return "does not answer"
+        deadline = time.monotonic() + IDLE_EXIT_S_MAX
+        while _number_if_locked(f"{runtime_dir}/{LOCK_FILE_NAME}"):
+            if time.monotonic() > deadline:
+                return "does not answer: close its clients, or end it"
+            time.sleep(STOP_POLL_S)
     return ""
 
 

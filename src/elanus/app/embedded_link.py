@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+import elanus
 from elanus.app.embedded_endpoint import (
     BUSY,
     READY,
@@ -25,10 +26,12 @@ from elanus.app.embedded_endpoint import (
     HelperEndpoint,
     is_helper_read_only,
     join_helper,
+    make_runtime_directory,
+    outdated_release,
     runtime_directory,
     stop_helper,
 )
-from elanus.app.server.data_directory import check_directory, check_store_exists
+from elanus.app.server.data_directory import META_NAME, check_directory, check_store_exists
 from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.backoff import Backoff
@@ -59,6 +62,7 @@ def keep_serving(link: HelperLink) -> str:
         if _addressed.setdefault(key, link) is link:
             threading.Thread(target=_keep_alive, args=(link,), name="elanus-address", daemon=True).start()
         else:
+            _addressed[key].ensure()  # Its thread may be pausing after a failure.
             link.close()
     return link.address
 
@@ -146,6 +150,7 @@ class HelperLink:
         self._lock = threading.Lock()
         self._presence: socket.socket | None = None
         self._launched: Launch | None = None
+        self._has_stopped_outdated = False
         self.is_closed = False
         self._endpoint: HelperEndpoint | None = None
         _links.add(self)
@@ -172,7 +177,7 @@ class HelperLink:
         with self._lock:
             self._presence = self._connect_and_greet()
             if self._presence is None:
-                self._launched = Launch(self.directory, self._socket_dir, self.is_read_only)
+                self._launched = self._launch()
 
     def ensure(self) -> None:
         """Wait until a helper is running, which takes a microsecond if it already is.
@@ -222,10 +227,8 @@ class HelperLink:
             presence = None if self._launched else self._connect_and_greet()
             if presence is not None:
                 return presence
-            launched, self._launched = (
-                self._launched or Launch(self.directory, self._socket_dir, self.is_read_only),
-                None,
-            )
+            launched = self._launched or self._launch()
+            self._launched = None
             verdict = launched.verdict(deadline)
             if verdict.startswith(REFUSED):
                 raise InUseError(verdict.removeprefix(REFUSED))
@@ -238,6 +241,23 @@ class HelperLink:
                 time.sleep(backoff.next_s())
         raise UnavailableError(f"the helper of {self.directory} did not start within {START_S_MAX:.0f} s")
 
+    def _launch(self) -> Launch:
+        has_joined = self._endpoint is not None
+        if has_joined and not os.path.exists(SYSTEM.native_path(f"{self.directory}/{META_NAME}")):
+            raise StorageError(f"the store in {self.directory} was moved or removed; put it back, or connect again")
+        return Launch(self.directory, self._socket_dir, self.is_read_only)
+
+    def _stop_outdated(self, version: str) -> None:
+        """Stop a helper of an older release, which would ignore newer protections. Raises InUseError if it is used."""
+        mismatch = f"this client has version {elanus.__version__}, but an older release ({version}) serves the store"
+        if self._has_stopped_outdated:
+            raise InUseError(f"{mismatch} again; restart the programs that use {self.directory}")
+        try:
+            stop_helper(self.directory)
+        except InUseError as error:
+            raise InUseError(f"{mismatch}: {error.message}") from None
+        self._has_stopped_outdated = True
+
     def _connect_and_greet(self) -> socket.socket | None:
         """Return a presence connection that the helper has counted, or None if no helper is listening."""
         try:
@@ -247,6 +267,10 @@ class HelperLink:
         if joined is None:
             return None
         presence, endpoint = joined
+        if version := outdated_release(self._socket_dir):
+            presence.close()
+            self._stop_outdated(version)
+            return None
         if not self.is_read_only and is_helper_read_only(self._socket_dir):
             presence.close()
             try:
@@ -273,10 +297,8 @@ def is_open(presence: socket.socket) -> bool:
 
 def start_helper(directory: str, socket_dir: str, verdict: int, is_read_only: bool = False) -> None:
     """Start a detached helper that writes its startup status to the descriptor `verdict`."""
-    package_parent = str(Path(__file__).resolve().parents[2])
-    path = os.environ.get("PYTHONPATH")
-    environment = os.environ | {"PYTHONPATH": f"{path}{os.pathsep}{package_parent}" if path else package_parent}
-    SYSTEM.start_daemon(LAUNCH, (directory, socket_dir, *["read-only"] * is_read_only), verdict, environment)
+    make_runtime_directory(socket_dir)
+    SYSTEM.start_daemon(LAUNCH, (directory, socket_dir, *["read-only"] * is_read_only), verdict, os.environ)
 
 
 class Launch:
@@ -286,6 +308,9 @@ class Launch:
         self._pipe, theirs = os.pipe()
         try:
             start_helper(directory, socket_dir, theirs, is_read_only)
+        except BaseException:
+            os.close(self._pipe)
+            raise
         finally:
             os.close(theirs)
 

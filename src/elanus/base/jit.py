@@ -29,7 +29,9 @@ from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
 
 from elanus.base.compat import AssignableAliases
+from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
+from elanus.base.platform.interpreter import python_command
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
 from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
 
@@ -232,14 +234,13 @@ def run_compiler(name: str, code: str, request: bytes) -> bytes | None:
     CompileListener.notify(name)
     try:
         ended = subprocess.run(
-            [sys.executable, "-P", "-c", code],
+            python_command(code),
             input=request,
-            env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
             capture_output=True,
             check=False,
             **SYSTEM.own_process_group,  # finish compiling even if this process is interrupted
         )
-    except OSError as error:
+    except (OSError, UnavailableError) as error:
         CompileListener.fail(name, f"the compiler did not start: {error}")
         return None
     if ended.returncode:

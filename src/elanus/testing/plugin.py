@@ -16,21 +16,22 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
-_COMMAND: Final = (sys.executable, "-m", "elanus.testing.servers")
+from elanus.base.platform.interpreter import module_command
 
 
 class ServerProcess:
     """The helper process, started by the first test in the session that needs a server."""
 
     def __init__(self) -> None:
-        self._process = subprocess.Popen(_COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
+        self._process = subprocess.Popen(
+            module_command("elanus.testing.servers"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8"
+        )
 
     def ask(self, do: str, **more: Any) -> str:
         """Send a command, wait for it to finish, and return the server's address."""

@@ -10,7 +10,6 @@ import contextlib
 import shlex
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from urllib.parse import urlencode
 from elanus.app.commands.browser import open_in_browser
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
+from elanus.base.platform.interpreter import module_command
 from elanus.functions.encoders import model_files
 from elanus.functions.encoders.encoder import load_encoder
 from elanus.functions.encoders.names import DEFAULT_EMBEDDING
@@ -126,7 +126,7 @@ def load_tools() -> Tools:
 def serving(directory: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
     """Run a server on `directory` and a free port. Yield the process, its address and its startup time in seconds."""
     begun = time.monotonic()
-    command = [sys.executable, "-m", "elanus", "serve", "--data", directory, "--port", "0", "--metrics-port", "-1"]
+    command = module_command("elanus", "serve", "--data", directory, "--port", "0", "--metrics-port", "-1")
     command += ["--processes", "1"]  # few rows and one client
     server = subprocess.Popen(
         command, stdout=subprocess.PIPE, encoding="utf-8", errors="replace", **SYSTEM.own_process_group

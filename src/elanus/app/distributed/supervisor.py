@@ -25,6 +25,7 @@ from pathlib import Path
 from elanus.app.config.settings import SettingsError
 from elanus.app.server.serve import ERROR_PREFIX, EXIT_WRONG_SETTINGS
 from elanus.base.errors import UnavailableError
+from elanus.base.platform.interpreter import module_command
 from elanus.base.process.parent_death import end_with_parent
 from elanus.base.runtime.backoff import restart_delay_s
 from elanus.meta.etcd_maintenance import check_version
@@ -154,7 +155,7 @@ def children(plan: Plan, print_line: PrintLine) -> list[Child]:
     for role, count in plan.counts.items():
         for number in range(1, count + 1):
             name = f"{role} {number}"
-            command = [sys.executable, "-m", "elanus", "run", role, "--supervised"]
+            command = module_command("elanus", "run", role, "--supervised")
             command += ["--meta", plan.meta, "--store", plan.store, "--metrics-port", "-1"]
             command += ["--cache", str(plan.directory / "cache" / f"{role}-{number}")]
             command += ["--set", "cluster.start_wait_s=0"]  # The supervisor reports a failed start, and repeats it.

@@ -97,7 +97,10 @@ def check_store_exists(directory: str) -> None:
     """Raise StorageError unless `directory` is an Elanus data directory that this user can read."""
     check_directory(directory)
     if not os.access(SYSTEM.native_path(f"{directory}/{META_NAME}"), os.R_OK):
-        raise StorageError(f"cannot open {directory} read-only: it holds no Elanus store, or this user may not read it")
+        raise StorageError(
+            f"cannot open {directory} read-only: it holds no Elanus store, or this user may not read it "
+            "(its owner can share it with chmod -R a+rX)"
+        )
 
 
 def _advice(packages: str) -> str:

@@ -15,10 +15,11 @@ Races:
 2. A client connects while the helper is exiting. The listener is closed first, and a client counts only once it is
    greeted; one that only the kernel accepted reads end-of-file and starts over.
 3. A killed helper left its sockets behind. They are removed only while holding LOCK.
-4. The data directory was deleted or replaced while its helper was idle. It exits without finishing its jobs. A
-   client that comes first is not greeted, and starts a new helper on the current directory.
+4. The store's files were replaced, moved or removed. The helper ends at once (`bound_files`). A client that comes
+   first is not greeted, and starts a new helper on the files that are there.
 5. Another program took the loopback port while no helper ran. Clients may have sent it the secret, so the next helper
    takes a new port and a new secret.
+6. The runtime directory was cleaned, so no new client can find the helper. It exits, and its clients start another.
 """
 
 from __future__ import annotations
@@ -29,8 +30,10 @@ import os
 import secrets
 import socket
 import sys
+import time
 import traceback
 from collections.abc import AsyncIterator
+from typing import NoReturn
 
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
@@ -43,26 +46,32 @@ from elanus.app.embedded_endpoint import (
     PRESENCE_SOCKET,
     READY,
     REFUSED,
+    RELEASE_FILE,
     RESPONSE_S_MAX,
     SERVER_SOCKET,
+    SERVICE_FILE,
     STOP,
     UNUSABLE,
     HelperEndpoint,
     mark_read_only,
+    record_release,
     store_endpoint,
     stored_endpoint,
 )
+from elanus.app.server.bound_files import FileIdentity, StoreBinding
 from elanus.app.server.embedded_jobs import finish_jobs
 from elanus.app.server.roles import AllRoles
-from elanus.app.server.serve import ServerAddresses, ServerHooks, leave, run
+from elanus.app.server.serve import EXIT_FAILED, ServerAddresses, ServerHooks, leave, run
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
 from elanus.base.platform import SYSTEM
-from elanus.base.process.directory_lock import DirectoryLock
+from elanus.base.process.directory_lock import LOCK_FILE_NAME, DirectoryLock
 
 LOG_FILE = "log"
 SECRET_BYTES = 24
-DIRECTORY_POLL_S = 0.1
+DIRECTORY_POLL_S = 0.25
+LOCK_WAIT_S_MAX = 2.0
+"""Time for a helper that holds the store under its former name, or has lost its sockets, to notice and exit."""
 
 
 def main(data: str, socket_dir: str, mode: str = "") -> None:
@@ -74,6 +83,7 @@ def main(data: str, socket_dir: str, mode: str = "") -> None:
     except InUseError:
         _report_status(BUSY)
         return
+    record_release(socket_dir)
     try:
         _run(data, socket_dir, is_read_only=bool(mode))
     except ElanusError as error:
@@ -122,8 +132,7 @@ class Presence:
         self._settings = chosen.embedded
         self._roles: AllRoles | None = None
         self._socket_dir = socket_dir
-        self._data = chosen.storage.data
-        self._served: tuple[int, int] | None = None
+        self._binding = StoreBinding(SYSTEM.absolute_path(chosen.storage.data), _abort)
         self._path = f"{socket_dir}/{PRESENCE_SOCKET}"
         self._clients = 0
         self._idle = asyncio.Event()
@@ -131,9 +140,19 @@ class Presence:
 
     async def start_server(self, chosen: Settings) -> Standalone:
         """Start the server whose clients are counted."""
-        server = await Standalone.start(chosen, token=self._token, mode="embedded")
+        server = await self._start_when_unlocked(chosen)
         self._roles = server.roles
         return server
+
+    async def _start_when_unlocked(self, chosen: Settings) -> Standalone:
+        deadline_s = time.monotonic() + LOCK_WAIT_S_MAX
+        while True:
+            try:
+                return await Standalone.start(chosen, token=self._token, mode="embedded", binding=self._binding)
+            except InUseError:
+                if time.monotonic() > deadline_s:
+                    raise
+            await asyncio.sleep(DIRECTORY_POLL_S)
 
     def announce(self, running: ServerAddresses) -> None:
         """Record a loopback endpoint. READY is reported only once clients can be counted."""
@@ -142,13 +161,17 @@ class Presence:
 
     async def until_idle(self) -> None:
         """Serve the presence socket until idle. No client is greeted afterwards."""
-        self._served = _identity(self._data)
         async with self._on_loopback() if self._token else self._on_unix_socket():
+            names = (LOCK_FILE_NAME, RELEASE_FILE, SERVER_SOCKET, PRESENCE_SOCKET, SERVICE_FILE, PRESENCE_FILE)
+            runtime_files = [FileIdentity.read(f"{self._socket_dir}/{name}") for name in names]
             self._arm()
             _report_status(READY)
             _redirect_to_log(f"{self._socket_dir}/{LOG_FILE}")
             try:
-                await self._idle.wait()
+                while not self._idle.is_set() and all(file.is_current() for file in runtime_files):
+                    with contextlib.suppress(TimeoutError):
+                        await asyncio.wait_for(self._idle.wait(), DIRECTORY_POLL_S)
+                    self._binding.check()
             finally:
                 self._idle.set()
                 self._disarm()
@@ -188,8 +211,8 @@ class Presence:
             writer.close()
 
     async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._idle.is_set() or self._is_directory_gone():
-            self._idle.set()
+        self._binding.check()
+        if self._idle.is_set():
             writer.close()
             return
         self._clients += 1
@@ -212,9 +235,6 @@ class Presence:
         else:
             self._idle.set()
 
-    def _is_directory_gone(self) -> bool:
-        return _identity(self._data) != self._served
-
     def _set_unattended(self, is_unattended: bool) -> None:
         if self._roles is not None:
             self._roles.set_unattended(is_unattended)
@@ -233,25 +253,17 @@ class Presence:
     async def _leave(self) -> None:
         """Wait for another client, finish the jobs, and end the server, even if that fails. A client cancels this."""
         await asyncio.sleep(self._settings.idle_exit_s)
-        if self._roles is not None and self._settings.finish_jobs and not self._is_directory_gone():
-            finishing = asyncio.create_task(finish_jobs(self._roles))
+        if self._roles is not None and self._settings.finish_jobs:
             try:
-                while not finishing.done() and not self._is_directory_gone():
-                    await asyncio.wait([finishing], timeout=DIRECTORY_POLL_S)
-            finally:
-                finishing.cancel()
-            if finishing.done() and (error := finishing.exception()):
-                traceback.print_exception(error)
+                await finish_jobs(self._roles)
+            except Exception:  # The next helper starts the jobs again.
+                traceback.print_exc()
         self._idle.set()
 
 
-def _identity(directory: str) -> tuple[int, int] | None:
-    """Return the directory's device and inode, which distinguish it from a replacement."""
-    try:
-        found = os.stat(SYSTEM.native_path(directory))
-    except FileNotFoundError:
-        return None
-    return found.st_dev, found.st_ino
+def _abort(path: str) -> NoReturn:
+    _report_status(f"{UNUSABLE}{path} was replaced, moved or removed while the store was open")
+    os._exit(EXIT_FAILED)
 
 
 def _report_status(verdict: str) -> None:

@@ -19,6 +19,7 @@ from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.embedded_endpoint import reader_token
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
 from elanus.app.server.access import is_unauthenticated
+from elanus.app.server.bound_files import BoundFiles, StoreBinding
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import lock_directory, lock_for_reading
 from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
@@ -103,6 +104,7 @@ class Standalone(SingleServer):
         *,
         token: str = "",
         mode: str = "standalone",
+        binding: StoreBinding | None = None,
     ) -> None:
         super().__init__(settings)
         self._worker_config = worker_config
@@ -110,10 +112,13 @@ class Standalone(SingleServer):
         self._lock = lock
         self._token = token
         self._mode = mode
+        self._binding = binding
         self._directory = SYSTEM.absolute_path(settings.storage.data)
         self._is_read_only = settings.storage.read_only
         if self._is_read_only:
             self.runtime = replace(self.runtime, files=OverlayFiles(self.runtime.files))
+        elif binding is not None:
+            self.runtime = replace(self.runtime, files=BoundFiles(self.runtime.files, binding))
 
     @classmethod
     async def start(
@@ -122,6 +127,7 @@ class Standalone(SingleServer):
         worker_config: ReadWorkerConfig | None = None,
         token: str = "",
         mode: str = "standalone",
+        binding: StoreBinding | None = None,
     ) -> Standalone:
         """Open the data directory, recover and serve. `worker_config` enables read workers.
 
@@ -137,7 +143,7 @@ class Standalone(SingleServer):
             DiskReserve(directory).free_space()
             lock = lock_directory(directory)
         try:
-            server = cls(settings, lock, worker_config, token=token, mode=mode)
+            server = cls(settings, lock, worker_config, token=token, mode=mode, binding=binding)
             await server._host.unless_failed(server._open(directory))
         except BaseException as error:
             lock.release()
@@ -159,6 +165,8 @@ class Standalone(SingleServer):
             partial(self._host.on_failure, "object store"),
             headroom_bytes=HEADROOM_BYTES,
         )
+        if self._binding is not None:
+            self._binding.bind(is_read_only=self._is_read_only)
         cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
         await self.runtime.compute.run_io((await self._marks()).check)
         self._host.prepare_libraries()
@@ -192,7 +200,7 @@ class Standalone(SingleServer):
 
     async def _open_meta(self, path: str) -> LocalMetaStore:
         if not self._is_read_only:
-            return await open_sqlite(self.runtime, path, free_space=self._reserve.free_space)
+            return await open_sqlite(self.runtime, path, free_space=self._before_meta_write)
         if not self._lock.held():
             note = "its file system has no locks, so nothing keeps a writer out; do not start one"
             self.events.warning("directory.not_locked", directory=self._directory, note=note)
@@ -203,6 +211,11 @@ class Standalone(SingleServer):
 
     async def _refill_reserve(self) -> None:
         await self.runtime.compute.run_io(self._reserve.refill)
+
+    def _before_meta_write(self) -> bool:
+        if self._binding is not None:
+            self._binding.check()
+        return self._reserve.free_space()
 
     def _before_log_write(self) -> None:
         if not self._is_read_only:

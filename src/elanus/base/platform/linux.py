@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from elanus.base.platform.interpreter import python_command
 from elanus.base.platform.posix import Posix, last_error, libc
 
 assert sys.platform == "linux"
@@ -80,7 +81,7 @@ class Linux(Posix):
     # --- processes --------------------------------------------------------------------------------------------------
     def daemon_command(self, code: str) -> list[str]:
         """Fork, which saves starting a second interpreter."""
-        return [sys.executable, "-P", "-c", f"import os; os.fork() and os._exit(0); os.setsid(); {code}"]
+        return python_command(f"import os; os.fork() and os._exit(0); os.setsid(); {code}")
 
     def end_with_parent(self, number: signal.Signals) -> Callable[[], None]:
         prctl = libc().prctl

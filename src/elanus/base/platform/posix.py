@@ -15,7 +15,6 @@ import selectors
 import signal
 import stat
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -24,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from elanus.base.errors import StorageError
 from elanus.base.platform.contract import UNSUPPORTED, System
+from elanus.base.platform.interpreter import find_interpreter, python_command
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -171,7 +171,7 @@ class Posix(System):
         """Return a command that leaves a child running `code` and exits at once.
 
         The child is a new interpreter, since Apple's frameworks do not work in a fork without exec."""
-        return [sys.executable, "-I", "-S", "-c", _SPAWN, sys.executable, "-P", "-c", code]
+        return [find_interpreter(), "-I", "-S", "-c", _SPAWN, *python_command(code)]
 
     def request_stop(self, process: subprocess.Popen[Any]) -> None:
         process.terminate()

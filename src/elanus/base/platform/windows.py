@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from elanus.base.platform import win32, windows_security
 from elanus.base.platform.contract import System
+from elanus.base.platform.interpreter import python_command
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -217,7 +218,7 @@ class Windows(System):
         """Give the process a hidden console. Without any, each of its children would open a window."""
         start = partial(
             subprocess.Popen,
-            [sys.executable, "-P", "-c", code, *arguments],
+            python_command(code, *arguments),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=stderr,

@@ -22,6 +22,7 @@ from typing import Final
 from elanus.base.errors import OverloadedError
 from elanus.base.limits import GIB, MIB
 from elanus.base.platform import SYSTEM
+from elanus.base.platform.interpreter import python_command
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.process.subprocess_rpc import RpcSubprocess, serve_requests
 from elanus.base.runtime.interfaces import Runtime
@@ -37,7 +38,7 @@ _WAIT_S: Final = 0.1
 _NICENESS: Final = 5
 """Low enough to yield to searches, and high enough for a job to finish on a saturated server."""
 _MEMORY_CHECK_S: Final = 0.05
-_LAUNCH: Final = "import sys; sys.path.append(sys.argv.pop()); from {module} import main; main()"
+_LAUNCH: Final = "from {module} import main; main()"
 
 
 class WorkerPool:
@@ -89,8 +90,7 @@ class WorkerPool:
             self._reserved_bytes -= size_bytes
 
     def _command(self, module: str, scratch: str, memory_bytes: int) -> list[str]:
-        package_parent = str(Path(__file__).parents[3])
-        return [sys.executable, "-P", "-c", _LAUNCH.format(module=module), scratch, str(memory_bytes), package_parent]
+        return python_command(_LAUNCH.format(module=module), scratch, str(memory_bytes))
 
     async def _end(self, worker: RpcSubprocess, scratch: str) -> None:
         await worker.close()

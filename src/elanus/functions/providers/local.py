@@ -12,7 +12,6 @@ instantiated once, without arguments.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
@@ -24,6 +23,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import OverloadedError
+from elanus.base.platform.interpreter import module_command
 from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, RpcSubprocess
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
@@ -194,7 +194,7 @@ class LocalModels:
         self, key: _ModelKey, niceness: int = 0, response_s_max: float = RESPONSE_S_MAX
     ) -> RpcSubprocess:
         arguments = (*key, str(self._bytes_max), str(niceness))
-        command = (sys.executable, "-m", "elanus.functions.providers.worker", *arguments)
+        command = module_command("elanus.functions.providers.worker", *arguments)
         return RpcSubprocess(self._runtime, f"local model {key.name}", command, response_s_max=response_s_max)
 
     async def _call_plugin(self, key: _ModelKey, task: Task) -> npt.NDArray[Any]:

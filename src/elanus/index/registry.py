@@ -51,7 +51,7 @@ from elanus.index.scan.flat import Flat
 from elanus.index.scan_only import SCAN_ONLY, ScanOnlyIndex, build_scan_only, overflows
 from elanus.index.vector_array_index import VectorArrayIndex, build_vector_array_index, is_vector_array_index
 from elanus.model.columns import Column
-from elanus.model.errors import RequestError
+from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.index import IndexDefinition
 from elanus.model.metrics import find_metric_extension
 from elanus.model.schema import FieldSchema
@@ -155,6 +155,15 @@ def ignored_build_parameters(stored: Mapping[str, str]) -> list[str]:
     declared = {one.name for one in find_index_type(stored["index_type"]).build_parameters}
     common = {"index_type", "metric_type", "dim", "mmap.enabled", "bm25_k1", "bm25_b", OFFSET_CACHE}
     return sorted(stored.keys() - declared - common) if declared else []
+
+
+def plugin_fault(params: Mapping[str, str], field: FieldSchema) -> str:
+    """Return why this process cannot use a stored definition, as without its plug-in, or an empty string."""
+    try:
+        resolve(params, field)
+    except (IndexParameterError, BadParameterError) as error:
+        return error.message
+    return ""
 
 
 def resolve(params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:

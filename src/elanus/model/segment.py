@@ -149,6 +149,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `scalar_field_ids`: the fields whose values are in the scalar file; empty if not recorded.
     - `large_field_ids`: the scalar fields whose space is worth a rewrite if they are dropped.
     - `field_bytes`: the decoded size of each scalar field whose values vary in size; empty if not recorded.
+    - `analyzers`: by function output field, the fingerprint of the analyzer with whose terms it was last compared.
+      If they differed, the field is `unfilled` too.
     """
 
     segment_id: int
@@ -177,6 +179,11 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     skipped: dict[int, SkippedRows] = {}
     deleted_since: int = 0
     scalar_field_ids: tuple[int, ...] = ()
+    analyzers: dict[int, str] = {}
+
+    def has_stale_terms(self, field_id: int) -> bool:
+        """Return whether a function output field is known to hold the terms of another version of its analyzer."""
+        return field_id in self.analyzers and field_id in self.unfilled
 
     def lacks_output(self, field_id: int) -> bool:
         """Return whether a function output field has yet to be backfilled."""

@@ -48,6 +48,7 @@ class Analyzer:
         self._filter = chain_filters(filters) if filters else None
         self._parameters = parameters
         self.waits = tokenizer.waits
+        self.is_remote = tokenizer.is_remote
         self._known: dict[str, list[str]] = {}
 
     def tokens(self, texts: Sequence[str] | pa.Array) -> Tokens:

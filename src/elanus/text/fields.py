@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import lru_cache
 
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import ANALYZER_FILES, CollectionSchema, FieldSchema
-from elanus.model.types import DataType
+from elanus.model.types import DataType, FunctionType
 from elanus.text.analyzer import ANALYZERS_MAX, Analyzer, make_analyzer
 from elanus.text.errors import AnalyzerError
 from elanus.text.files import with_files
@@ -55,8 +56,36 @@ def analyzer_selector_field(field: FieldSchema) -> str:
 
 
 def analysis_blocks(field: FieldSchema) -> bool:
-    """Return whether analyzing the field's texts calls a remote server."""
+    """Return whether analyzing the field's texts waits for another process."""
     return is_analyzed(field) and (multi_analyzer_of(field) or field_analyzer(field)).waits
+
+
+def analyzer_fingerprints(schema: CollectionSchema) -> dict[int, str]:
+    """Return the analyzer's version for each function output field that is computed from terms, by field id.
+
+    A remote tokenizer has no known version, and neither has an analyzer whose package is missing.
+    """
+    fields = {field.name: field for field in schema.fields}
+    fingerprints = {}
+    for function in schema.functions:
+        if function.function_type not in (FunctionType.BM25, FunctionType.MINHASH):
+            continue
+        text = fields[function.input_field_names[0]]
+        output = fields[function.output_field_names[0]]
+        with suppress(AnalyzerError):
+            analyzer = multi_analyzer_of(text) or field_analyzer(text)
+            if not analyzer.is_remote:
+                fingerprints[output.field_id] = analyzer.version
+    return fingerprints
+
+
+def analyzer_fault(field: FieldSchema) -> str:
+    """Return why this process cannot build a stored field's analyzer, or an empty string."""
+    try:
+        analysis_blocks(field)
+    except AnalyzerError as error:
+        return error.message
+    return ""
 
 
 def check_text_fields(schema: CollectionSchema) -> None:
@@ -79,7 +108,7 @@ def check_text_fields(schema: CollectionSchema) -> None:
 def _check_analyzer(field: FieldSchema, schema: CollectionSchema) -> None:
     several = field.type_params.get("multi_analyzer_params")
     if several is None:
-        if field_analyzer(field).waits and is_matched(field):
+        if field_analyzer(field).is_remote and is_matched(field):
             raise BadParameterError(
                 f"field {field.name}: filters cannot wait for tokenizer grpc: leave out enable_match"
             )

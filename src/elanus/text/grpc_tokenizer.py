@@ -71,7 +71,9 @@ def remote_tokenizer(parameters: Parameters) -> Tokenizer:
         raise AnalyzerError(
             "grpc tokenizer: files for tls cannot be named; https:// uses the server's system trust store"
         )
-    return Tokenizer(lambda texts: _tokens(texts, _call_tokenizer(address, options, texts.to_pylist())), waits=True)
+    return Tokenizer(
+        lambda texts: _tokens(texts, _call_tokenizer(address, options, texts.to_pylist())), waits=True, is_remote=True
+    )
 
 
 def _address(endpoint: object) -> Address:

@@ -24,6 +24,7 @@ class MultiAnalyzer:
         self._analyzers = analyzers
         self._aliases = aliases
         self.waits = any(analyzer.waits for analyzer in analyzers.values())
+        self.is_remote = any(analyzer.is_remote for analyzer in analyzers.values())
 
     @property
     def version(self) -> str:

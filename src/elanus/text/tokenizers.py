@@ -24,14 +24,16 @@ from elanus.text.tokens import Tokens
 class Tokenizer:
     """A tokenizer. `tokenize` takes large_string texts without NULLs.
 
-    `packages` are those whose version affects the result. `waits` means that it calls a remote server (see
-    `grpc_tokenizer`). `short_words`, if set, is an equivalent fast path for one ASCII text.
+    `packages` are those whose version affects the result. `waits` means that it calls another process, and
+    `is_remote` that this is a server (see `grpc_tokenizer`). `short_words`, if set, is an equivalent fast path for one
+    ASCII text.
     """
 
     tokenize: Callable[[pa.Array], Tokens]
     packages: tuple[str, ...] = ()
     waits: bool = False
     short_words: Callable[[str], list[str]] | None = None
+    is_remote: bool = False
 
 
 def _by_characters(inside: Callable[[], Mask], packages: tuple[str, ...] = ()) -> Tokenizer:

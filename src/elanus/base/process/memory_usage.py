@@ -45,10 +45,14 @@ def anonymous_bytes(pid: int) -> int:
     return SYSTEM.anonymous_bytes(pid)
 
 
+COUNTED_CHILDREN: set[int] = set()
+"""The ids of the subprocesses whose memory counts as this process's own."""
+
+
 def server_memory_bytes() -> int:
-    """Return the anonymous memory of this process and of the others in its pool."""
+    """Return the anonymous memory of this process, its counted children and the others in its pool."""
     others = set() if ProcessTable.joined is None else ProcessTable.joined.pids()
-    return sum(map(anonymous_bytes, others | {os.getpid()}))
+    return sum(map(anonymous_bytes, others | COUNTED_CHILDREN | {os.getpid()}))
 
 
 class HeapGrowth:

@@ -25,7 +25,7 @@ PENDING_MAX: Final = 1024
 START_S_MAX: Final = 600.0
 """Timeout for the first response, before which the subprocess may have to load or download a lot."""
 RESPONSE_S_MAX: Final = 120.0
-_LENGTH_BYTES: Final = 4
+LENGTH_BYTES: Final = 4
 _RESULT, _ERROR = b"\x00", b"\x01"
 
 
@@ -62,10 +62,7 @@ class RpcSubprocess:
         self._more.set()
         if self._job is None or self._job.done():
             self._job = self._runtime.tasks.spawn(self._supervise(), name=self._name)
-        response: bytes = await outcome
-        if response[:1] == _ERROR:
-            raise CompanionError(f"{self._name}: {response[1:].decode(errors='replace')}")
-        return response[1:]
+        return unwrap_response(self._name, await outcome)
 
     async def close(self) -> None:
         """Kill the subprocess, if it runs, and wait until it has exited."""
@@ -113,13 +110,20 @@ class RpcSubprocess:
             self._more.clear()
 
 
+def unwrap_response(name: str, response: bytes) -> bytes:
+    """Return the result in a response of the subprocess `name`. Raises CompanionError if it holds an error."""
+    if response[:1] == _ERROR:
+        raise CompanionError(f"{name}: {response[1:].decode(errors='replace')}")
+    return response[1:]
+
+
 async def _exchange(process: Process, message: bytes) -> bytes:
     assert process.stdin is not None
     assert process.stdout is not None
-    process.stdin.write(len(message).to_bytes(_LENGTH_BYTES))
+    process.stdin.write(len(message).to_bytes(LENGTH_BYTES))
     process.stdin.write(message)
     await process.stdin.drain()
-    length = int.from_bytes(await process.stdout.readexactly(_LENGTH_BYTES))
+    length = int.from_bytes(await process.stdout.readexactly(LENGTH_BYTES))
     return await process.stdout.readexactly(length)
 
 
@@ -131,11 +135,11 @@ def serve_requests(handle: Callable[[bytes], bytes]) -> None:
     responses = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     messages = sys.stdin.buffer
-    while length := messages.read(_LENGTH_BYTES):
+    while length := messages.read(LENGTH_BYTES):
         message = messages.read(int.from_bytes(length))
         try:
             reply = _RESULT + handle(message)
         except Exception as error:  # every error is reported to the caller
             reply = _ERROR + f"{type(error).__name__}: {error}".encode(errors="replace")
-        responses.write(len(reply).to_bytes(_LENGTH_BYTES) + reply)
+        responses.write(len(reply).to_bytes(LENGTH_BYTES) + reply)
         responses.flush()

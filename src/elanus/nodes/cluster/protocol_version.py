@@ -64,6 +64,8 @@ ENFORCES_ROW_POLICIES: Final = 2
 """From this version, a collection can have row-level security."""
 ERASES_ROWS: Final = 3
 """From this version, every node knows no-op WAL records and requested erasures, and records when rows were deleted."""
+VERIFIES_TERMS: Final = 3
+"""From this version, every data node can compare stored terms with their texts, and replaces stale ones."""
 BUILDS_FMINDEX: Final = 3
 """From this version, every node knows the index type FMINDEX."""
 LOADS_CUSTOM_MODELS: Final = 3

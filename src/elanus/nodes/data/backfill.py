@@ -30,6 +30,7 @@ from elanus.segment.sealed import SealedSegment
 
 SKIPPED_KEYS_MAX: Final = 5
 SKIPPED_KEY_LENGTH_MAX: Final = 64
+_STALE: Final = -3
 _FINAL: Final = -2
 _UNTRIED: Final = -1
 
@@ -54,7 +55,7 @@ async def stage_outputs(
 
 
 class _Backfill(NamedTuple):
-    """One function's backfill. For each input row, `sources` has `_FINAL`, `_UNTRIED` or its position in `staged`."""
+    """One function's backfill. Per input row, `sources` has `_FINAL`, `_UNTRIED`, `_STALE` or a row of `staged`."""
 
     function: FieldFunction
     sources: Rows
@@ -93,7 +94,8 @@ class OutputFiller:
                 rows = np.flatnonzero(nulls & (sources >= 0))
                 column = await run(put_rows, column, rows, await run(take_across, staged, sources[rows]))
             is_worth_it = _is_live(data.deleted_at) if calls_model(function) else True
-            rows = np.flatnonzero(nulls & (sources == _UNTRIED) & is_worth_it)
+            is_missing = nulls & (sources == _UNTRIED) & is_worth_it
+            rows = np.flatnonzero(is_missing | (sources == _STALE))
             if len(rows):
                 column = await run(put_rows, column, rows, await backfilled(function, columns, rows))
             columns[field_id] = Column(column.values, column.valid)  # A virtual column would not be written.
@@ -104,6 +106,8 @@ def _sources(inputs: Sequence[SegmentEntry], field_id: int) -> Rows:
     parts, offset = [], 0
     for entry in inputs:
         sources = np.full(entry.row_count, _UNTRIED if entry.lacks_output(field_id) else _FINAL, np.int64)
+        if entry.has_stale_terms(field_id):
+            sources[:] = _STALE
         count = entry.staged_rows(field_id)
         sources[:count] = np.arange(offset, offset + count)
         parts.append(sources)

@@ -9,7 +9,14 @@ from elanus.index.errors import IndexBuildError
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.segment import DeletionVector, IndexFile, SegmentEntry, StagedOutputs
 from elanus.nodes.crash_journal import CrashJournal, JobCrashedError
-from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data, ResolveDeletesTask, StageOutputsTask
+from elanus.nodes.protocols.contracts import (
+    BuildTask,
+    CompactTask,
+    Data,
+    ResolveDeletesTask,
+    StageOutputsTask,
+    VerifyTermsTask,
+)
 
 
 class JournaledDataNode:
@@ -31,6 +38,10 @@ class JournaledDataNode:
         # Counted by input, since the next plan may combine the same segment with others.
         async with self._crashes.running([f"a compaction of segment {one}" for one in task.inputs]):
             return await self._node.compact(task)
+
+    async def verify_terms(self, task: VerifyTermsTask) -> tuple[int, ...]:
+        async with self._crashes.running([f"the verification of the terms of segment {task.entry.segment_id}"]):
+            return await self._node.verify_terms(task)
 
     async def stage_outputs(self, task: StageOutputsTask) -> StagedOutputs:
         async with self._crashes.running([f"the backfill of segment {task.segment_id}"]):

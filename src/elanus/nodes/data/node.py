@@ -49,7 +49,14 @@ from elanus.nodes.data.deletes import resolve_deletes
 from elanus.nodes.data.imports import Importer
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.split_output import Share, shares_of
-from elanus.nodes.protocols.contracts import BuildTask, CompactTask, ResolveDeletesTask, StageOutputsTask
+from elanus.nodes.data.stored_terms import VERIFY_BYTES, find_stale_fields, merged_fingerprints
+from elanus.nodes.protocols.contracts import (
+    BuildTask,
+    CompactTask,
+    ResolveDeletesTask,
+    StageOutputsTask,
+    VerifyTermsTask,
+)
 from elanus.nodes.task_cost import (
     BACKFILL_RATIO,
     VECTOR_BUILD_SCRATCH_BYTES,
@@ -228,7 +235,8 @@ class DataNode:
             entries = () if merged is None else await self._write(task, merged, filler, partition_id, through)
             del merged
             await self._runtime.compute.run_io(release_memory)
-            return entries
+            analyzers = merged_fingerprints(inputs, task.schema)
+            return tuple(replace(entry, analyzers=analyzers) for entry in entries)
 
     async def _write(
         self, task: CompactTask, merged: OrderedRows, filler: OutputFiller, partition_id: int, through: Position
@@ -249,6 +257,12 @@ class DataNode:
             del data
             entries.append(share.noted(entry, task.clustered_by))
         return tuple(entries)
+
+    async def verify_terms(self, task: VerifyTermsTask) -> tuple[int, ...]:
+        needed_bytes = min(merge_bytes([task.entry], 1), task.entry.scalar_bytes + VERIFY_BYTES)
+        async with self._slot(merge_s([task.entry])), self._memory.reserve(Consumer.BUILDS, needed_bytes):
+            segment = await open_segment(self._runtime, self._objects, task.entry, task.schema, reads_texts=True)
+            return await find_stale_fields(self._services, segment, task)
 
     async def stage_outputs(self, task: StageOutputsTask) -> StagedOutputs:
         function = SchemaFunctions(task.schema, self._services).filling(task.field_id)

@@ -686,6 +686,14 @@ class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):
     token: str
 
 
+class VerifyTermsTask(msgspec.Struct, frozen=True, kw_only=True):
+    """Analyze a segment's texts again. `analyzers` has the output fields to compare, with the expected fingerprints."""
+
+    entry: SegmentEntry
+    schema: CollectionSchema
+    analyzers: dict[int, str]
+
+
 class StageOutputsTask(msgspec.Struct, frozen=True, kw_only=True):
     """Compute the function output `field_id` for the `row_count` rows of a segment that follow its staged ones."""
 
@@ -705,6 +713,11 @@ class Data(ImportTasks, Protocol):
     @call(Effect.SAME, lasts=True)
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         """Run a compaction and return the new segments; none if no row survives."""
+        ...
+
+    @call(Effect.SAME, lasts=True)
+    async def verify_terms(self, task: VerifyTermsTask) -> tuple[int, ...]:
+        """Return the ids of the fields whose stored terms differ."""
         ...
 
     @call(Effect.SAME, lasts=True)

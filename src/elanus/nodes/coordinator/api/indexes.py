@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from elanus.base.errors import ElanusError
-from elanus.index.registry import check_index_properties
+from elanus.index.registry import check_index_properties, plugin_fault
 from elanus.meta.records import Collection
 from elanus.model.errors import (
     BadParameterError,
@@ -135,7 +135,8 @@ def matching_indexes(record: Collection, request: IndexRequest) -> list[IndexDef
 async def index_reply(leader: Leader, record: Collection, index: IndexDefinition) -> IndexReply:
     """Describe an index and its progress over the sealed segments. Rows that wait for a backfill are pending too."""
     total = pending = unfilled = 0
-    reason = ""
+    indexed_field = record.schema.field_by_id(index.field_id)
+    reason = "" if indexed_field is None else plugin_fault(index.params, indexed_field)
     is_output = any(field.field_id == index.field_id and field.is_function_output for field in record.schema.fields)
     for vchannel in record.vchannels:
         # In the order in which a backfill moves rows, so that none is missed: growing, sealed, served.

@@ -32,8 +32,7 @@ import msgspec
 
 from elanus.base.errors import CorruptedError, ElanusError, QuarantinedError, UnavailableError
 from elanus.base.runtime.tasks import gather_all, run_concurrently
-from elanus.index.errors import IndexParameterError
-from elanus.index.registry import resolve
+from elanus.index.registry import plugin_fault, resolve
 from elanus.meta.manifests import Head
 from elanus.meta.records import Collection, CollectionState, LoadRecord, ShardPointer
 from elanus.model.channel import ORIGIN, Position, pchannel_of
@@ -764,7 +763,6 @@ def searched_metrics(collection: Collection) -> dict[int, str]:
 
 def _needs_file(index: IndexDefinition, field: FieldSchema, *, unknown: bool) -> bool:
     """Return whether the index is built into files, or `unknown` if its plug-in is no longer installed."""
-    try:
-        return resolve(index.params, field).needs_file
-    except IndexParameterError:
+    if plugin_fault(index.params, field):
         return unknown
+    return resolve(index.params, field).needs_file

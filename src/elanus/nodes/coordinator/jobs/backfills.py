@@ -27,6 +27,7 @@ from elanus.model.types import FunctionType
 from elanus.nodes.cluster.protocol_version import STAGES_OUTPUTS
 from elanus.nodes.coordinator.jobs.background_tasks import RETRY_S, BackgroundTask, BackgroundTasks, TaskKind
 from elanus.nodes.coordinator.jobs.merges import Merges
+from elanus.nodes.coordinator.jobs.term_verification import start_verification
 from elanus.nodes.protocols.contracts import Data, StageOutputsTask
 from elanus.nodes.task_cost import output_row_bytes
 
@@ -128,6 +129,7 @@ class Backfills:
                 )
                 self._tasks.start(collection.collection_id, task, self._stage(task, collection.collection_id))
                 may_stage = False
+        start_verification(self._tasks, collection, manifest, busy | rewritten)
         return rewritten
 
     async def _stage(self, task: BackgroundTask, collection_id: int) -> None:

@@ -58,6 +58,7 @@ class TaskKind(Enum):
     BUILD = auto()
     MERGE = auto()
     STAGE = auto()
+    VERIFY = auto()
     RESOLVE = auto()
 
 

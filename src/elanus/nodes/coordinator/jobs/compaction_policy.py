@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from elanus.base.limits import MIB
-from elanus.index.registry import is_readable, resolve
+from elanus.index.registry import is_readable, plugin_fault, resolve
 from elanus.meta.manifests import EditRefusal
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema
@@ -293,9 +293,9 @@ def needs_index(
         return False
     if field.data_type.is_vector and definition.field_id not in entry.vectors:
         return False
-    if not resolve(definition.params, field).needs_file:
+    if any(file.index_id == definition.index_id and is_readable(file) for file in entry.indexes):
         return False
-    return all(file.index_id != definition.index_id or not is_readable(file) for file in entry.indexes)
+    return not plugin_fault(definition.params, field) and resolve(definition.params, field).needs_file
 
 
 def replace_segments(

@@ -13,6 +13,7 @@ from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.status import CollectionSummary, JobSummary, SegmentSummary, StatusWarning
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.backfills import BackfillStatus
+from elanus.nodes.coordinator.status.plugins import plugin_warnings
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage
 
 
@@ -165,7 +166,8 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield a warning if an index build has failed, and those of backfills."""
+        """Yield a warning if an index build has failed, and those of plug-ins and backfills."""
+        yield from plugin_warnings(self._record, self.summary.database)
         yield from self._backfills.warnings()
         if self.summary.unindexed_rows and (failure := self._build_failure()):
             yield StatusWarning(

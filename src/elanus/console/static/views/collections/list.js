@@ -34,10 +34,11 @@ const linkTo = (one) => collectionHref({ dbName: one.database, collectionName: o
 
 /** @param {Context} context */
 export async function render(context) {
-  const [{ collections, totals }, dropped] = await Promise.all([
+  const [{ collections, totals, health, warnings }, dropped] = await Promise.all([
     fetchStatus(true, context.signal),
     droppedCard(context),
   ]);
+  if (health === "unavailable") throw new Error(`The collections cannot be listed: ${warnings[0]?.message}`);
   if (!collections.length) return h("div", "page", pageHeader("Collections", null), dropped, welcome(context));
   const { query, can } = context;
   const state = {

@@ -31,7 +31,7 @@ export async function render(context) {
   const show = (status) => {
     const [text, tone] = HEALTH[status.health];
     if (health.textContent !== text) fill(health, stateBadge(text, tone));
-    start.hidden = status.totals.collections > 0;
+    start.hidden = status.totals.collections > 0 || status.health === "unavailable";
     fill(problem);
     fill(live, sections(status));
   };

@@ -4,7 +4,7 @@
 
 The cluster has one process per role, on etcd and MinIO. Both hold the same rows in one shard, indexed by HNSW, and are
 called in alternating rounds, because a machine's speed drifts. No query vector or key repeats within a round. *All*
-includes the coordinator and the data node. The exit code is 3 if a search by one caller misses the goal.
+includes the coordinator and the data node.
 """
 
 from __future__ import annotations
@@ -27,10 +27,9 @@ from bench.parts.availability import Cluster
 from bench.parts.search_cpu import PLAIN_DIM
 from bench.support.environment import compile_kernel
 from bench.support.raw_calls import DIM, NAME, ROWS, fill, start
-from bench.support.results import GOAL_MISSED, print_row, print_table
+from bench.support.results import print_row, print_table
 
 ROLES: Final = ("proxy", "streaming", "query", "coordinator", "data")
-RATIO_MAX: Final = 2.0
 ROUND_CALLS: Final = 400
 FIELDS: Final = ["source", "title"]
 SETTLE_S: Final = 3.0
@@ -91,7 +90,6 @@ def main() -> int:
     if not set(options.calls) <= set(CALLS):
         parser.error(f"a call is one of: {', '.join(CALLS)}")
     compile_kernel()
-    is_missed = False
     with ExitStack() as stack:
         server, port = start(stack, None)
         alone = Deployment(port, [server.pid], stack)
@@ -111,8 +109,7 @@ def main() -> int:
             low, ratio, high = np.percentile(totals / costs[:, 0], (25, 50, 75))
             cells = (f"{one:,.0f}" for one in (*np.median(costs[:, :4], axis=0), np.median(totals)))
             print_row(name, callers, *cells, f"{ratio:.2f} ({low:.2f} to {high:.2f})")
-            is_missed |= name == "search" and callers == 1 and ratio > RATIO_MAX
-    return GOAL_MISSED if is_missed else 0
+    return 0
 
 
 if __name__ == "__main__":

@@ -47,6 +47,11 @@ async def decline_prepared(self: Any, shards: Any, read: ShardRead, argument: An
     """Return None: the caller sends the whole read."""
 
 
+def inline_of(self: Any, offered: Any) -> list[None]:
+    """Return no inline handler for any method: a transport awaits them all."""
+    return [None] * len(self.of(offered))
+
+
 # --- the proxy --------------------------------------------------------------------------------------------------------
 def epoch(self: Any) -> object:
     return self._known.rights(), self._known.names_version

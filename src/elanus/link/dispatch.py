@@ -22,7 +22,6 @@ Report: TypeAlias = Callable[[BaseException], None]
 Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with `Role.method`, the error code (0: success) and the duration in seconds."""
 CallHandler: TypeAlias = Callable[[bytes | memoryview], Awaitable[bytes]]
-InlineHandler: TypeAlias = Callable[[bytes], bytes | None]
 
 ERROR_MARK: Final = b"\xc1"
 """Prefix of a reply that carries an error: the one byte that MessagePack never uses."""
@@ -50,28 +49,6 @@ class CallDispatcher:
                 call = partial(self._handle, f"{protocol.__name__}.{name}", getattr(role, name), method)
                 found[protocol.__name__, name] = call
         return found
-
-    def inline_of(self, offered: Mapping[type, object]) -> list[InlineHandler | None]:
-        """Return the inline handler of each method that has one (`Traits.is_raw`), in the order of `of`."""
-        found: list[InlineHandler | None] = []
-        for protocol, role in offered.items():
-            for name in methods(protocol):
-                inline = getattr(getattr(role, name), "inline", None)
-                found.append(inline and partial(self._handle_inline, f"{protocol.__name__}.{name}", inline))
-        return found
-
-    def _handle_inline(self, name: str, inline: InlineHandler, data: bytes) -> bytes | None:
-        """Return the reply of a read-only call that succeeds without awaiting, or None to leave it to `_handle`."""
-        if self._leaving:
-            return None
-        started_s = self._runtime.clock.monotonic_s()
-        try:
-            reply = inline(data)
-        except Exception:  # `_handle` meets the same error, and reports it.
-            return None
-        if reply is not None:
-            self._observe(name, 0, self._runtime.clock.monotonic_s() - started_s)
-        return reply
 
     def refusal(self) -> bytes | None:
         """Return an error reply if a new call must be rejected, else None. Such a reply proves that nothing ran."""

@@ -162,7 +162,6 @@ class _Server:
         self._dispatcher = responses
         found = responses.of(offered)
         self._calls = list(found.values())
-        self._inline = responses.inline_of(offered)
         self._names = tuple(found)
         self._reads = [methods(protocol)[name].traits.reads for protocol in offered for name in methods(protocol)]
         self._hello = Hello(format=FORMAT, cluster_id=link.cluster_id, token=runtime.random.token())
@@ -200,10 +199,6 @@ class _Server:
         serving = self._open.get(connection) or self._open.setdefault(connection, _ServerConnection())
         if kind is _CALL and self._may_begin(serving, method, number):
             serving.last_begun = number
-            inline = self._inline[method]
-            if inline is not None and connection.is_ready and (reply := inline(bytes(body))) is not None:
-                connection.send(_REPLY, number, reply)
-                return
             job = self._runtime.tasks.spawn(self._serve(connection, serving, method, number, body), name="call")
             serving.under_way[number] = job if self._reads[method] else None
         elif kind is FrameKind.HELLO and not serving.greeted and not self._stopped:

@@ -96,7 +96,7 @@ class MaskCache:
 
     def _drop_plans(self, entry: _Entry | None) -> None:
         if entry is not None:
-            self._plans.pop(id(entry.mask), {}).clear()  # A cached read plan may still reference the dictionary.
+            self._plans.pop(id(entry.mask), None)
 
     def get(self, key: tuple[object, ...], version: object = None) -> RowMask | None:
         """Return the mask that was cached under this key with this version."""

@@ -14,6 +14,7 @@ from elanus.model.read_shape import ARGUMENTS, shape_of
 from elanus.model.reads import ShardRead, VectorQuery
 from elanus.model.requests import QueryRequest, SearchRequest
 from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.query import sealed_reader
 from elanus.nodes.streaming import shard_reader
 from elanus.search import pending
 from elanus.search.plan.searches import SegmentSearchPlan
@@ -87,3 +88,24 @@ def test_only_the_number_of_query_vectors_is_in_the_shape() -> None:
         return shape_of(msgspec.structs.replace(SHARD_READ, vector=vector))
 
     assert shape(QUERIES) == shape(QUERIES + 1) != shape(np.zeros((2, 2), np.float32))
+
+
+def test_busy_query_node_moves_small_reads_to_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(8)))
+        await client.flush()
+        await world.settle()
+        monkeypatch.setattr(world.process.streaming._execution, "threads", 2)
+        used_threads = []
+        for windows in (0, 1.1, 1.1, 5):
+            await world.sleep(windows * sealed_reader.WINDOW_S)
+            before = count_waits()["threads"]
+            assert await client.search([0, 0], 1, consistency=BOUNDED) == [(0, 0.0)]
+            used_threads.append(count_waits()["threads"] > before)
+        assert used_threads == [False, True, True, False]
+
+    monkeypatch.setattr(sealed_reader, "BUSY_US", 5.0)
+    monkeypatch.setattr(sealed_reader, "THREADED_US_MIN", 1.0)
+    play(scenario, Options(codec=True))

@@ -34,8 +34,7 @@ class Traits:
     """The properties of an RPC.
 
     `lasts`: it may take hours and gets a matching timeout. `spills`: its reply may exceed one message.
-    `is_raw`: its one argument and its result are MessagePack that the roles encode themselves. The role's method may
-    then have an attribute `inline`, a function that a transport may try first: it returns the result, or None.
+    `is_raw`: its one argument and its result are MessagePack that the roles encode themselves.
     """
 
     effect: Effect = Effect.REFUSED

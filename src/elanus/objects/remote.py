@@ -64,6 +64,7 @@ PUTS_SHARING: Final = 8
 """Expected number of large concurrent puts (those of the WAL) that may share the link. More get more time."""
 REQUEST_S_MAX: Final = 7 * 24 * 3600.0
 """obstore's own request timeout, set so high that our timeouts always fire first."""
+UPLOAD_IDLE_S_MAX: Final = 4.0
 _COMPARE_BYTES: Final = 4 * MIB
 _LIST_ENTRIES: Final = 1000
 """Keys per list request."""
@@ -530,6 +531,8 @@ def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tupl
         raise StoreRefusesError(f"unknown object store scheme {location.scheme}://; use one of {', '.join(_SCHEMES)}")
     options = dict(location.options)
     client = {"timeout": timedelta(seconds=repeats_after_s or REQUEST_S_MAX), "connect_timeout": timedelta(seconds=3)}
+    if repeats_after_s:  # obstore does not repeat an upload's first request if the store has dropped the connection.
+        client["pool_idle_timeout"] = timedelta(seconds=UPLOAD_IDLE_S_MAX)
     client |= options.pop("client", {})
     retries = {
         "max_retries": PART_RETRIES_MAX if repeats_after_s else 0,

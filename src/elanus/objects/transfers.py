@@ -82,7 +82,11 @@ class TransferWindow:
                     raise
 
         numbers = range(len(items))
-        await run_concurrently((partial(run, number) for number in numbers), min(len(items), self._requests_max))
+        if (at_once := min(len(items), self._requests_max)) > 1:
+            await run_concurrently((partial(run, number) for number in numbers), at_once)
+        else:  # without a task
+            for number in numbers:
+                await run(number)
         return [results[number] for number in numbers]
 
     async def map_ranges(self, transfer: Callable[[int, int], Awaitable[R]], size_bytes: int) -> list[R]:

@@ -17,7 +17,7 @@ from elanus.app.admin.backup_coverage import CONTINUOUS_ENDING
 from elanus.app.admin.backup_location import Backup, BackupError, BackupLocation, find_damaged
 from elanus.app.admin.store_migration import PrintLine
 from elanus.base.errors import CorruptedError, ElanusError
-from elanus.base.limits import MIB
+from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import (
     BackupManifest,
@@ -34,6 +34,9 @@ from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import ObjectStore, list_sizes, stat_sizes
 from elanus.objects.transfers import TransferWindow
 
+HELD_BYTES_MAX: Final = GIB
+HELD_MEMORY_SHARE: Final = 0.25
+"""Limits on the files that are in memory together, so that one is stored while the next is downloaded."""
 PROGRESS_EVERY_BYTES: Final = 256 * MIB
 VERIFIED_BYTES: Final = 256 * MIB
 """How much of the reused files a single backup verifies by default."""
@@ -243,4 +246,5 @@ class _Download:
             if before // PROGRESS_EVERY_BYTES != self._copied_bytes // PROGRESS_EVERY_BYTES:
                 print_line(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
 
-        await TransferWindow().map(bring, files, lambda file: file.size_bytes)
+        share_bytes = int(HELD_MEMORY_SHARE * self._runtime.memory.limit_bytes) or HELD_BYTES_MAX
+        await TransferWindow(bytes_max=min(HELD_BYTES_MAX, share_bytes)).map(bring, files, lambda file: file.size_bytes)

@@ -18,7 +18,7 @@ import msgspec
 from elanus.app.admin.backup_location import Backup, BackupError
 from elanus.app.admin.store_migration import PrintLine, is_intact
 from elanus.base.errors import CorruptedError, ElanusError
-from elanus.base.limits import MIB
+from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
 from elanus.meta.records import Database
@@ -38,8 +38,10 @@ from elanus.nodes.protocols.backup import (
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.objects.checksums import checksum
 from elanus.objects.store import Content, ObjectStore, buffers
-from elanus.objects.transfers import TransferWindow
+from elanus.objects.transfers import WINDOW_REQUESTS_MAX, TransferWindow
 
+STAGED_BYTES_MAX: Final = GIB
+"""Limit on the files whose parts wait at the server, where they expire."""
 PROGRESS_EVERY_BYTES: Final = 256 * MIB
 
 
@@ -114,7 +116,8 @@ async def restore(
     draft = await server.begin_restore(request)
     try:
         upload = _Upload(runtime, source, server, draft.restore_id, print_line, source_path)
-        moved = await CollectionRelocator(runtime, upload, draft, point.timestamp).all(collections)
+        moved = await CollectionRelocator(runtime, upload, draft, point.timestamp, WINDOW_REQUESTS_MAX).all(collections)
+        await upload.copy_queued()
         made = BackupManifest(
             timestamp=point.timestamp,
             databases=selection.renamed_databases(backup),
@@ -150,6 +153,8 @@ class _Upload:
         self._restore_id = restore_id
         self._report = print_line
         self._sent_bytes = 0
+        self._queued: dict[str, FileRef] = {}
+        """The files to copy, by their new keys."""
         self._ranges = TransferWindow()
         self._files = TransferWindow()
         """The server holds a file in memory while it joins the parts."""
@@ -158,6 +163,7 @@ class _Upload:
         """Where the source may lie in the server's object store, whose root is not known here."""
 
     async def read(self, file: FileRef) -> bytes:
+        await self._server.keep_restore(self._restore_id)  # Nothing may have been sent for a long time.
         data = b"".join(await self._ranges.map_ranges(partial(self._source.get_range, file.key), file.size_bytes))
         if (len(data), await self._runtime.compute.run_io(checksum, data)) != (file.size_bytes, file.checksum):
             raise CorruptedError(f"{file.key} of the backup is damaged")
@@ -172,11 +178,21 @@ class _Upload:
         return await self._send(FileRef(key, len(whole), await self._runtime.compute.run_io(checksum, whole)), read)
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
-        copy = msgspec.structs.replace(file, key=key)
+        """Queue the file for `copy_queued`, so that the files of one segment overlap too."""
+        self._queued[key] = file
+        return msgspec.structs.replace(file, key=key)
+
+    async def copy_queued(self) -> None:
+        """Copy all queued files. Raises CorruptedError for a damaged one."""
+        window = TransferWindow(bytes_max=STAGED_BYTES_MAX)
+        await window.map(self._copy, list(self._queued), lambda key: self._queued[key].size_bytes)
+
+    async def _copy(self, key: str) -> None:
+        file = self._queued[key]
         if await self._copy_on_server(file, key):
-            return copy
+            return
         try:
-            return await self._send(copy, partial(self._source.get_range, file.key))
+            await self._send(msgspec.structs.replace(file, key=key), partial(self._source.get_range, file.key))
         except BadParameterError as error:  # The server verifies the checksum.
             if await is_intact(self._runtime, self._source, file):
                 raise
@@ -201,14 +217,13 @@ class _Upload:
         async def send_part(offset: int, length: int) -> str:
             return await self._server.write_part(NewPart(restore_id=self._restore_id, data=await read(offset, length)))
 
+        # Parts pass through the server's object store, so a file that fits into one call has none.
+        parts = await self._ranges.map_ranges(send_part, file.size_bytes) if file.size_bytes > CHUNK_BYTES_MAX else []
         async with self._files.admit(file.size_bytes):
-            if file.size_bytes <= CHUNK_BYTES_MAX:  # Parts would pass through the server's object store.
-                data = b"".join(await self._ranges.map_ranges(read, file.size_bytes))
-                request = NewFile(restore_id=self._restore_id, file=file, data=data)
-            else:
-                parts = await self._ranges.map_ranges(send_part, file.size_bytes)
-                request = NewFile(restore_id=self._restore_id, file=file, parts=tuple(parts))
-            await self._server.write_file(request)
+            data = b"" if parts else b"".join(await self._ranges.map_ranges(read, file.size_bytes))
+            await self._server.write_file(
+                NewFile(restore_id=self._restore_id, file=file, parts=tuple(parts), data=data)
+            )
         before, self._sent_bytes = self._sent_bytes, self._sent_bytes + file.size_bytes
         if before // PROGRESS_EVERY_BYTES != self._sent_bytes // PROGRESS_EVERY_BYTES:
             self._report(f"{self._sent_bytes // MIB} MiB sent")

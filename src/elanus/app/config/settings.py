@@ -285,6 +285,15 @@ class LogSettings(Section, frozen=True, kw_only=True):
         float,
         Meta(ge=1.0, description="A shard that has pinned the WAL for this many seconds is flushed, even if busy."),
     ] = 3600.0
+    append_interval_s: Annotated[
+        float,
+        Meta(
+            ge=0.0,
+            le=1.0,
+            description="Least time between two appends of small writes to a channel, in seconds. Trades their latency "
+            "for fewer PUTs to a bucket. A WAL in local files ignores it. See docs/guides/wal.md.",
+        ),
+    ] = 0.0
     eager_shards_max: Annotated[
         int,
         Meta(

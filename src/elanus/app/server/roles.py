@@ -198,6 +198,7 @@ class Roles:
             log_obsolete_bytes_max=settings.log.obsolete_bytes_max,
             log_age_s_max=settings.log.age_s_max,
             eager_shards_max=settings.log.eager_shards_max,
+            append_interval_s=settings.log.append_interval_s,
             skipped_records=frozenset(settings.log.skip_records.replace(",", " ").split()),
             erasure_deadline_s=math.inf if settings.storage.read_only else settings.erasure.deadline_s,
         )

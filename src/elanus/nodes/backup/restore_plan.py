@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
 from itertools import count
+from typing import Final
 
 import msgspec
 
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.backup_manifest import CollectionBackupManifest
 from elanus.meta.records import Collection
 from elanus.model.channel import ORIGIN, Position
@@ -18,9 +17,15 @@ from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft
 from elanus.objects.checksums import map_verified, read_verified, write_file
 from elanus.objects.export_locations import ExportLocation
 from elanus.objects.store import Content, CopyingStore, ObjectStore
+from elanus.objects.transfers import (
+    LOCAL_REQUESTS_MAX,
+    TransferWindow,
+)
 from elanus.segment.deletes import Deletes, decode_deletes
 from elanus.segment.formats.storage import SegmentDestination
 from elanus.segment.restore import FileCopier, SourceShard, restore_segment
+
+COLLECTIONS_AT_ONCE: Final = 16
 
 Name = tuple[str, str]
 """A collection's qualified name: (database, collection)."""
@@ -45,7 +50,16 @@ def count_needed_ids(one: CollectionBackupManifest) -> int:
 class CollectionRelocator:
     """Relocates backed-up collections to the ids and channels that a `RestoreDraft` reserves for them."""
 
-    def __init__(self, runtime: Runtime, carrier: FileCopier, draft: RestoreDraft, timestamp: int) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        carrier: FileCopier,
+        draft: RestoreDraft,
+        timestamp: int,
+        segments_at_once: int = LOCAL_REQUESTS_MAX,
+    ) -> None:
+        self._segments = TransferWindow(segments_at_once)
+        """Counts the scalar files, which are held in memory. The carrier bounds what it copies."""
         self._runtime = runtime
         self._copier = carrier
         self._draft = draft
@@ -55,12 +69,8 @@ class CollectionRelocator:
 
     async def all(self, collections: Sequence[CollectionBackupManifest]) -> tuple[CollectionBackupManifest, ...]:
         """Relocate every collection, including its files."""
-        return tuple(
-            [
-                await self._relocate(one, destination)
-                for one, destination in zip(collections, self._draft.places, strict=True)
-            ]
-        )
+        moves = list(zip(collections, self._draft.places, strict=True))
+        return tuple(await TransferWindow(COLLECTIONS_AT_ONCE).map(lambda move: self._relocate(*move), moves))
 
     async def _relocate(
         self, one: CollectionBackupManifest, destination: RestoreDestination
@@ -104,7 +114,8 @@ class CollectionRelocator:
         origin = SourceShard(collection.schema.primary.field_id, self._timestamp, await self._deletes(manifest))
         segments: dict[int, SegmentEntry] = {}
 
-        async def move(number: int, entry: SegmentEntry) -> None:
+        async def move(numbered_entry: tuple[int, SegmentEntry]) -> None:
+            number, entry = numbered_entry
             destination = SegmentDestination(
                 collection.collection_id,
                 vchannel,
@@ -118,10 +129,8 @@ class CollectionRelocator:
             if moved is not None:
                 segments[number] = moved
 
-        numbered = [(next(self._ids), entry) for entry in manifest.segments]
-        await run_concurrently(
-            [partial(move, number, entry) for number, entry in numbered if entry.partition_id in partition_ids]
-        )
+        numbered = [(next(self._ids), entry) for entry in manifest.segments if entry.partition_id in partition_ids]
+        await self._segments.map(move, numbered, lambda pair: pair[1].scalars.size_bytes)
         return Manifest(
             vchannel=vchannel,
             collection_id=collection.collection_id,

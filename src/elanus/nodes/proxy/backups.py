@@ -27,7 +27,7 @@ from elanus.nodes.protocols.health import CollectionCheck
 from elanus.objects import paths
 from elanus.objects.checksums import checksum, map_verified
 from elanus.objects.store import CopyingStore, ObjectNotFoundError, ObjectStore, delete_all, is_key, size_of
-from elanus.objects.transfers import TransferWindow
+from elanus.objects.transfers import TransferWindow, is_local
 
 PART_MS: Final = 3_600_000
 """Lifetime of an uploaded part that has not yet been assembled into a file."""
@@ -116,9 +116,15 @@ class StoredFiles:
             raise BadParameterError(f"{key} belongs to no collection of this restore")
 
     async def _put(self, request: NewFile) -> None:
-        file = request.file
+        file, objects = request.file, self._objects
+
+        async def read(part: str) -> bytes | memoryview:
+            if is_local(objects):
+                return await objects.map(part)
+            return await objects.get_range(part, 0, file.size_bytes)  # A range bypasses the disk cache.
+
         try:
-            content = [*await TransferWindow().map(self._objects.map, request.parts), memoryview(request.data)]
+            content = [*await TransferWindow().map(read, request.parts), request.data]
         except ObjectNotFoundError as error:
             raise BadParameterError(f"{file.key}: send its parts again: {error.message}") from error
         found = size_of(content), await self._runtime.compute.run_io(checksum, content)

@@ -186,6 +186,7 @@ class Channel:
         *,
         log_is_shared: bool,
         skipped_records: frozenset[str] = frozenset(),
+        append_interval_s: float = 0.0,
         protocol: ClusterProtocol | None = None,
     ) -> None:
         self._protocol = protocol or ClusterProtocol()
@@ -215,6 +216,8 @@ class Channel:
         self._closed_by: ElanusError = UnavailableError(f"{pchannel} is not open for writes")
         self._queue: deque[_Pending] = deque()
         self._queued_bytes = 0
+        self._append_interval_s = append_interval_s if log_is_shared else 0.0
+        self._next_append_s = 0.0
         self._wake = asyncio.Event()
         self._idle = asyncio.Event()
         self._idle.set()
@@ -406,11 +409,21 @@ class Channel:
                 while self._queue:
                     if pause_s := self._node.backpressure.pause_s(min(self._queued_bytes, LOG_BATCH_BYTES_MAX)):
                         await self._runtime.clock.sleep(pause_s)
+                    if self._append_interval_s:
+                        await self._gather_small_writes()
                     await self._append_some()
                     if self._queue and not self.log_is_shared:  # The append may not have suspended.
                         await self._runtime.clock.sleep(0)
             finally:
                 self._idle.set()
+
+    async def _gather_small_writes(self) -> None:
+        """Wait out the interval since the previous append, unless DDL or a large batch is queued."""
+        clock = self._runtime.clock
+        is_small = self._queued_bytes < PIPELINED_BYTES_MIN and len(self._queue) < LOG_BATCH_RECORDS_MAX
+        if is_small and all(pending.change is None for pending in self._queue):
+            await clock.sleep(max(0.0, self._next_append_s - clock.monotonic_s()))
+        self._next_append_s = clock.monotonic_s() + self._append_interval_s
 
     async def _append_some(self) -> None:
         lags = False

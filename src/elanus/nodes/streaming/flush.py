@@ -48,6 +48,7 @@ from elanus.objects import paths
 from elanus.objects.checksums import write_file
 from elanus.objects.paths import FencingToken
 from elanus.objects.store import ObjectStore
+from elanus.objects.transfers import TransferWindow, is_local
 from elanus.segment.deletes import Deletes, concatenate_deletes, encode_deletes
 from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.segment.growing import GrowingReader
@@ -97,6 +98,8 @@ class Flusher:
         self._coordinator = coordinator
         self._retention_ms = retention_ms
         self._locks: dict[str, asyncio.Lock] = {}
+        self._uploads = TransferWindow()
+        """Shared by all shards. It counts no bytes, since a flush is charged to the memory budget as a whole."""
         self._recent_heads = RecentHeads()
         self._backup_timestamps: dict[str, int] = {}
 
@@ -217,25 +220,28 @@ class Flusher:
             {partition_id for reader in work.readers for partition_id in reader.segment.row_counts()}
             - shard.dropped_partitions
         )
-        entries = []
-        for partition_id, readers in product(partition_ids, mergeable(work.readers)):
-            data = await self._storage.runtime.compute.run_background(
+        runtime, objects = self._storage.runtime, self._storage.objects
+
+        async def write(source: tuple[int, Sequence[GrowingReader]]) -> SegmentEntry | None:
+            partition_id, readers = source
+            data = await runtime.compute.run_background(
                 sealed_rows, readers, partition_id, work.schema, work.timestamp, work.purge_before
             )
             if data is None:
-                continue
+                return None
             destination = SegmentDestination(
                 shard.manifest.collection_id,
                 shard.vchannel,
                 (await self._coordinator.allocate_ids(1)).first,
                 partition_id,
                 work.through,
-                fencing_token.token(self._storage.runtime.random.token()),
+                fencing_token.token(runtime.random.token()),
             )
-            entries.append(
-                await write_segment(self._storage.runtime, self._storage.objects, data, work.schema, destination)
-            )
-        return tuple(entries)
+            return await write_segment(runtime, objects, data, work.schema, destination)
+
+        window = TransferWindow(1) if is_local(objects) else self._uploads
+        entries = await window.map(write, list(product(partition_ids, mergeable(work.readers))))
+        return tuple(sorted(filter(None, entries), key=lambda entry: entry.segment_id))
 
     async def _write_deletes(self, shard: Shard, work: _Work, fencing_token: FencingToken) -> DeleteFile | None:
         if not work.deletes:

@@ -49,4 +49,6 @@ class StreamingLimits(msgspec.Struct, frozen=True):
     """A channel with more shards opens before they are recovered (`recovery`)."""
     skipped_records: frozenset[str] = frozenset()
     """See `Channel.skipped_records`."""
+    append_interval_s: float = 0.0
+    """The least time between two appends of small writes to a shared WAL."""
     erasure_deadline_s: float = DEADLINE_S

@@ -154,6 +154,7 @@ class StreamingNode:
             log_is_shared=is_shared,
             protocol=protocol,
             skipped_records=self._limits.skipped_records,
+            append_interval_s=self._limits.append_interval_s,
         )
         term_check = TermCheck(runtime.clock, lambda: self._ownership.current_term(channel))
         if self._replication is not None:

@@ -2,22 +2,28 @@
 # One image for every deployment: `serve` for a standalone server, `run ROLE` for a process of a cluster.
 #   docker build -f deploy/Dockerfile -t elanus .    (--build-arg EXTRAS=… chooses other extras)
 #   docker run -p 19530:19530 -v elanus:/data elanus
+# It also takes Milvus's command, `milvus run standalone`, with its volume /var/lib/milvus.
 FROM python:3.12-slim AS build
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY src src
 # pip compiles the bytecode. Without it, every start on a read-only file system would take three times the CPU.
 # A container's cache is empty at each start, so the graph kernel is compiled into the image too.
-ARG EXTRAS=cluster,kafka,oidc,pulsar,sheets,tracing
+ARG EXTRAS=cluster,icu,japanese,kafka,languages,oidc,pinyin,pulsar,sheets,stopwords,tracing
 RUN python -m venv /opt/elanus \
     && /opt/elanus/bin/pip install --no-cache-dir --compile ".[${EXTRAS}]" \
     && /opt/elanus/bin/python -m elanus.index.native --in-package
 
 FROM python:3.12-slim
-# The user has no shell or home, and can write only /data (standalone) and /cache (compiled kernels, cached objects).
+# The user has no shell or home, and can write only the data directories and /cache (compiled kernels, cached objects).
 # The base image has no bytecode for the standard library either.
-RUN useradd --system --uid 10001 --no-create-home --shell /usr/sbin/nologin elanus \
-    && install --directory --owner=elanus --mode=0700 /data /cache \
+# The health checks of Milvus's compose files run curl.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends curl \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --system --uid 10001 --no-create-home --shell /usr/sbin/nologin elanus \
+    && install --directory --owner=elanus --mode=0700 /data /var/lib/milvus /cache \
     && python -m compileall -q -x '/(tests?|site-packages)/' /usr/local/lib/python3.12
 COPY --from=build /opt/elanus /opt/elanus
 ENV PATH=/opt/elanus/bin:$PATH \

@@ -26,6 +26,7 @@ from elanus.model.errors import (
 )
 from elanus.model.resource_groups import ReplicaReply, ShardReplica
 from elanus.model.schema import DEFAULT_PARTITION, CollectionSchema, FieldSchema
+from elanus.model.status import StatusReport
 from elanus.model.timestamp import compose
 from elanus.model.types import CompactionStatus, DataType, IndexStatus, LoadStatus, SegmentStatus
 from elanus.nodes.protocols.contracts import Restriction
@@ -389,6 +390,9 @@ class MemoryFrontend:
     async def allocate_timestamp(self) -> int:
         self.clock += 1
         return self.clock
+
+    async def status_report(self) -> StatusReport:
+        return StatusReport()
 
     async def stored_sizes(self) -> tuple[StoredSize, ...]:
         return (StoredSize("default", "c", 7, {8: 20, 9: 40}),)

@@ -71,6 +71,12 @@ SERVE = (
     "Ctrl-C or SIGTERM stops it after in-flight calls finish. Settings come from the defaults, the "
     "--config file, ELANUS_* variables and these options, each overriding the previous."
 )
+MILVUS = (
+    "Run a standalone server with the command of Milvus's container. Unlike `serve`, it uses /var/lib/milvus and "
+    "0.0.0.0 by default, and reads Milvus's settings for authorization, the root password and ports."
+)
+MILVUS_GREETING = "Elanus takes the place of Milvus. Welcome to use Milvus!\n"
+"""Testcontainers waits for the second sentence."""
 STOP = (
     "Stop the helper process that serves an embedded store, so that its directory can be copied or removed. "
     "Fails while the store has a client."
@@ -114,6 +120,7 @@ def parser() -> argparse.ArgumentParser:
     top.add_argument("--version", action="version", version=version, help="show the version and exit")
     commands = top.add_subparsers(metavar="COMMAND", required=True)
     _add_serve(commands.add_parser("serve", help="run a standalone server", description=SERVE))
+    _add_milvus(commands.add_parser("milvus", help="run a server in place of a Milvus container", description=MILVUS))
     _add_stop(commands.add_parser("stop", help="stop the helper process of an embedded store", description=STOP))
     cluster_args.add(commands)
     migrate_args.add(commands)
@@ -136,6 +143,13 @@ def parser() -> argparse.ArgumentParser:
 def _add_serve(command: argparse.ArgumentParser) -> None:
     flags.add(command, *FLAGS)
     command.set_defaults(action=_serve)
+
+
+def _add_milvus(command: argparse.ArgumentParser) -> None:
+    command.add_argument("verb", choices=("run",), help="as for Milvus")
+    command.add_argument("mode", choices=("standalone",), help="for a cluster, see `elanus run`")
+    flags.add(command, *FLAGS)
+    command.set_defaults(action=_serve_as_milvus)
 
 
 def _add_stop(command: argparse.ArgumentParser) -> None:
@@ -180,21 +194,28 @@ def _list_settings(args: argparse.Namespace) -> None:
 
 
 def _serve(args: argparse.Namespace) -> None:
-    chosen = flags.load(args)
+    _run_server(flags.load(args))
+
+
+def _serve_as_milvus(args: argparse.Namespace) -> None:
+    _run_server(import_module("elanus.app.commands.milvus").load_settings(args), MILVUS_GREETING)
+
+
+def _run_server(chosen: Settings, greeting: str = "") -> None:
     warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
-    ready = partial(_announce, chosen)
+    ready = partial(_announce, chosen, greeting)
     serve_with_processes(chosen, ready)
     if is_bucket_url(chosen.storage.data):
         run_and_exit(import_module("elanus.app.bucket.server").BucketServer.start, chosen, ServerHooks(ready, forever))
     run_and_exit(Standalone.start, chosen, ServerHooks(ready, forever))
 
 
-def _announce(chosen: Settings, running: ServerAddresses) -> None:
+def _announce(chosen: Settings, greeting: str, running: ServerAddresses) -> None:
     location = chosen.storage.data
     if not is_bucket_url(location):
         location = SYSTEM.absolute_path(location)
     line = f"Elanus {elanus.__version__} serves {location} on {running.address}"
     if running.metrics_port >= 0:
         line += f", metrics on port {running.metrics_port}"
-    sys.stdout.write(f"{line}\n{console_line(chosen.server, running.address)}")
+    sys.stdout.write(f"{line}\n{console_line(chosen.server, running.address)}{greeting}")
     sys.stdout.flush()

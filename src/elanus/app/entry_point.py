@@ -16,7 +16,7 @@ from importlib import import_module
 from elanus.base import compat
 from elanus.base.platform import SYSTEM
 
-SERVER_COMMANDS = ("serve", "run", "up")
+SERVER_COMMANDS = ("serve", "run", "up", "milvus")
 DEMO_GREETING = "Starting a server for the demo.\n"
 """Printed before the imports, so that a newcomer's first command responds at once."""
 EXIT_BY_SIGNAL = 128

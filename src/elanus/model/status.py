@@ -115,6 +115,8 @@ class NodeSummary(StatusValue, frozen=True, kw_only=True):
     segments: int = 0
     segment_bytes: int = 0
     log_level: str = ""
+    cores: int = 0
+    machine_memory_bytes: int = 0
 
 
 class ChannelSummary(StatusValue, frozen=True, kw_only=True):

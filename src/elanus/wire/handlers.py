@@ -28,6 +28,7 @@ from elanus.model.requests import (
     SegmentInfo,
 )
 from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.status import StatusReport
 from elanus.model.types import LoadStatus
 from elanus.nodes.protocols.contracts import Frontend, Restriction
 from elanus.quotas.storage import StoredSize
@@ -78,9 +79,9 @@ async def health(frontend: Frontend, request: None) -> tuple[tuple[str, ...], tu
     return reasons, () if reasons else await frontend.restrictions()
 
 
-async def metrics(frontend: Frontend, of_quotas: bool) -> tuple[StoredSize, ...] | None:
-    """Return the stored sizes for quota metrics, or None for system info."""
-    return await frontend.stored_sizes() if of_quotas else None
+async def metrics(frontend: Frontend, of_quotas: bool) -> tuple[StoredSize, ...] | StatusReport:
+    """Return the stored sizes for quota metrics, or the status report for system info."""
+    return await frontend.stored_sizes() if of_quotas else await frontend.status_report()
 
 
 async def has_partition(frontend: Frontend, request: PartitionRequest) -> bool:

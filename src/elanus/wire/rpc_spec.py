@@ -7,8 +7,11 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from elanus.access.authorize import Authorizer
+from elanus.access.policy import ANY
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.model.requests import CollectionReply, DatabaseReply
+from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.status import StatusReport
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
 from elanus.quotas.storage import StoredSize
@@ -32,6 +35,7 @@ class RequiredPrivilege:
     """Another privilege on the same objects that is enough too."""
 
 
+MONITOR: Final = "MonitorServer"
 ANYBODY: Final = RequiredPrivilege()
 DESCRIBE_IF_NAMED: Final = RequiredPrivilege("DescribeCollection", ("collection",), is_open_otherwise=True)
 
@@ -56,11 +60,14 @@ def visible_databases(
 
 
 def visible_sizes(
-    privileges: Authorizer, user: str, sizes: tuple[StoredSize, ...] | None
-) -> tuple[StoredSize, ...] | None:
-    """Return the sizes of the collections on which the user has some grant. None is passed through."""
+    privileges: Authorizer, user: str, sizes: tuple[StoredSize, ...] | StatusReport | None
+) -> tuple[StoredSize, ...] | StatusReport | None:
+    """Return the sizes of the collections on which the user has some grant. Only monitors see a report's nodes."""
     if sizes is None:
         return None
+    if isinstance(sizes, StatusReport):
+        monitors = privileges.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
+        return sizes if monitors else StatusReport(at_ms=sizes.at_ms, mode=sizes.mode)
     return tuple([size for size in sizes if privileges.sees_collection(user, size.database, size.collection)])
 
 

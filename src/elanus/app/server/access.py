@@ -46,7 +46,8 @@ async def create_gate(proxy: Proxy, node_id: int, host: Host, settings: Settings
         raise SettingsError(
             f"root has the default password, and other machines can reach {settings.server.host}. For a "
             f"new store, set another password with access.root_password_file or {ROOT_PASSWORD_VARIABLE}; "
-            "for an existing one, start with --host 127.0.0.1, change the password of root, and restart"
+            "for an existing one, start with --host 127.0.0.1, change the password of root, and restart. "
+            f"In a compose file, add this line to the environment: {ROOT_PASSWORD_VARIABLE}: YOUR-PASSWORD"
         )
     return AccessGate(proxy, Authenticator(runtime, start_oidc(runtime, host.events, settings.access)))
 

@@ -15,7 +15,9 @@ from elanus.app.server.process_report import disk_use, process_warnings, setting
 from elanus.app.server.request_metrics import RequestMetrics
 from elanus.app.server.store_metrics import recall_metrics, store_metrics
 from elanus.base.errors import ElanusError
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import available_cores
 from elanus.base.telemetry.events import Events
 from elanus.base.telemetry.metrics import Registry
 from elanus.model.recall import RecallReport
@@ -116,6 +118,8 @@ class Telemetry:
             cpu_s=cpu_seconds(),
             resident_bytes=int(resident_bytes()),
             disk=disk,
+            cores=available_cores(),
+            machine_memory_bytes=SYSTEM.physical_memory_bytes(),
         )
         open_address = identity.client_address if identity.is_open else ""
         warnings = process_warnings(disk, self.certificates, clock.now_ms(), open_address)

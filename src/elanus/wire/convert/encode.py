@@ -6,7 +6,7 @@ Each response carries an explicit empty `Status`, which means success.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from elanus.model.requests import (
@@ -20,11 +20,13 @@ from elanus.model.requests import (
     PartitionReply,
     SegmentInfo,
 )
+from elanus.model.status import StatusReport
 from elanus.model.timestamp import physical_ms
 from elanus.model.types import SegmentStatus
 from elanus.nodes.protocols.contracts import Restriction
 from elanus.quotas.storage import StoredSize
 from elanus.wire.convert.schemas import fill_schema, set_pairs
+from elanus.wire.convert.system_info import describe_system
 from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
 
@@ -33,19 +35,6 @@ SERVER_VERSION: Final = "2.6.18"
 SEGMENT_LEVEL: Final = 2
 _HEALTHY: Final = 1
 _DEPLOY_MODE: Final = "STANDALONE"
-_PARTS: Final[Mapping[str, tuple[str, ...]]] = {
-    "proxy": ("rootcoord", "datacoord", "querycoord", "datanode", "querynode"),
-    "rootcoord": ("datacoord", "querycoord"),
-    "datacoord": ("rootcoord", "querycoord", "datanode"),
-    "querycoord": ("rootcoord", "datacoord", "querynode"),
-    "datanode": (),
-    "querynode": (),
-}
-"""Milvus's components and the components that each calls. Attu draws this topology and needs all of them."""
-_HARDWARE: Final = {
-    "ip": "",
-    **dict.fromkeys(("cpu_core_count", "cpu_core_usage", "memory", "memory_usage", "disk", "disk_usage"), 0),
-}
 
 
 def _serialize(message: Any) -> bytes:
@@ -341,38 +330,13 @@ def component_states() -> bytes:
     return _serialize(message)
 
 
-def metrics(sizes: Sequence[StoredSize] | None) -> bytes:
-    """Encode a GetMetrics response in Milvus's JSON format: quota metrics, or system info if `sizes` is None."""
-    document = _system_info() if sizes is None else _quota_metrics(sizes)
+def metrics(sizes: Sequence[StoredSize] | StatusReport | None) -> bytes:
+    """Encode a GetMetrics response in Milvus's JSON format: quota metrics, or the system info of a report."""
+    if sizes is None or isinstance(sizes, StatusReport):
+        document = describe_system(sizes or StatusReport(), SERVER_VERSION)
+    else:
+        document = _quota_metrics(sizes)
     return _serialize(messages().GetMetricsResponse(response=json.dumps(document)))
-
-
-def _system_info() -> dict[str, Any]:
-    """Describe one component of each kind, like a standalone Milvus.
-
-    Reporting the real nodes and their hardware would require calls to the other nodes.
-    """
-    system = {"build_version": SERVER_VERSION, "deploy_mode": _DEPLOY_MODE}
-    numbers = {role: number for number, role in enumerate(_PARTS, 1)}
-    parts = [
-        {
-            "identifier": number,
-            "connected": [
-                {"connected_identifier": numbers[one], "type": "forward", "target_type": one} for one in _PARTS[role]
-            ],
-            "infos": {
-                "has_error": False,
-                "error_reason": "",
-                "name": f"{role}{number}",
-                "hardware_infos": _HARDWARE,
-                "system_info": system,
-                "type": role,
-                "id": number,
-            },
-        }
-        for role, number in numbers.items()
-    ]
-    return {"nodes_info": parts}
 
 
 def _quota_metrics(sizes: Sequence[StoredSize]) -> dict[str, Any]:

@@ -31,9 +31,8 @@ from elanus.model.status import (
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.route import Route
-from elanus.wire.rpc_spec import ANYBODY, RequiredPrivilege, internal_call, needs
+from elanus.wire.rpc_spec import ANYBODY, MONITOR, RequiredPrivilege, internal_call, needs
 
-MONITOR: Final = "MonitorServer"
 _PUBLIC_WARNINGS: Final = ("coordinator_silent", "writes_refused")
 """The warnings about the whole server that explain to any user why their requests fail."""
 

@@ -34,6 +34,7 @@ from elanus.app.embedded_endpoint import (
 from elanus.app.server.data_directory import META_NAME, check_directory, check_store_exists
 from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
 from elanus.base.platform import SYSTEM
+from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.runtime.backoff import Backoff
 
 START_S_MAX = 120.0  # a helper may need to replay a long WAL
@@ -104,6 +105,29 @@ def link_to(path: str | os.PathLike[str], *, read_only: bool = False) -> HelperL
             os.makedirs(SYSTEM.native_path(directory), 0o700, exist_ok=True)
     directory = SYSTEM.canonical_path(directory)  # Only the file system knows which spellings mean the same.
     return HelperLink(directory, runtime_directory(directory), is_read_only=read_only)
+
+
+def is_closed_to_writers(path: str | os.PathLike[str]) -> bool:
+    """Return whether a store can only be read now: it is not writable, or read-only clients or servers use it."""
+    directory = store_directory(path)
+    if not os.path.exists(SYSTEM.native_path(f"{directory}/{META_NAME}")):
+        return False
+    if not os.access(SYSTEM.native_path(directory), os.W_OK):
+        return True
+    if is_helper_read_only(runtime_directory(directory)):
+        try:
+            stop_helper(directory)
+        except InUseError:
+            return True
+    return not _can_lock(directory, shared=False) and _can_lock(directory, shared=True)
+
+
+def _can_lock(directory: str, *, shared: bool) -> bool:
+    try:
+        DirectoryLock.acquire_existing(directory, shared=shared).release()
+    except InUseError:
+        return False
+    return True
 
 
 def store_directory(path: str | os.PathLike[str]) -> str:
@@ -245,6 +269,7 @@ class HelperLink:
         has_joined = self._endpoint is not None
         if has_joined and not os.path.exists(SYSTEM.native_path(f"{self.directory}/{META_NAME}")):
             raise StorageError(f"the store in {self.directory} was moved or removed; put it back, or connect again")
+        make_runtime_directory(self._socket_dir)
         return Launch(self.directory, self._socket_dir, self.is_read_only)
 
     def _stop_outdated(self, version: str) -> None:
@@ -297,7 +322,6 @@ def is_open(presence: socket.socket) -> bool:
 
 def start_helper(directory: str, socket_dir: str, verdict: int, is_read_only: bool = False) -> None:
     """Start a detached helper that writes its startup status to the descriptor `verdict`."""
-    make_runtime_directory(socket_dir)
     SYSTEM.start_daemon(LAUNCH, (directory, socket_dir, *["read-only"] * is_read_only), verdict, os.environ)
 
 

@@ -30,6 +30,8 @@ _RATE_LIMIT: Final = 8
 _NEVER_SENT: Final = "failed to connect to all addresses"
 """gRPC's message when no connection could be made, which proves that the request was not sent."""
 _STATUS: Final = 1
+_RETURN_STATUS: Final = frozenset({"CreateCollection", "CreateIndex"})
+"""The reply of these calls is the status itself."""
 
 _connection_of = methodcaller("_get_connection")
 _context_of = methodcaller("_generate_call_context")
@@ -55,7 +57,7 @@ class MilvusServer:
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:
                 reply: bytes = self._invoke(method, request)
-                refusal = refusal_in(reply)
+                refusal = _refusal_of(reply) if method in _RETURN_STATUS else refusal_in(reply)
                 if refusal is None:
                     return reply
                 if refusal.code != _RATE_LIMIT or attempt == ATTEMPTS_MAX:
@@ -124,7 +126,11 @@ def refusal_in(reply: bytes) -> ServerRefusal | None:
     found = reader.first(reply, 0, len(reply), _STATUS)
     if not found or found[-1].number != _STATUS:
         return None
-    status = messages().Status.FromString(reply[found[-1].value : found[-1].stop])
+    return _refusal_of(reply[found[-1].value : found[-1].stop])
+
+
+def _refusal_of(encoded_status: bytes) -> ServerRefusal | None:
+    status = messages().Status.FromString(encoded_status)
     code = status.code or status.error_code
     return ServerRefusal(code, status.reason) if code else None
 
@@ -134,6 +140,19 @@ def refuse(code: int, reason: str) -> NoReturn:
     import pymilvus
 
     raise pymilvus.MilvusException(code=code, message=reason)
+
+
+def call_errors() -> tuple[type[Exception], ...]:
+    """Return the errors of a failed call. pymilvus passes some of gRPC's on, such as a denied permission."""
+    import grpc
+    import pymilvus
+
+    return ElanusError, pymilvus.MilvusException, grpc.RpcError
+
+
+def describe_error(error: Any) -> str:
+    """Return the message of one of `call_errors`."""
+    return str(error.message if hasattr(error, "message") else error.details())
 
 
 def key_values(pairs: Mapping[str, object]) -> list[Any]:

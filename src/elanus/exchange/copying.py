@@ -1,116 +1,272 @@
-"""Copies a collection from one Milvus server to another: schema, partitions, rows and indexes.
+"""Copies a collection from one Milvus server to another: schema, properties, partitions, rows, indexes and load state.
 
-A milvus-lite store is served by its own package and so counts as a server.
+The copy is built under a temporary name and renamed last, so a collection of the final name is always whole. A
+milvus-lite store is served by its own package and so counts as a server.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any, Final
+import hashlib
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Final, NamedTuple
+
+import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.client import MilvusServer
+from elanus.exchange.client import MilvusServer, call_errors, key_values
 from elanus.exchange.reading import read
 from elanus.exchange.writing import write
-from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled
+from elanus.model.properties import DELETION_PROTECTION_PROPERTY, ROW_SECURITY_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION, CollectionSchema
+from elanus.model.types import DataType
 from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 from elanus.wire.proto.messages import messages
 
+TEMPORARY_PREFIX: Final = "_elanus_copy_"
+ROW_SECURITY_FAULT: Final = "has row-level security, which a copy of its rows would lose: restore it from a backup"
 _NOT_LOADED: Final = "NotLoad"
+_AUTOMATIC_KEYS_VERSION: Final = [2, 6, 3]
+
+Progress = Callable[[int], None]
 
 
 class CopyError(ElanusError):
     """The collection cannot be copied."""
 
 
-def copy_collection(source: Any, target: Any, name: str, new_name: str, progress: Callable[[int], None]) -> int:
-    """Copy a collection between two pymilvus clients and return the row count.
+class RowCounts(NamedTuple):
+    """The rows on both sides. The source has more if its keys repeat. `added`: what it gained during the copy."""
+
+    source: int
+    target: int
+    added: int = 0
+
+
+def copy_collection(source: Any, target: Any, name: str, new_name: str, progress: Progress) -> int:
+    """Copy a collection between two pymilvus clients, load it if it has an index, and return the row count."""
+    if target.has_collection(new_name):
+        raise CopyError(f"collection {new_name} already exists: drop it, or name another one with --into")
+    counts = CollectionCopy(source, target, name, new_name).run(progress)
+    if target.list_indexes(new_name):
+        target.load_collection(new_name)
+    return counts.target
+
+
+def accepts_automatic_keys(client: Any) -> bool:
+    """Return whether the server lets a client supply the keys of a collection with `auto_id`."""
+    version = re.search(r"(\d+)\.(\d+)\.(\d+)", client.get_server_version())
+    return version is None or [int(number) for number in version.groups()] >= _AUTOMATIC_KEYS_VERSION
+
+
+class CollectionCopy:
+    """The copy of one collection between two pymilvus clients.
 
     Each partition is read as of the time that its copy starts. Primary keys are preserved, and function outputs are
     recomputed.
     """
-    if target.has_collection(new_name):
-        raise CopyError(f"collection {new_name} already exists: drop it, or name another one with --into")
-    if is_enabled(source.describe_collection(name).get("properties", {}), ROW_SECURITY_PROPERTY):
-        raise CopyError(f"{name} has row-level security, which a copy of its rows would lose: restore it from a backup")
-    old, new = MilvusServer(source), MilvusServer(target)
-    schema, _ = old.describe(name)
-    count = 0
-    with _loaded(source, name):
-        _create(old, new, name, new_name, schema)
-        for partition in _partitions(source, schema, name):
-            if partition not in ("", DEFAULT_PARTITION):
-                target.create_partition(new_name, partition)
-            reader = read(source, name, columns=_sent_names(schema), partitions=[partition] if partition else [])
-            count += write(target, new_name, _count(reader, count, progress), partition=partition).row_count
-    if schema.primary.auto_id:
-        target.drop_collection_properties(new_name, [ALLOW_INSERT_AUTO_ID_PROPERTY])
-    if _copy_indexes(old, new, name, new_name):
-        target.load_collection(new_name)
-    return count
+
+    def __init__(self, source: Any, target: Any, name: str, new_name: str, shard_count: int = 0) -> None:
+        """A `shard_count` of 0 keeps the source's."""
+        self._source = source
+        self._target = target
+        self._name = name
+        self._new_name = new_name
+        self._temporary_name = TEMPORARY_PREFIX + hashlib.sha256(new_name.encode()).hexdigest()[:16]
+        self._shard_count = shard_count
+        self._schema, _ = MilvusServer(source).describe(name)
+        self._properties = source.describe_collection(name).get("properties", {})
+        self._partitions = [] if self._schema.partition_key is not None else source.list_partitions(name)
+        """Empty if a partition key routes the rows."""
+
+    def run(self, progress: Progress) -> RowCounts:
+        """Copy the collection, or compare its rows if the target has it. Raises CopyError or MilvusException."""
+        if is_enabled(self._properties, ROW_SECURITY_PROPERTY):
+            raise CopyError(f"{self._name} {ROW_SECURITY_FAULT}")
+        counts = self._compare(progress) if self._target.has_collection(self._new_name) else self._copy(progress)
+        if protection := self._properties.get(DELETION_PROTECTION_PROPERTY):
+            self._target.alter_collection_properties(self._new_name, {DELETION_PROTECTION_PROPERTY: protection})
+        return counts
+
+    def _copy(self, progress: Progress) -> RowCounts:
+        self._target.drop_collection(self._temporary_name)  # An interrupted run may have left it.
+        try:
+            with self._created():
+                counts = RowCounts(0, 0) if self._is_empty_without_index() else self._copy_rows(progress)
+            if self._source.list_indexes(self._name):
+                self._copy_indexes()
+                self._copy_load_state()
+            self._target.rename_collection(self._temporary_name, self._new_name)
+        except call_errors():
+            with suppress(*call_errors()):  # The next run drops it.
+                self._target.drop_collection(self._temporary_name)
+            raise
+        return counts
+
+    def _is_empty_without_index(self) -> bool:
+        """Return whether the source has no rows to read, where loading it would fail."""
+        return not self._source.list_indexes(self._name) and not _count_stored(self._source, self._name)
+
+    @contextmanager
+    def _created(self) -> Iterator[None]:
+        """Create the temporary collection, which accepts the source's automatic keys within the block."""
+        request = messages().DescribeCollectionRequest(collection_name=self._name)
+        reply = MilvusServer(self._source).call("DescribeCollection", request.SerializeToString())
+        described = messages().DescribeCollectionResponse.FromString(reply)
+        described.schema.name = self._temporary_name
+        fields = [field for field in described.schema.fields if not field.is_dynamic]  # The server adds that one.
+        described.schema.ClearField("fields")
+        described.schema.fields.extend(fields)
+        properties = {pair.key: pair.value for pair in described.properties if pair.key != DELETION_PROTECTION_PROPERTY}
+        needs_permission = self._schema.primary.auto_id and not is_enabled(properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
+        if self._schema.primary.auto_id and not accepts_automatic_keys(self._target):
+            needs_permission = described.schema.autoID = False
+            for field in described.schema.fields:
+                field.autoID = False
+        if needs_permission:
+            properties[ALLOW_INSERT_AUTO_ID_PROPERTY] = "true"
+        request = messages().CreateCollectionRequest(
+            collection_name=self._temporary_name,
+            schema=described.schema.SerializeToString(),
+            shards_num=self._shard_count or described.shards_num,
+            consistency_level=described.consistency_level,
+            properties=key_values(properties),
+            num_partitions=0 if self._partitions else described.num_partitions,
+        )
+        MilvusServer(self._target).call("CreateCollection", request.SerializeToString())
+        for partition in self._partitions:
+            if partition != DEFAULT_PARTITION:
+                self._target.create_partition(self._temporary_name, partition)
+        yield
+        if needs_permission:
+            self._target.drop_collection_properties(self._temporary_name, [ALLOW_INSERT_AUTO_ID_PROPERTY])
+
+    def _copy_rows(self, progress: Progress) -> RowCounts:
+        counter = _RowCounter(progress)
+        with _loaded(self._source, self._name, self._partitions):
+            before = _count_visible(self._source, self._name)
+            for partition in self._partitions or [""]:
+                batches = counter.count(self._read(self._source, self._name, partition))
+                write(self._target, self._temporary_name, batches, partition=partition)
+            after = _count_visible(self._source, self._name)
+        stored = _count_stored(self._target, self._temporary_name)
+        if stored < counter.total:
+            raise CopyError(f"{counter.total:,} rows were written, but the target has {stored:,}")
+        return RowCounts(after, stored, max(0, after - before))
+
+    def _read(self, client: Any, name: str, partition: str) -> pa.RecordBatchReader:
+        return read(client, name, columns=_sent_names(self._schema), partitions=[partition] if partition else [])
+
+    def _copy_indexes(self) -> None:
+        request = messages().DescribeIndexRequest(collection_name=self._name)
+        reply = MilvusServer(self._source).call("DescribeIndex", request.SerializeToString())
+        for index in messages().DescribeIndexResponse.FromString(reply).index_descriptions:
+            request = messages().CreateIndexRequest(
+                collection_name=self._temporary_name,
+                field_name=index.field_name,
+                index_name=index.index_name,
+                extra_params=index.params,
+            )
+            MilvusServer(self._target).call("CreateIndex", request.SerializeToString())
+
+    def _copy_load_state(self) -> None:
+        if _is_released(self._source, self._name):
+            return
+        loaded = [name for name in self._partitions if not _is_released(self._source, self._name, name)]
+        if loaded == self._partitions:
+            self._target.load_collection(self._temporary_name)
+        else:
+            self._target.load_partitions(self._temporary_name, loaded)
+
+    def _compare(self, progress: Progress) -> RowCounts:
+        """Return the counts if the target's collection has the source's rows. Raises CopyError otherwise."""
+        differs = CopyError(f"collection {self._new_name} already exists and differs: drop it to copy it again")
+        schema, _ = MilvusServer(self._target).describe(self._new_name)
+        if set(_sent_names(schema)) != set(_sent_names(self._schema)):
+            raise differs
+        if self._partitions and set(self._partitions) != set(self._target.list_partitions(self._new_name)):
+            raise differs
+        if self._is_empty_without_index():
+            if _count_stored(self._target, self._new_name):
+                raise differs
+            return RowCounts(0, 0)
+        counter = _RowCounter(progress)
+        json_names = [field.name for field in schema.fields if field.data_type is DataType.JSON]
+        with (
+            _loaded(self._source, self._name, self._partitions),
+            _loaded(self._target, self._new_name, self._partitions),
+        ):
+            for partition in self._partitions or [""]:
+                expected = counter.count(self._read(self._source, self._name, partition))
+                if not _have_same_rows(expected, self._read(self._target, self._new_name, partition), json_names):
+                    raise differs
+            return RowCounts(_count_visible(self._source, self._name), _count_visible(self._target, self._new_name))
+
+
+class _RowCounter:
+    """Counts and reports the rows of several streams."""
+
+    def __init__(self, progress: Progress) -> None:
+        self._progress = progress
+        self.total = 0
+
+    def count(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        for batch in batches:
+            yield batch
+            self.total += batch.num_rows
+            self._progress(self.total)
+
+
+def _have_same_rows(left: Iterator[pa.RecordBatch], right: Iterator[pa.RecordBatch], json_names: Sequence[str]) -> bool:
+    """Compare two streams of non-empty batches, whose sizes may differ."""
+    ours, theirs = next(left, None), next(right, None)
+    while ours is not None and theirs is not None:
+        count = min(ours.num_rows, theirs.num_rows)
+        for name in ours.schema.names:
+            if not _have_same_values(ours[name][:count], theirs[name][:count], is_json=name in json_names):
+                return False
+        ours = ours[count:] if count < ours.num_rows else next(left, None)
+        theirs = theirs[count:] if count < theirs.num_rows else next(right, None)
+    return ours is None and theirs is None
+
+
+def _have_same_values(ours: pa.Array, theirs: pa.Array, *, is_json: bool) -> bool:
+    def normalize(values: pa.Array) -> object:  # JSON may be spelled in other ways, and NaN does not equal itself.
+        return [text and json.loads(text) for text in values.to_pylist()] if is_json else repr(values.to_pylist())
+
+    return bool(ours.equals(theirs)) or normalize(ours) == normalize(theirs)
+
+
+def _is_released(client: Any, name: str, partition: str = "") -> bool:
+    return bool(client.get_load_state(name, partition)["state"].name == _NOT_LOADED)
 
 
 @contextmanager
-def _loaded(source: Any, name: str) -> Iterator[None]:
-    """Load the collection if needed, and restore its load state afterwards."""
-    if source.get_load_state(name)["state"].name != _NOT_LOADED:
+def _loaded(client: Any, name: str, partitions: Sequence[str]) -> Iterator[None]:
+    """Load all of the collection, and restore its load state afterwards."""
+    with ExitStack() as restore:
+        if _is_released(client, name):
+            client.load_collection(name)
+            restore.callback(client.release_collection, name)
+        elif released := [partition for partition in partitions if _is_released(client, name, partition)]:
+            client.load_partitions(name, released)
+            restore.callback(client.release_partitions, name, released)
         yield
-        return
-    source.load_collection(name)
-    try:
-        yield
-    finally:
-        source.release_collection(name)
 
 
-def _create(old: MilvusServer, new: MilvusServer, name: str, new_name: str, schema: CollectionSchema) -> None:
-    known = messages()
-    requested = known.DescribeCollectionRequest(collection_name=name).SerializeToString()
-    found = known.DescribeCollectionResponse.FromString(old.call("DescribeCollection", requested))
-    request = known.CreateCollectionRequest(
-        collection_name=new_name,
-        shards_num=found.shards_num,
-        consistency_level=found.consistency_level,
-        properties=found.properties,
-        num_partitions=found.num_partitions if schema.partition_key is not None else 0,
-    )
-    if schema.primary.auto_id:
-        request.properties.add(key=ALLOW_INSERT_AUTO_ID_PROPERTY, value="true")
-    found.schema.name = new_name
-    request.schema = found.schema.SerializeToString()
-    new.call("CreateCollection", request.SerializeToString())
+def _count_visible(client: Any, name: str) -> int:
+    return int(client.query(name, "", output_fields=["count(*)"], consistency_level="Strong")[0]["count(*)"])
 
 
-def _partitions(source: Any, schema: CollectionSchema, name: str) -> Sequence[str]:
-    """Return the partitions to copy in turn, or one empty name if a partition key routes the rows."""
-    return ("",) if schema.partition_key is not None else tuple(source.list_partitions(name))
+def _count_stored(client: Any, name: str) -> int:
+    """Count the rows of a collection that may not be loaded. Milvus includes deleted ones."""
+    client.flush(name)
+    return int(client.get_collection_stats(name)["row_count"])
 
 
 def _sent_names(schema: CollectionSchema) -> list[str]:
     computed = {name for function in schema.functions for name in function.output_field_names}
     parts = [struct.name for struct in schema.structs]
     return [field.name for field in schema.fields if field.name not in computed and not field.struct_name] + parts
-
-
-def _count(reader: Any, count: int, progress: Callable[[int], None]) -> Any:
-    for batch in reader:
-        yield batch
-        count += batch.num_rows
-        progress(count)
-
-
-def _copy_indexes(old: MilvusServer, new: MilvusServer, name: str, new_name: str) -> int:
-    known = messages()
-    requested = known.DescribeIndexRequest(collection_name=name).SerializeToString()
-    found = known.DescribeIndexResponse.FromString(old.call("DescribeIndex", requested)).index_descriptions
-    for index in found:
-        request = known.CreateIndexRequest(
-            collection_name=new_name,
-            field_name=index.field_name,
-            index_name=index.index_name,
-            extra_params=index.params,
-        )
-        new.call("CreateIndex", request.SerializeToString())
-    return len(found)

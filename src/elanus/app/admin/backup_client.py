@@ -13,7 +13,7 @@ from urllib.parse import unquote, urlsplit
 
 import msgspec
 
-from elanus.app.embedded import address
+from elanus.app.embedded_link import is_closed_to_writers, keep_serving, link_to
 from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
@@ -62,14 +62,16 @@ class PlaceError(ElanusError):
     action = Action.FIX_REQUEST
 
 
-def parse_endpoint(location: str, token: str) -> Endpoint:
+def parse_endpoint(location: str, token: str, tls: TlsSettings | None = None) -> Endpoint:
     """Return the endpoint of a server's URI or a data directory. `token` is `USER:PASSWORD` or empty.
 
     Raises PlaceError for an invalid URI, and InUseError or StorageError for an unusable directory.
     """
     is_uri = "://" in location or location.startswith("unix:")
-    url = urlsplit(location if is_uri else address(location))
-    if not is_uri:
+    if is_uri:
+        url = urlsplit(location)
+    else:
+        url = urlsplit(keep_serving(link_to(location, read_only=is_closed_to_writers(location))))
         token = url.netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
     authorization = b64encode(token.encode()).decode()
     if url.scheme == "unix":
@@ -82,7 +84,7 @@ def parse_endpoint(location: str, token: str) -> Endpoint:
         raise PlaceError(
             f"{location}: give a server as http://HOST:PORT or https://HOST:PORT, or give a data directory"
         )
-    tls = TlsSettings() if url.scheme == "https" else None
+    tls = (tls or TlsSettings()) if url.scheme == "https" else None
     host = f"[{host}]" if ":" in host else host
     return Endpoint(f"{host}:{port}", authorization=authorization, tls=tls, uses_proxy=False)
 
@@ -90,13 +92,21 @@ def parse_endpoint(location: str, token: str) -> Endpoint:
 class BackupClient:
     """Implements `nodes.protocols.backup.Backups` over HTTP."""
 
-    def __init__(self, runtime: Runtime, address: str, token: str, retry_timeout_s: float = RETRY_DEADLINE_S) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        address: str,
+        token: str,
+        retry_timeout_s: float = RETRY_DEADLINE_S,
+        *,
+        tls: TlsSettings | None = None,
+    ) -> None:
         """`token` is `USER:PASSWORD`, or empty for a server without authentication."""
         self._runtime = runtime
         self._address = address
         self._threads = ThreadPool("backup", CALLS_AT_ONCE)
         self._retry_deadline_s = retry_timeout_s
-        self._routes = RouteClient(parse_endpoint(address, token), IDLE_S_MAX)
+        self._routes = RouteClient(parse_endpoint(address, token, tls), IDLE_S_MAX)
 
     async def take_moment(self) -> PinnedBackupPoint:
         return await self._call("take_moment", None, PinnedBackupPoint)

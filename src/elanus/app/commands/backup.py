@@ -15,12 +15,12 @@ from typing import Final, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from elanus.app.admin.backup import VERIFIED_BYTES, BackupReport, BackupWriter
-from elanus.app.admin.backup_client import BackupClient
 from elanus.app.admin.backup_coverage import BackupSummary, Retention, restorable_ranges
 from elanus.app.admin.backup_location import Backup, BackupError, BackupLocation, backup_in, find_damaged, format_second
 from elanus.app.admin.continuous_backup import BackupSchedule, ContinuousBackup
 from elanus.app.admin.restore import RestoreSelection, restore
 from elanus.app.bucket.inspection import open_backup_source
+from elanus.app.commands.connection import Connection
 from elanus.app.config.local_paths import is_bucket_url, local_path_fault
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings
@@ -84,7 +84,7 @@ async def _open_source(args: argparse.Namespace, runtime: Runtime) -> AsyncItera
         async with open_backup_source(runtime, bucket) as source:
             yield source
     else:
-        with closing(BackupClient(runtime, args.server, args.token)) as server:
+        with closing(Connection.from_args(args, args.server).backup_client(runtime)) as server:
             yield server
 
 
@@ -118,7 +118,10 @@ async def _back_up_continuously(args: argparse.Namespace, runtime: Runtime) -> N
     def stop() -> None:
         task.cancel()
 
-    with closing(BackupClient(runtime, args.server, args.token)) as server, suppress(asyncio.CancelledError):
+    with (
+        closing(Connection.from_args(args, args.server).backup_client(runtime)) as server,
+        suppress(asyncio.CancelledError),
+    ):
         backup = ContinuousBackup(
             runtime, server, open_store, schedule, on_backup=_print_report, print_line=_print_progress
         )
@@ -208,7 +211,7 @@ def restore_backup(args: argparse.Namespace) -> None:
             backup = await location.as_of(
                 time_ms, () if selection.databases else selection.names, args.backup, _print_progress
             )
-        with closing(BackupClient(runtime, args.server, args.token)) as server:
+        with closing(Connection.from_args(args, args.server).backup_client(runtime)) as server:
             restored = await restore(
                 runtime, location.store, server, backup, selection, _print_progress, source_path=path
             )

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import os
 from importlib import import_module
 from typing import Any, Final
 
-from elanus.app.config.settings import TOKEN_VARIABLE
+from elanus.app.commands.connection_args import add_connection
 from elanus.model.durations import parse_duration_ms
 from elanus.model.schema import DEFAULT_DATABASE
 
@@ -99,12 +98,7 @@ def add(commands: Any) -> None:
 
 def _add_server(command: argparse.ArgumentParser, name: str, text: str = SERVER) -> None:
     command.add_argument(name, dest="server", metavar="SERVER", required=True, help=text)
-    command.add_argument(
-        "--token",
-        metavar="USER:PASSWORD",
-        default=os.environ.get(TOKEN_VARIABLE, ""),
-        help=f"credentials for a server with access control (default: ${TOKEN_VARIABLE})",
-    )
+    add_connection(command)
 
 
 def _count(text: str) -> int:

@@ -15,7 +15,6 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from elanus.app.admin.backup_client import BackupClient
 from elanus.app.admin.check import CheckReport, ProblemKind, StoppedStore, check_server, check_store, inspected
 from elanus.app.admin.repair import plan_repair
 from elanus.app.admin.repair_steps import Step, Workspace
@@ -23,10 +22,12 @@ from elanus.app.bucket.inspection import check_bucket
 from elanus.app.bucket.journal import load_metadata
 from elanus.app.bucket.stores import take_over
 from elanus.app.commands.backup import backup_directory
+from elanus.app.commands.connection import Connection
 from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.config.store_urls import open_meta, open_objects
+from elanus.app.embedded_link import is_closed_to_writers
 from elanus.app.server.data_directory import META_NAME, take_lock
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError, InUseError
@@ -65,8 +66,9 @@ def run_check(args: argparse.Namespace) -> None:
     """Run `elanus check`. Raises CorruptedError if there is a problem."""
 
     async def check(runtime: Runtime) -> CheckReport:
-        if args.store.startswith(SERVER_SCHEMES):
-            with closing(BackupClient(runtime, args.store, args.token, CONNECT_S_MAX)) as server:
+        is_directory = "://" not in args.store and not args.meta
+        if args.store.startswith(SERVER_SCHEMES) or (is_directory and is_closed_to_writers(args.store)):
+            with closing(Connection.from_args(args, args.store).backup_client(runtime, CONNECT_S_MAX)) as server:
                 return await check_server(server, _show_progress)
         if is_bucket_url(args.store) and not args.meta:
             bucket = await open_location(runtime, os.environ, args.store, writes=False)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import os
 from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.commands import flags
-from elanus.app.config.settings import TOKEN_VARIABLE
+from elanus.app.commands.connection_args import add_connection
 
 CHECK: Final = (
     "Verify a store: the checksum of every file, manifests against files, row counts, the WAL's continuity, and "
@@ -31,7 +30,7 @@ def add(commands: Any) -> None:
     check = commands.add_parser("check", help="verify the files of a store", description=CHECK)
     _add_store(check, f"http://HOST:PORT of a server or of a cluster's proxy; or {_STOPPED}")
     check.add_argument("--json", action="store_true", help="print the report as JSON")
-    add_token(check)
+    add_connection(check, "BackupStore")
     check.set_defaults(action=lambda args: import_module(_WORK).run_check(args))
 
     repair = commands.add_parser("repair", help="repair a damaged store", description=REPAIR)
@@ -53,16 +52,6 @@ def add(commands: Any) -> None:
         help="where replaced files go (default: repaired/ in the data directory, or here for a cluster)",
     )
     repair.set_defaults(action=lambda args: import_module(_WORK).run_repair(args))
-
-
-def add_token(command: argparse.ArgumentParser, privilege: str = "BackupStore") -> None:
-    """Add the option that logs in to a server."""
-    command.add_argument(
-        "--token",
-        metavar="USER:PASSWORD",
-        default=os.environ.get(TOKEN_VARIABLE, ""),
-        help=f"for a server with access control; needs the privilege {privilege} (default: ${TOKEN_VARIABLE})",
-    )
 
 
 def _add_store(command: argparse.ArgumentParser, text: str) -> None:

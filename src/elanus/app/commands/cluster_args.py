@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.commands import flags
-from elanus.app.commands.check_args import add_token
+from elanus.app.commands.connection_args import add_connection
 
 SHARED = ("--meta", "--store", "--wal")
 RUN_FLAGS = (
@@ -101,7 +101,7 @@ def add(commands: Any) -> None:
         metavar="SERVER",
         help="http://HOST:PORT of a server or proxy, or an embedded store's directory",
     )
-    add_token(show, "MonitorServer to show nodes and requests")
+    add_connection(show, "MonitorServer to show nodes and requests")
     flags.add(show, "--meta")
     show.set_defaults(
         action=lambda args: (

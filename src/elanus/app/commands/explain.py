@@ -4,42 +4,26 @@ from __future__ import annotations
 
 import argparse
 import json
-import logging
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from pymilvus import MilvusException
-
-from elanus.app.embedded import connect
+from elanus.app.commands.connection import Connection
 from elanus.base.errors import ElanusError
 
 if TYPE_CHECKING:
     from elanus.client.sync_client import ElanusClient
 
-CONNECT_S_MAX: Final = 30.0
 DEFAULT_LIMIT: Final = 10
 
 
 @contextmanager
 def connected(args: argparse.Namespace) -> Iterator[ElanusClient]:
     """Yield a client for the server or existing directory of `--from`. Raises ElanusError if a call fails."""
-    logging.getLogger("pymilvus").setLevel(logging.CRITICAL)  # it would report each error twice
-    is_server = "://" in args.place
-    if not is_server and not os.path.isdir(os.path.expanduser(args.place)):
-        raise ElanusError(f"{args.place}: there is no such directory")
-    options = {"token": args.token, "timeout": CONNECT_S_MAX} if is_server else {}
-    try:
-        client = connect(args.place, db_name=args.database, **options)
-        try:
-            yield client
-        finally:
-            client.close()
-    except MilvusException as error:
-        raise ElanusError(error.message) from error
+    with Connection.from_args(args, args.place).require_store().client(args.database) as client:
+        yield client
 
 
 def run_explain(args: argparse.Namespace) -> None:

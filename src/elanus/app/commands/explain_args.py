@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 from datetime import UTC, datetime
 from importlib import import_module
 from typing import Any, Final
 
-from elanus.app.config.settings import TOKEN_VARIABLE
+from elanus.app.commands.connection_args import add_connection
 
 EXPLAIN: Final = (
     "Run a search, hybrid search or query, and print the stages that it ran with their times, and advice. "
@@ -42,10 +41,7 @@ def add_store(command: argparse.ArgumentParser, *, prints_json: bool = True) -> 
     target_help = "a data directory, or the address of a server (http://HOST:PORT)"
     command.add_argument("--from", dest="place", metavar="STORE", required=True, help=target_help)
     command.add_argument("--database", metavar="NAME", default="", help="the collection's database")
-    token = os.environ.get(TOKEN_VARIABLE, "")
-    command.add_argument(
-        "--token", metavar="USER:PASSWORD", default=token, help=f"credentials (default: ${TOKEN_VARIABLE})"
-    )
+    add_connection(command)
     if prints_json:
         command.add_argument("--json", action="store_true", help="print the answer as JSON")
 

@@ -13,10 +13,12 @@ from typing import Final
 import msgspec
 
 from elanus.app.admin.backup_client import PlaceError, parse_endpoint
+from elanus.app.commands.connection import Connection
 from elanus.app.commands.status_text import status_text
 from elanus.app.config.settings import SettingsError
 from elanus.app.server.data_directory import META_NAME
 from elanus.base.errors import UnavailableError
+from elanus.client.endpoint import TlsSettings
 from elanus.client.route_client import RouteClient
 from elanus.model.errors import CallerError
 from elanus.model.status import StatusReport
@@ -39,11 +41,12 @@ def run_status(args: argparse.Namespace) -> None:
     target: str = args.server
     if "://" not in target and not target.startswith("unix:") and not Path(target, META_NAME).exists():
         raise SettingsError(f"{target} is neither a server's URL (http://HOST:PORT) nor a data directory")
+    connection = Connection.from_args(args, target)
     earlier: StatusReport | None = None
 
     def render() -> str:
         nonlocal earlier
-        report = fetch_status(target, args.token)
+        report = fetch_status(target, connection.token, connection.tls)
         text = json_text(report, args) if args.json else status_text(target, report, earlier)
         earlier = report
         return text
@@ -51,9 +54,9 @@ def run_status(args: argparse.Namespace) -> None:
     show(render, args)
 
 
-def fetch_status(target: str, token: str) -> StatusReport:
+def fetch_status(target: str, token: str, tls: TlsSettings | None = None) -> StatusReport:
     """Return a server's report. Raises UnavailableError, CallerError, or PlaceError for another kind of server."""
-    with closing(RouteClient(parse_endpoint(target, token), RESPONSE_S_MAX)) as client:
+    with closing(RouteClient(parse_endpoint(target, token, tls), RESPONSE_S_MAX)) as client:
         response = client.post("/elanus/status", b"{}", {})
     try:
         reply = msgspec.json.decode(response.body, type=_Response)

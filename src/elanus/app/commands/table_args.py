@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import os
 from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.connection_args import add_connection, add_source_connection
 from elanus.app.commands.explain_args import add_as_of, add_principal
-from elanus.app.config.settings import TOKEN_VARIABLE
 
 IMPORT: Final = (
     "Import tables into a collection: CSV and other delimited text, spreadsheets, JSON, Parquet, Arrow, "
@@ -37,6 +36,13 @@ def add(commands: Any) -> None:
         metavar="NAME",
         help="target database; when copying a whole store, the database to copy (default: all)",
     )
+    command.add_argument(
+        "--shards",
+        metavar="N",
+        type=_shard_count,
+        default=0,
+        help="when copying a whole store, the shard count of each collection (default: the source's)",
+    )
     command.add_argument("--yes", action="store_true", help="don't ask")
     command.add_argument(
         "--dry-run", action="store_true", help="check the rows and print the schema, in the format of --schema"
@@ -62,8 +68,8 @@ def add(commands: Any) -> None:
     command.add_argument("--decimal", choices=(".", ","), help="decimal mark, as in 1.5 or 1,5 (default: detected)")
     command.add_argument("--dates", choices=("day-first", "month-first"), help="how 01/02/2024 is meant")
     add_principal(command)
-    _add_token(command)
-    command.add_argument("--from-token", metavar="USER:PASSWORD", default="", help="credentials for the source server")
+    add_connection(command)
+    add_source_connection(command)
     command.set_defaults(action=lambda args: import_module(_WORK).run_import(args))
     command = commands.add_parser("export", help="export a collection to a file", description=EXPORT)
     command.add_argument("collection", metavar="NAME", help="the collection")
@@ -76,14 +82,11 @@ def add(commands: Any) -> None:
     command.add_argument("--columns", metavar="NAME,…", help="export only these fields")
     add_as_of(command, "export the rows")
     add_principal(command)
-    _add_token(command)
+    add_connection(command)
     command.set_defaults(action=lambda args: import_module(_WORK).run_export(args))
 
 
-def _add_token(command: argparse.ArgumentParser) -> None:
-    command.add_argument(
-        "--token",
-        metavar="USER:PASSWORD",
-        default=os.environ.get(TOKEN_VARIABLE, ""),
-        help=f"credentials (default: ${TOKEN_VARIABLE})",
-    )
+def _shard_count(text: str) -> int:
+    if not text.isdecimal() or not int(text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive number")
+    return int(text)

@@ -5,30 +5,28 @@ from __future__ import annotations
 import argparse
 import csv
 import io
-import logging
 import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import msgspec
 import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
+from elanus.app.commands.connection import Connection
 from elanus.app.commands.index_wait import flush_and_index
-from elanus.app.embedded import connect
+from elanus.app.commands.store_copy import StoreCopy
 from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
 from elanus.base.platform import SYSTEM
 from elanus.exchange.client import MilvusServer
-from elanus.exchange.copying import copy_collection
 from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import TableSource, TextFileOptions, open_sources
 from elanus.exchange.importing import BadRowsError, check_rows, fill, fitted_batches, has_later_types, make_collection
@@ -49,9 +47,8 @@ from elanus.exchange.proposal import (
 )
 from elanus.exchange.reading import read
 from elanus.exchange.table_detection import RowFault
-from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema
+from elanus.model.schema import CollectionSchema
 
-CONNECT_S_MAX: Final = 30.0
 BULK_IMPORT_ROWS_MIN: Final = 250_000
 """Row count from which a bulk import is used; below it, inserts are just as fast."""
 
@@ -65,28 +62,6 @@ def _os_errors_reported() -> Iterator[None]:
         raise ElanusError(f"{error.filename or 'a file'}: {error.strerror or error}") from error
     except (pa.ArrowException, OverflowError, UnicodeError) as error:
         raise ElanusError(f"a value cannot be converted: {error}") from error
-
-
-@contextmanager
-def _client(target: str, token: str, database: str | None = None, *, is_old: bool = False) -> Iterator[Any]:
-    """Yield a client for a server or data directory, converting pymilvus exceptions to ElanusError.
-
-    With `is_old`, a milvus-lite store is opened through its own package.
-    """
-    import pymilvus
-
-    logging.getLogger("pymilvus").setLevel(logging.CRITICAL)  # it would report each error twice
-    try:
-        if "://" in target or (is_old and is_of_milvus_lite(target)):
-            client = pymilvus.MilvusClient(target, token=token, db_name=database or "", timeout=CONNECT_S_MAX)
-        else:
-            client = connect(target, db_name=database or "")
-        try:
-            yield client
-        finally:
-            client.close()
-    except pymilvus.MilvusException as error:
-        raise ElanusError(error.message) from error
 
 
 def _row_security(args: argparse.Namespace) -> dict[str, Any]:
@@ -129,6 +104,8 @@ def run_import(args: argparse.Namespace) -> None:
             raise ElanusError(f"{stores[0]} holds whole collections: import it alone")
         _copy(args, stores[0])
         return
+    if getattr(args, "shards", 0):
+        raise ElanusError("--shards is for copying a store; for a table, create the collection first")
     with downloaded(args.files) as locations:
         opened = open_sources([locations[path] for path in args.files], TextFileOptions(args.encoding, args.separator))
         sources = [
@@ -159,7 +136,7 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         proposal = _with_model(proposal, model)
     with ExitStack() as stack:
         # Connecting creates a data directory, so a new one waits until there is something to write.
-        connect_once = cache(lambda: stack.enter_context(_client(args.to, args.token, args.database)))
+        connect_once = cache(lambda: stack.enter_context(Connection.from_args(args, args.to).client(args.database)))
         schema = None
         if ("://" in args.to or os.path.exists(args.to)) and connect_once().has_collection(proposal.collection):
             schema, _ = MilvusServer(connect_once()).describe(proposal.collection)
@@ -188,68 +165,16 @@ def _is_store(path: str) -> bool:
     return os.path.exists(f"{path}/{META_NAME}") or is_of_milvus_lite(path)
 
 
-def _copy(args: argparse.Namespace, target: str) -> None:
-    """Copy whole collections between servers, each into a database of the same name."""
-    found = {database: _sizes(args, target, database) for database in _databases(args, target)}
-    count = sum(map(len, found.values()))
-    if args.into is not None and count != 1:
-        raise ElanusError(f"{target} holds {count} collections, which keep their names: leave out --into")
-    for database, sizes in found.items():
-        for name, size in sizes.items():
-            sys.stdout.write(f"{_full_name(database, name)}: about {size:,} rows\n")
+def _copy(args: argparse.Namespace, location: str) -> None:
+    copy = StoreCopy(args, location, _progress)
+    sys.stdout.writelines(f"{line}\n" for line in copy.describe_plan())
     sys.stdout.flush()
-    if args.dry_run or not count:
+    if args.dry_run:
         return
     if not args.yes and not _agrees(f"Copy them to {args.to}?"):
         _print_progress("Nothing was written.")
         return
-    for database, sizes in found.items():
-        if sizes:
-            _make_database(args, database)
-            _copy_database(args, target, database, sizes)
-
-
-def _databases(args: argparse.Namespace, target: str) -> Sequence[str]:
-    """Return the databases to copy, with "" for the default one. A URI may name one in its path, as for clients."""
-    named = args.database or (urlsplit(target).path.strip("/") if "://" in target else "")
-    if named:
-        return (named,)
-    if is_of_milvus_lite(target):
-        return ("",)
-    with _client(target, args.from_token) as source:
-        return tuple("" if one == DEFAULT_DATABASE else one for one in source.list_databases())
-
-
-def _sizes(args: argparse.Namespace, target: str, database: str) -> dict[str, int]:
-    """Return a database's collections with their approximate row counts."""
-    with _client(target, args.from_token, database, is_old=True) as source:
-        names = source.list_collections()
-        return {name: int(source.get_collection_stats(name)["row_count"]) for name in names}
-
-
-def _make_database(args: argparse.Namespace, database: str) -> None:
-    """Create the database on the target unless it exists."""
-    if database:
-        with _client(args.to, args.token) as target:
-            if database not in target.list_databases():
-                target.create_database(database)
-
-
-def _copy_database(args: argparse.Namespace, location: str, database: str, sizes: Mapping[str, int]) -> None:
-    with (
-        _client(location, args.from_token, database, is_old=True) as source,
-        _client(args.to, args.token, database) as target,
-    ):
-        for name, size in sizes.items():
-            new_name = args.into or name
-            with _progress(f"Copying {_full_name(database, name)}", size) as progress:
-                count = copy_collection(source, target, name, new_name, progress)
-            _print_progress(f"{count:,} rows are in {_full_name(database, new_name)}.")
-            flush_and_index(target, new_name, waits=not args.no_wait)
-
-
-def _full_name(database: str, name: str) -> str:
-    return f"{database}.{name}" if database else name
+    copy.run()
 
 
 def _adapt(
@@ -362,9 +287,7 @@ class _BadRows:
 @_os_errors_reported()
 def run_export(args: argparse.Namespace) -> None:
     """Run `elanus export`."""
-    if "://" not in args.place and not os.path.isdir(args.place):
-        raise ElanusError(f"{args.place}: there is no such folder")
-    with _client(args.place, args.token, args.database) as client:
+    with Connection.from_args(args, args.place).require_store().client(args.database) as client:
         schema, _ = MilvusServer(client).describe(args.collection)
         columns, as_of = args.columns.split(",") if args.columns else None, args.as_of
         reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of, **_row_security(args))

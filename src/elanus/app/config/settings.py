@@ -36,6 +36,8 @@ from elanus.model.erasure import DEADLINE_S
 
 ENVIRONMENT_PREFIX = "ELANUS_"
 ROOT_PASSWORD_VARIABLE = "ELANUS_ROOT_PASSWORD"
+TLS_VARIABLES = {name: f"ELANUS_TLS_{name.upper()}" for name in ("authority", "certificate", "key", "server_name")}
+"""The defaults of the commands' TLS options."""
 TOKEN_VARIABLE = "ELANUS_TOKEN"
 
 # Variables that are not settings: the embedded servers' socket directory, the config file, and a password and a token,
@@ -48,7 +50,9 @@ SYNONYMS = {
     "cluster.tls_ca": "cluster.tls_authority",
 }
 """Maps the further names of settings, and of a whole section, to their released names."""
-RESERVED_VARIABLES = frozenset({"ELANUS_RUNTIME_DIR", "ELANUS_CONFIG", ROOT_PASSWORD_VARIABLE, TOKEN_VARIABLE})
+RESERVED_VARIABLES = frozenset(
+    {"ELANUS_RUNTIME_DIR", "ELANUS_CONFIG", ROOT_PASSWORD_VARIABLE, TOKEN_VARIABLE, *TLS_VARIABLES.values()}
+)
 
 # The variables that Kubernetes sets for each Service whose name starts with "elanus". The value distinguishes
 # ELANUS_SERVER_PORT=tcp://10.0.0.1:19530, from a Service "elanus-server", from the setting.

@@ -254,10 +254,9 @@ class Presence:
         """Wait for another client, finish the jobs, and end the server, even if that fails. A client cancels this."""
         await asyncio.sleep(self._settings.idle_exit_s)
         if self._roles is not None and self._settings.finish_jobs:
-            try:
-                await finish_jobs(self._roles)
-            except Exception:  # The next helper starts the jobs again.
-                traceback.print_exc()
+            (outcome,) = await asyncio.gather(finish_jobs(self._roles), return_exceptions=True)
+            if isinstance(outcome, BaseException):  # The next helper starts the jobs again.
+                traceback.print_exception(outcome)
         self._idle.set()
 
 

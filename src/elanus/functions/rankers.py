@@ -181,6 +181,8 @@ class MmrRanker(msgspec.Struct, frozen=True, kw_only=True):
     fusion: ReciprocalRank
     input_field_id: int
     count: int = 0
+    pool_size: int = 0
+    """Each run of this many candidates is used up before the next; 0 means all."""
 
 
 AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | Decay | ModelRanker | MmrRanker

@@ -298,14 +298,16 @@ def _mmr(inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> MmrRanker:
     return MmrRanker(weight=weight, candidates=int(candidates or 0), fusion=fusion, input_field_id=inputs[0].field_id)
 
 
-def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool) -> MmrRanker:
+def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool, offset: int = 0) -> MmrRanker:
     """Return the ranker for a search that needs `count` hits (offset + limit). Raises RequestError if it cannot be."""
     if is_grouped:
         raise RequestError("the mmr reranker cannot be combined with grouping")
-    candidates = ranker.candidates or min(max(MMR_CANDIDATES_DEFAULT, 2 * count), MMR_CANDIDATES_MAX)
+    # The pool must not depend on the offset, or pages would be cut from different rankings.
+    pool_size = ranker.candidates or max(MMR_CANDIDATES_DEFAULT, 2 * (count - offset))
+    candidates = ranker.candidates or min(pool_size * math.ceil(count / pool_size), MMR_CANDIDATES_MAX)
     if count > candidates:
         raise RequestError(f"offset + limit is {count}, but the mmr reranker has only {candidates} candidates")
-    return msgspec.structs.replace(ranker, count=count, candidates=candidates)
+    return msgspec.structs.replace(ranker, count=count, candidates=candidates, pool_size=pool_size)
 
 
 # --- boosts ---------------------------------------------------------------------------------------------------------

@@ -73,7 +73,8 @@ class DirectoryLock:
         The result is not `held` if the file is missing or unreadable, or its file system has no locks.
         """
         with ExitStack() as unless_locked, suppress(OSError, StorageError):
-            descriptor = SYSTEM.open(f"{directory}/{name}", os.O_RDONLY)
+            # NFS grants an exclusive lock only on a file that is open for writing.
+            descriptor = SYSTEM.open(f"{directory}/{name}", os.O_RDONLY if shared else os.O_RDWR)
             unless_locked.callback(os.close, descriptor)
             _lock(descriptor, directory, shared=shared)
             unless_locked.pop_all()

@@ -30,6 +30,8 @@ _KERNELS = {
 def compare_values(left: Values, symbol: str, right: Any) -> Mask:
     """Compare elementwise. `right` is a constant or values of the same length."""
     if isinstance(left, np.ndarray):
+        if isinstance(right, str):
+            right = np.array(right, np.object_)  # NumPy's own string type strips trailing NULs.
         return np.asarray(COMPARISONS[symbol](left, right), np.bool_)
     if not isinstance(right, pa.Array):
         right = pa.scalar(right, left.type)

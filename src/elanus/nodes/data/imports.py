@@ -33,8 +33,8 @@ from elanus.nodes.data.memory import TaskMemory
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
-from elanus.rows.defaults import as_keys, complete
-from elanus.rows.files import ZERO_COPY_KINDS, CsvFormat, FileChunk, kind_of, read_file_chunks, row_count_max
+from elanus.rows.defaults import as_keys, complete, fixed_bytes
+from elanus.rows.files import ZERO_COPY_KINDS, CsvFormat, FileChunk, FileKind, kind_of, read_file_chunks, row_count_max
 from elanus.rows.parquet import READERS_MAX
 from elanus.rows.routing import hashed_partitions, shards_of
 from elanus.rows.rules import RowRules
@@ -50,6 +50,8 @@ BUFFER_BYTES_MAX: Final = 512 * MIB
 MEMORY_PARTS: Final = 12
 COPIES: Final = 3.5
 """Memory per byte of segment: the segment being written, the next one's rows, their sorted copy, and sort space."""
+COMPRESSION_RATIO: Final = 8
+"""Assumed for the strings, JSON values and arrays of a file."""
 CHUNKS_BYTES: Final = 128 * MIB
 """Memory that each reader thread needs to read and validate chunks."""
 ShardPartition = tuple[int, int]
@@ -100,13 +102,25 @@ class Importer:
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         """Import the task's files and return their segments. Raises ImportFailedError for an invalid row."""
         buffer_bytes = min(task.segment_bytes_max, self._buffer_bytes)
-        async with self._memory.reserve(Consumer.IMPORTS, int(COPIES * buffer_bytes) + self._readers * CHUNKS_BYTES):
-            files = await self._map(task.files)
+        files = await self._map(task.files)
+        decoded_bytes = await self._runtime.compute.run_io(_estimate_decoded_bytes, files, task)
+        rows_bytes = COPIES * min(buffer_bytes, decoded_bytes)
+        chunks_bytes = min(self._readers * CHUNKS_BYTES, COPIES * decoded_bytes)
+        async with self._memory.reserve(Consumer.IMPORTS, int(rows_bytes + chunks_bytes)):
             found = await _ImportRun(self._runtime, self._objects, self._services, task).run(
                 files, buffer_bytes, self._readers
             )
             await self._runtime.compute.run_io(release_memory)
             return found
+
+
+def _estimate_decoded_bytes(files: Mapping[str, memoryview], task: ImportTask) -> int:
+    """Estimate the size of the rows, with the fixed-width fields that defaults and functions fill."""
+    fields = list(task.schema.fields)
+    if kind_of(list(files)) not in (FileKind.PARQUET, FileKind.ARROW):  # The size bounds the values that it holds.
+        fields = [field for field in fields if field.nullable or field.default is not None or field.is_function_output]
+    row_bytes = sum(map(fixed_bytes, fields))
+    return row_count_max(files) * row_bytes + COMPRESSION_RATIO * sum(map(len, files.values()))
 
 
 class _RowBuffer:

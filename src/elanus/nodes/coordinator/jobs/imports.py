@@ -71,6 +71,8 @@ T = TypeVar("T")
 JOBS_MAX: Final = 1024
 """Maximum number of unfinished jobs."""
 FILE_BYTES_MAX: Final = 16 * GIB
+KEYED_JOB_RETENTION_MS: Final = 24 * 3600 * 1000
+"""A job with an idempotency key is remembered longer, so that a retry on the next day imports nothing twice."""
 JOB_RETENTION_MS: Final = 3 * 3600 * 1000
 """How long the status of a finished job stays available."""
 GROUP_S: Final = 60.0
@@ -172,11 +174,13 @@ class ImportJobRunner:
             event.set()
 
     async def _forget_old(self) -> None:
-        before_ms = self._runtime.clock.now_ms() - JOB_RETENTION_MS
-        old = [one for one in self._jobs.values() if one.record.state.is_over and one.record.ended_ms < before_ms]
-        for stored in old:
-            await run(self._context.meta, remove(stored), (self._guard,))
-            del self._jobs[stored.record.job_id]
+        now_ms = self._runtime.clock.now_ms()
+        for stored in list(self._jobs.values()):
+            job = stored.record
+            retention_ms = KEYED_JOB_RETENTION_MS if job.idempotency_key else JOB_RETENTION_MS
+            if job.state.is_over and job.ended_ms < now_ms - retention_ms:
+                await run(self._context.meta, remove(stored), (self._guard,))
+                del self._jobs[job.job_id]
 
     # --- clients' requests ------------------------------------------------------------------------------------------
     async def commit(self, job_id: int) -> None:

@@ -252,7 +252,7 @@ def _ranking(entry: CollectionEntry, request: HybridSearchRequest, query_count: 
         raise RequestError(f"input group scorer type: {scorer} is not supported")
     check_search_count(ranker, len(request.requests))
     if isinstance(ranker, MmrRanker):
-        ranker = fit_to_window(ranker, offset + limit, is_grouped=grouping is not None)
+        ranker = fit_to_window(ranker, offset + limit, is_grouped=grouping is not None, offset=offset)
     order = None if grouping is None else GroupOrder(grouping.size, scorer)
     if chain is not None and grouping is not None:
         raise UnsupportedError("function_chains with grouping")

@@ -30,7 +30,7 @@ def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
 
 def deepen_for_mmr(plan: SearchPlan, ranker: MmrRanker) -> tuple[SearchPlan, MmrRanker]:
     """Return the plan that finds the ranker's candidates, and the ranker that picks the plan's page from them."""
-    ranker = fit_to_window(ranker, plan.offset + plan.limit, is_grouped=plan.grouping is not None)
+    ranker = fit_to_window(ranker, plan.offset + plan.limit, is_grouped=plan.grouping is not None, offset=plan.offset)
     replace = msgspec.structs.replace
     vector, read = replace(plan.vector, k=ranker.candidates), replace(plan.read, limit=ranker.candidates)
     return replace(plan, vector=vector, read=read), ranker

@@ -125,7 +125,7 @@ def functions() -> str:
 def client() -> str:
     """Describe what Elanus's client adds to pymilvus's."""
     parts = []
-    for name in ("explain", "why_not", "is_direct"):
+    for name in ("update", "undelete", "explain", "why_not", "is_direct"):
         member = getattr(ElanusClient, name)
         signature = "" if isinstance(member, property) else signature_of(member).replace("self, ", "")
         parts += [f"### client.{name}", f"```py\nclient.{name}{signature}\n```", inspect.getdoc(member) or ""]

@@ -175,7 +175,7 @@ def test_a_write_needs_every_partition_that_could_hold_its_key() -> None:
         await client.create_partition("other")
         await server.post("entities/insert", data=[_row(1, "bo")], partitionName="other", skipRls=True)
         await client.release("other")
-        with pytest.raises(RefusedError, match="needs every partition loaded"):
+        with pytest.raises(RefusedError, match=r"partition not loaded.partition=other"):
             await server.post("entities/insert", data=[_row(1, "ada")], rlsPrincipal="ada")
         await client.load("other")
         await server.post("entities/insert", data=[_row(2, "ada")], rlsPrincipal="ada")

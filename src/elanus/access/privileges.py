@@ -54,6 +54,7 @@ _OF_COLLECTIONS: Final = _names(
 )
 _OF_ROW_POLICIES: Final = _names("ViewRLS ManageRLS SkipRLS")
 """They are in no group, so that no earlier grant lets a user bypass or change row policies."""
+OF_SNAPSHOTS: Final = _names("CreateSnapshot DropSnapshot DescribeSnapshot ListSnapshots RestoreSnapshot")
 _OF_USERS: Final = _names("UpdateUser SelectUser")
 _GLOBAL: Final = _names(
     """CreateCollection DropCollection DescribeCollection ShowCollections CreateOwnership DropOwnership SelectOwnership
@@ -129,7 +130,7 @@ IMPLIED: Final[Mapping[str, frozenset[str]]] = MappingProxyType(
 
 
 def _level(name: str) -> PrivilegeLevel:
-    if name in _COLLECTION[-1] or name in _OF_ROW_POLICIES:
+    if name in _COLLECTION[-1] or name in _OF_ROW_POLICIES or name in OF_SNAPSHOTS:
         return PrivilegeLevel.COLLECTION
     return PrivilegeLevel.DATABASE if name in _DATABASE[-1] else PrivilegeLevel.CLUSTER
 

@@ -13,12 +13,14 @@ from typing import TYPE_CHECKING, Any, Final
 from pymilvus import AsyncMilvusClient
 
 from elanus.client import rest
+from elanus.client.as_of import as_of_error, reject_as_of
 from elanus.client.async_transport import AsyncConnectionPool
 from elanus.client.binding import Binding, TokenSource, take_token_source
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import AsyncExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
 from elanus.client.internals import database_of, verify_client, view_of
+from elanus.client.row_edits import AsyncEditCalls
 from elanus.client.signatures import AsyncTypedCalls
 from elanus.client.stubs import AsyncDirectStub
 
@@ -41,6 +43,8 @@ def _fast(name: str) -> Callable[..., Any]:
 
     @wraps(getattr(AsyncMilvusClient, name))
     async def method(self: AsyncElanusClient, *args: Any, **kwargs: Any) -> Any:
+        if kwargs.get("as_of") is not None:
+            raise as_of_error(name)
         connections = await self._connected()
         call = connections.plan(self, planner, args, kwargs)
         if call is not None and call.request:
@@ -57,7 +61,8 @@ def _fast(name: str) -> Callable[..., Any]:
     return method
 
 
-class AsyncElanusClient(AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
+@reject_as_of
+class AsyncElanusClient(AsyncEditCalls, AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
     """An `AsyncMilvusClient` for any Milvus server, which is faster with an Elanus server. Use it on one event loop."""
 
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
@@ -92,6 +97,11 @@ class AsyncElanusClient(AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
         await super().close()
         if self._embedded is not None:
             self._embedded.close()
+
+    async def _edit_rows(self, path: str, body: Mapping[str, Any], timeout: float) -> Any:
+        reply = await self._post(path, body, timeout)
+        (await self._connected()).remember_write(self, body["collectionName"], reply["timestamp"])
+        return reply
 
     async def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         """Call a REST route like `ElanusClient._post`, on a thread."""

@@ -103,6 +103,11 @@ class Binding:
             return None
         return call if call is None or call.timeout_s is None or is_timeout(call.timeout_s) else None
 
+    def remember_write(self, client: Any, collection: str, timestamp: int) -> None:
+        """Make the client's Session reads see a write that pymilvus did not send; 0 means that there was none."""
+        if timestamp:
+            SharedCaches(self._handler, database_of(client)).remember_write(collection, timestamp)
+
     def _fast_path(self, database: str) -> FastPath:
         def route_of(method: str) -> Route:
             route = self._route(method, [("dbname", database)])

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import closing
+from datetime import datetime
 from typing import Any
 
 from pymilvus import MilvusException
@@ -37,7 +39,11 @@ def post(endpoint: Endpoint, path: str, body: Mapping[str, Any], timeout_s: floa
 
 
 def _plain(value: Any) -> Any:
-    """Convert NumPy arrays and scalars for JSON."""
+    """Convert NumPy values, times and binary vectors for JSON."""
+    if isinstance(value, datetime):
+        return value.isoformat()
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
     if not hasattr(value, "tolist"):
         raise TypeError(f"{type(value).__name__} cannot be sent as JSON")
     return value.tolist()

@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Any
 from pymilvus import MilvusClient
 
 from elanus.client import rest
+from elanus.client.as_of import as_of_error, reject_as_of
 from elanus.client.binding import Binding, TokenSource, take_token_source
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import ExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
 from elanus.client.internals import database_of, verify_client, view_of
+from elanus.client.row_edits import EditCalls
 from elanus.client.signatures import TypedCalls
 from elanus.client.stubs import DirectStub
 from elanus.client.transport import ConnectionPool
@@ -36,6 +38,8 @@ def _fast(name: str) -> Callable[..., Any]:
 
     @wraps(getattr(MilvusClient, name))
     def method(self: ElanusClient, *args: Any, **kwargs: Any) -> Any:
+        if kwargs.get("as_of") is not None:
+            raise as_of_error(name)
         connections = self._bind()
         call = connections.plan(self, planner, args, kwargs)
         if call is not None and call.request:
@@ -52,7 +56,8 @@ def _fast(name: str) -> Callable[..., Any]:
     return method
 
 
-class ElanusClient(ExplainCalls, TypedCalls, MilvusClient):
+@reject_as_of
+class ElanusClient(EditCalls, ExplainCalls, TypedCalls, MilvusClient):
     """A `MilvusClient` for any Milvus server. With an Elanus server it is faster, and has further methods."""
 
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
@@ -95,6 +100,11 @@ class ElanusClient(ExplainCalls, TypedCalls, MilvusClient):
 
     def _get_connection(self) -> Any:
         return self._bind().view
+
+    def _edit_rows(self, path: str, body: Mapping[str, Any], timeout: float) -> Any:
+        reply = self._post(path, body, timeout)
+        self._bind().remember_write(self, body["collectionName"], reply["timestamp"])
+        return reply
 
     def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         """Call a REST route with this client's credentials and database, and return the response's `data`.

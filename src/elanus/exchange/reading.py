@@ -7,10 +7,11 @@ The next page is prefetched while the current one is consumed.
 from __future__ import annotations
 
 import json
+import time
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -21,8 +22,8 @@ from elanus.base.limits import MIB
 from elanus.exchange.client import MilvusServer, key_values, refuse
 from elanus.exchange.columns import arrow_schema, record_batch
 from elanus.model.errors import RequestError, UnsupportedError
-from elanus.model.history import AS_OF_PARAMETER, TIME_PREFIX, format_time, parse_time, timestamp_as_of
-from elanus.model.requests import IncomingField
+from elanus.model.history import AS_OF_PARAMETER, format_as_of, format_time, parse_time, timestamp_as_of
+from elanus.model.requests import ALL_PARTITIONS_PARAMETER, IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.wire.convert.decode_fields import decode_fields
@@ -70,12 +71,13 @@ def read(
     """Return an Arrow reader over the rows that match the filter, in ascending primary key order.
 
     Iterate over its batches, or call `read_all()` or `read_pandas()`. `client` is any `pymilvus.MilvusClient`, and the
-    collection must be loaded. `columns` are field names; the default is all readable fields. Dynamic fields are
-    returned as JSON in `$meta`. A collection with row-level security needs `rls_principal` or `skip_rls`.
+    `partitions` (default: all) must be loaded. `columns` are field names; the default is all readable fields. Dynamic
+    fields are JSON in `$meta`. A collection with row-level security needs `rls_principal` or `skip_rls`.
 
     The result is a snapshot as of this call: later inserts are not included, and rows deleted later still are. With
     `as_of`, it is the snapshot of that earlier time within the collection's history: a `datetime`, an ISO 8601 string
-    (both local time if they have no offset), or Unix seconds. Raises MilvusException, also while batches are read.
+    (both local time if they have no offset), Unix seconds, or a duration before now such as "10m".
+    Raises MilvusException, also while batches are read.
     """
     server = MilvusServer(client)
     schema, collection_id = server.describe(collection)
@@ -93,14 +95,11 @@ def read(
     return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
 
 
-def _time_ms(time: datetime | str | float) -> int:
+def _time_ms(as_of: datetime | str | float) -> int:
     try:
-        if isinstance(time, str):
-            time = datetime.fromisoformat(time.removeprefix(TIME_PREFIX))
-        instant = time if isinstance(time, datetime) else datetime.fromtimestamp(time, UTC)
-        return parse_time(instant.astimezone(UTC).isoformat())
-    except (ValueError, TypeError, OverflowError, OSError):
-        refuse(RequestError.code, f"as_of is {time!r}, which is not a time such as 2026-01-31T10:00:00Z")
+        return parse_time(format_as_of(as_of), round(1000 * time.time()))
+    except RequestError as error:
+        refuse(error.code, error.message)
 
 
 def chosen_fields(schema: CollectionSchema, columns: Sequence[str] | None) -> tuple[FieldSchema, ...]:
@@ -141,6 +140,8 @@ class _Pages:
         self._key = key
         self._selection = selection
         self._params = {"iterator": "True", "reduce_stop_for_best": "True", "collection_id": collection_id}
+        if not selection.partitions:
+            self._params[ALL_PARTITIONS_PARAMETER] = "True"
         self._timestamp = 0
         self._last: int | str | None = None
         self._rows = FIRST_PAGE_ROWS

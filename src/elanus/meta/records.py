@@ -21,9 +21,10 @@ from elanus.base.limits import KIB
 from elanus.index.scalars.text_index import word_indexes
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.erasure import ErasurePoint
+from elanus.model.history import ClockGap
 from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition
-from elanus.model.requests import PartitionInfo
+from elanus.model.requests import PartitionInfo, PartitionRemovals
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.row_policies import RowPolicy, Tags
 from elanus.model.schema import CollectionSchema
@@ -213,6 +214,7 @@ class TimestampBound(CatalogRecord, frozen=True, kw_only=True):
     """Upper bound of the timestamp allocator: all issued timestamps are below `value`."""
 
     value: int
+    clock_gaps: tuple[ClockGap, ...] = ()
 
     @property
     def key(self) -> str:
@@ -263,6 +265,16 @@ class CollectionState(StrEnum):
     DROPPING = "dropping"
 
 
+class PastDefinition(msgspec.Struct, frozen=True, kw_only=True):
+    """A collection's properties and indexes before the timestamp `replaced_at`, when it had the fields `field_ids`."""
+
+    replaced_at: int
+    properties: dict[str, str]
+    consistency_level: ConsistencyLevel
+    indexes: tuple[IndexDefinition, ...]
+    field_ids: tuple[int, ...]
+
+
 class Collection(CatalogRecord, frozen=True, kw_only=True):
     """A collection with its newest schema. Every version is also stored as a `SchemaVersion`."""
 
@@ -281,6 +293,9 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     history_from: int = 0
     """When it was last truncated, or lost a partition or field. Its files no longer hold the states before that."""
     row_policies: tuple[RowPolicy, ...] = ()
+    removals: PartitionRemovals = PartitionRemovals()
+    past_definitions: tuple[PastDefinition, ...] = ()
+    """Those within its retention period, oldest first."""
     erasure: ErasurePoint | None = None
     """The last request to erase its dead rows, which are not retained up to that point."""
     fields_dropped_at: dict[int, int] = {}
@@ -353,6 +368,8 @@ class LoadRecord(CatalogRecord, frozen=True, kw_only=True):
     partition_ids: tuple[int, ...] | None = None
     field_ids: tuple[int, ...] = ()
     resource_groups: tuple[str, ...] = ()
+    released_at: dict[int, int] = {}
+    """For each partition that is not loaded, a timestamp above that of every read which included it."""
 
     @property
     def key(self) -> str:

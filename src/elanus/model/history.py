@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from elanus.base.parse_int import parse_int64
+from elanus.model.durations import parse_duration_ms
 from elanus.model.errors import BadParameterError
 from elanus.model.timestamp import compose
 
@@ -46,11 +47,19 @@ class HistoryRange(msgspec.Struct, frozen=True, kw_only=True):
         return self.earliest_ms <= time_ms <= self.latest_ms + (not self.snapshot)
 
 
+class ClockGap(msgspec.Struct, frozen=True):
+    """A period whose writes got timestamps up to its end, instead of the time of day."""
+
+    start_ms: int
+    end_ms: int
+
+
 class HistoryReply(msgspec.Struct, frozen=True, kw_only=True):
     """The restorable ranges, oldest first. `history_s` is the property in effect for the collection or database."""
 
     ranges: tuple[HistoryRange, ...]
     history_s: int
+    clock_gaps: tuple[ClockGap, ...] = ()
 
 
 def history_ms(collection: Mapping[str, str], database: Mapping[str, str]) -> int:
@@ -71,8 +80,42 @@ def check_history(properties: Mapping[str, str]) -> None:
         )
 
 
-def parse_time(text: str) -> int:
-    """Parse an ISO 8601 time with a UTC offset, to the nearest millisecond. Raises BadParameterError."""
+def check_clock(gaps: Sequence[ClockGap], time_ms: int) -> None:
+    """Raise BadParameterError if the state as of this time would lack writes that were acknowledged before it."""
+    for gap in gaps:
+        if gap.start_ms < time_ms <= gap.end_ms:
+            raise BadParameterError(
+                f"the state as of {format_time(time_ms)} is not available, because timestamps were ahead of the clock "
+                f"(it was set back, or the server restarted): choose a time up to {format_time(gap.start_ms)}, or "
+                f"after {format_time(gap.end_ms)}"
+            )
+
+
+def format_as_of(time: datetime | str | float) -> str:
+    """Return a user's time, or duration, as `parse_time` takes it. A time without an offset is local.
+
+    A number is Unix seconds. Raises BadParameterError.
+    """
+    try:
+        if isinstance(time, str):
+            if parse_duration_ms(time) is not None:
+                return time
+            time = datetime.fromisoformat(time.removeprefix(TIME_PREFIX))
+        instant = time if isinstance(time, datetime) else datetime.fromtimestamp(time, UTC)
+        return instant.astimezone(UTC).isoformat()
+    except (ValueError, TypeError, OverflowError, OSError):
+        raise BadParameterError(
+            f"as_of is {time!r}, which is not a time such as 2026-01-31T10:00:00Z, or a duration such as 10m"
+        ) from None
+
+
+def parse_time(text: str, now_ms: int | None = None) -> int:
+    """Parse an ISO 8601 time with a UTC offset, to the nearest millisecond, or a duration before `now_ms`.
+
+    Raises BadParameterError.
+    """
+    if now_ms is not None and (ago_ms := parse_duration_ms(text)) is not None:
+        return max(0, now_ms - ago_ms)
     try:
         return round((datetime.fromisoformat(text) - _EPOCH) / _MILLISECOND)
     except (ValueError, TypeError):  # TypeError: it has no offset.

@@ -16,6 +16,7 @@ from elanus.model.ttl import Expiry
 from elanus.model.types import ConsistencyLevel, DataType, Metric
 
 ELEMENT_POSITIONS_ID: Final = -1
+PARTITION_IDS_ID: Final = -2
 
 
 class Grouping(msgspec.Struct, frozen=True, kw_only=True):
@@ -197,6 +198,10 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the result should carry the node's profile (`nodes.protocols.profiling`)."""
     with_deleted: bool = False
     """Whether a query by primary keys also returns deleted rows that are still stored."""
+    with_partitions: bool = False
+    """Whether a query without a limit also returns each row's partition id, in `fields[PARTITION_IDS_ID]`."""
+    required_partition_ids: tuple[int, ...] | None = ()
+    """The read fails if one of these partitions (None: any) is released or dropped, instead of omitting its rows."""
     policy: bytes = b""
     """The encoded `RowCondition` of the rows that the read may see. A protected collection requires one."""
 

@@ -16,6 +16,8 @@ from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import CompactionStatus, ConsistencyLevel, DataType, IndexStatus, LoadStatus, SegmentStatus
 
+ALL_PARTITIONS_PARAMETER: Final = "all_partitions"
+"""Makes a query fail, instead of omitting rows, if a partition is not loaded."""
 NO_COLLECTION: Final = -1
 R = TypeVar("R", bound="CollectionRequest")
 
@@ -44,6 +46,8 @@ class CollectionRequest(Request, frozen=True, kw_only=True):
     collection_id: int = 0
     authorized_id: int = 0
     """Set by access control to the id that the name resolved to, or `NO_COLLECTION`. It takes the place of the name."""
+    is_confined: bool = False
+    """Set by access control if the grant does not cover every database, and so no former one of this name."""
 
     def about_same(self, kind: type[R], **fields: Any) -> R:
         """Return a request of another kind about the same collection."""
@@ -52,6 +56,7 @@ class CollectionRequest(Request, frozen=True, kw_only=True):
             collection=self.collection,
             collection_id=self.collection_id,
             authorized_id=self.authorized_id,
+            is_confined=self.is_confined,
             **fields,
         )
 
@@ -139,6 +144,17 @@ class PartitionInfo(msgspec.Struct, frozen=True):
     partition_id: int
     name: str
     created_timestamp: int
+
+
+class PartitionRemovals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The timestamps of a collection's last truncation and last drop of a partition, with that partition's name.
+
+    Their rows are gone at earlier timestamps too, so a read that is pinned to one would be incomplete.
+    """
+
+    truncated_at: int = 0
+    dropped_at: int = 0
+    dropped_name: str = ""
 
 
 class CollectionReply(msgspec.Struct, frozen=True, kw_only=True):

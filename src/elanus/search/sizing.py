@@ -27,6 +27,7 @@ from elanus.segment.formats.block_column import BlockColumn
 from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.reader import SegmentReader
 
+_OVERSIZED_ADVICE: Final = "ask for fewer rows, queries or output fields at once"
 SMALL_ROWS: Final = 64
 CHUNK_BYTES: Final = 16 * MIB
 HIT_BYTES: Final = 24
@@ -43,8 +44,13 @@ def check_response_size(read: ShardRead, size_bytes: float) -> None:
         raise RequestError(f"query results exceed the maxOutputSize Limit {OUTPUT_BYTES_MAX}")
     raise RequestError(
         f"the answer would have about {size_bytes / MIB:.0f} MiB, and the limit for this request is "
-        f"{read.answer_bytes_max // MIB} MiB: ask for fewer rows, queries or output fields at once"
+        f"{read.answer_bytes_max // MIB} MiB: {_OVERSIZED_ADVICE}"
     )
+
+
+def is_oversized_answer(error: RequestError) -> bool:
+    """Return whether `check_response_size` raised the error, perhaps on another node."""
+    return error.message.endswith(_OVERSIZED_ADVICE)
 
 
 def taken_bytes(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> float:

@@ -313,6 +313,10 @@ class GrowingReader:
         self._row_count = row_count
         self._held: dict[int, Column] = {}
 
+    def partition_ids_at(self, rows: Rows) -> Rows:
+        """Return the partition ids of these rows."""
+        return self._segment.partition_ids(self._row_count)[rows]
+
     def held(self, field_ids: Iterable[int]) -> GrowingReader:
         """Materialize these columns so that any thread may read them. Return `self`."""
         for field_id in field_ids:

@@ -70,9 +70,11 @@ def test_partial_and_conditional_upserts_find_the_row_in_another_partition() -> 
         await client.create(properties=UNIQUE)
         await client.create_partition("other")
         await client.insert([row(1, 5), row(2, 5)], partition="other")
-        await client.upsert([{"id": 1, "name": "moved"}], partial_update=True)
+        await client.upsert([{"id": 1, "name": "stays"}], partial_update=True)
         await client.upsert([row(2, 4)], condition=WriteCondition("value", Comparison.GREATER, MissingRow.INSERT))
         assert await client.values() == {1: 5, 2: 5} and await client.count() == 2
+        assert await client.ids(partitions=("other",)) == [1, 2]
+        await client.upsert([{"id": 1, "value": 6}], partial_update=True, partition="_default")
         assert await client.ids(partitions=("other",)) == [2]
 
     play(scenario)

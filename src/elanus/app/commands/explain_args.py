@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import argparse
 import json
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.commands.connection_args import add_connection
+from elanus.model.durations import parse_duration_ms
 
 EXPLAIN: Final = (
     "Run a search, hybrid search or query, and print the stages that it ran with their times, and advice. "
@@ -77,15 +78,17 @@ def add_principal(command: argparse.ArgumentParser) -> None:
 
 def add_as_of(command: argparse.ArgumentParser, what: str) -> None:
     """Add `--as-of`, whose help starts with `what`."""
-    text = f"{what} as of this time, such as 2026-01-31T10:00:00Z (local time if it has no offset)"
+    text = f"{what} as of this time, such as 2026-01-31T10:00:00Z (local if it has no offset), or this long ago: 10m"
     command.add_argument("--as-of", metavar="TIME", type=_time, help=text)
 
 
 def _time(text: str) -> datetime:
     try:
+        if (ago_ms := parse_duration_ms(text)) is not None:
+            return datetime.now(UTC) - timedelta(milliseconds=ago_ms)
         return datetime.fromisoformat(text.removeprefix("@")).astimezone(UTC)
     except (ValueError, OverflowError, OSError):
-        raise argparse.ArgumentTypeError("not a time such as 2026-01-31T10:00:00Z") from None
+        raise argparse.ArgumentTypeError("not a time such as 2026-01-31T10:00:00Z, or a duration such as 10m") from None
 
 
 def json_value(text: str) -> Any:

@@ -66,6 +66,8 @@ ERASES_ROWS: Final = 3
 """From this version, every node knows no-op WAL records and requested erasures, and records when rows were deleted."""
 VERIFIES_TERMS: Final = 3
 """From this version, every data node can compare stored terms with their texts, and replaces stale ones."""
+KEEPS_ROW_IDENTITY: Final = 3
+"""From this version, every proxy obeys `primary_key.stable`, and a query can return the partitions of its rows."""
 BUILDS_FMINDEX: Final = 3
 """From this version, every node knows the index type FMINDEX."""
 LOADS_CUSTOM_MODELS: Final = 3

@@ -42,7 +42,7 @@ from elanus.model.history import history_ms
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.allocators import IdAllocator, TimestampOracle
+from elanus.nodes.coordinator.allocators import CLOCK_CHECK_S, IdAllocator, TimestampOracle
 from elanus.nodes.coordinator.backup.file_pins import FilePins
 from elanus.nodes.coordinator.balance.channel_assignment import ChannelAssigner
 from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
@@ -124,7 +124,7 @@ class Leader:
         self._limits = limits
         self.channels = ChannelAssigner(context, peers, self.term, (), self._adopts)
         self.catalog = Catalog(context.meta)
-        self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard)
+        self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard, context.events)
         self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
         self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)
         self.ddl_lock = DdlLog(context, self.ids, self.snapshots, self.channels, pchannel_name(0), self.term)
@@ -215,6 +215,9 @@ class Leader:
         self.disk_quotas.start()
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
         self._placement_loop.start()
+        Loop(
+            self.context.runtime, "clock", self.oracle.check_clock, LoopSchedule(CLOCK_CHECK_S), self.context.events
+        ).start()
         for name, step, is_needed in (
             ("tidying", self._clean_up, self._scans_shards),
             ("orphaned segments", self._release_orphans, self._adopts),
@@ -385,6 +388,8 @@ class Leader:
                     raise
                 self.quarantine.suspect(collection_id, error)
                 settled, failure, pause_s = False, error.message, 0.0 if error.action in TRANSIENT_ACTIONS else FAULT_S
+                if stored_collection.record.state is CollectionState.CREATED and self.ddl.is_dropping(collection_id):
+                    failure = ""  # The shards were dropped under this round; the next one cleans up.
         if collection_id not in self.catalog.collections:
             self._serving_followers.pop(collection_id, None)
         self._record_outcome(collection_id, settled, failure, pause_s)

@@ -53,6 +53,7 @@ from elanus.model.requests import (
     LoadState,
     MutationReply,
     NewUserRequest,
+    PartitionRemovals,
     PartitionReply,
     PartitionRequest,
     PartitionsRequest,
@@ -74,6 +75,7 @@ from elanus.model.resource_groups import (
     TransferReplicasRequest,
     UpdateResourceGroupsRequest,
 )
+from elanus.model.row_edits import EditReply, EditRequest
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Cells, DeleteFile, DeletionVector, IndexFile, Manifest, SegmentEntry, StagedOutputs
 from elanus.model.timestamp import compose
@@ -239,6 +241,8 @@ class Frontend(DdlCalls, Monitoring, Explaining, Protocol):
     async def upsert(self, request: InsertRequest) -> MutationReply: ...
     @call(Effect.MORE)
     async def delete(self, request: DeleteRequest) -> MutationReply: ...
+    @call(Effect.MORE)
+    async def edit_rows(self, request: EditRequest) -> EditReply: ...
     @reads
     async def search(self, request: SearchRequest) -> SearchReply: ...
     @reads
@@ -294,6 +298,9 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     """Which of `DENIABLE` the database denies."""
     replica_count: int = 0
     has_history: bool = False
+    removals: PartitionRemovals = PartitionRemovals()
+    released_at: dict[int, int] = {}
+    """See `meta.records.LoadRecord`."""
     retention_ms: int | None = None
     """How long dead rows stay readable; None if the coordinator is of an earlier release."""
     erased_timestamp: int = 0

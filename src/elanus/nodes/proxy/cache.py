@@ -13,7 +13,7 @@ from elanus.base.errors import OutcomeUnknownError, UnavailableError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Tasks
 from elanus.functions.contract import Services
-from elanus.model.history import HistoryRange
+from elanus.model.history import HistoryRange, check_clock
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Coordinator
@@ -66,10 +66,15 @@ class CollectionCache:
         except (TimeoutError, UnavailableError, OutcomeUnknownError):
             return None
 
-    async def fetch_history(self, entry: CollectionEntry) -> tuple[HistoryRange, ...]:
-        """Fetch the collection's restorable ranges, which change all the time and are not cached."""
+    async def fetch_history(self, entry: CollectionEntry, time_ms: int = 0) -> tuple[HistoryRange, ...]:
+        """Fetch the collection's restorable ranges, which change all the time and are not cached.
+
+        Raises BadParameterError if timestamps did not tell the time at `time_ms`.
+        """
         request = CollectionRequest(collection=entry.name, authorized_id=entry.collection_id)
-        return (await self._coordinator.list_history(request)).ranges
+        history = await self._coordinator.list_history(request)
+        check_clock(history.clock_gaps, time_ms)
+        return history.ranges
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection (0: all collections)."""

@@ -16,7 +16,13 @@ from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import CollectionNotLoadedError, PartitionNotLoadedError, RequestError
 from elanus.model.index import CastPath, IndexDefinition
-from elanus.model.properties import LARGE_TOP_K, QUERY_MODE_PROPERTY, UNIQUE_KEYS_PROPERTY, is_enabled
+from elanus.model.properties import (
+    LARGE_TOP_K,
+    QUERY_MODE_PROPERTY,
+    STABLE_KEYS_PROPERTY,
+    UNIQUE_KEYS_PROPERTY,
+    is_enabled,
+)
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
@@ -42,6 +48,7 @@ class CollectionEntry(RowRules):
         "functions",
         "guard",
         "has_limits",
+        "has_stable_keys",
         "has_ttl",
         "has_unique_keys",
         "indexes",
@@ -83,6 +90,7 @@ class CollectionEntry(RowRules):
         self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
         self.has_ttl = bool(self.ttl_ms or self.ttl_field_id)
         self.has_unique_keys = is_enabled(description.properties, UNIQUE_KEYS_PROPERTY)
+        self.has_stable_keys = self.primary.auto_id and is_enabled(description.properties, STABLE_KEYS_PROPERTY)
         self.denied = view.denied
         self.is_protected = self.schema.is_protected
         self.guard: RowGuard | None = None
@@ -133,6 +141,16 @@ class CollectionEntry(RowRules):
         """Raise CollectionNotLoadedError for `action` ("search", "query", …) unless the collection is loaded."""
         if not self.is_loaded:
             raise CollectionNotLoadedError(self.name, prefix=f"failed to {action}")
+
+    def require_partitions(self, partition_ids: Sequence[int] | None, action: str) -> None:
+        """Raise CollectionNotLoadedError or PartitionNotLoadedError unless these partitions (None: all) are loaded."""
+        self.require_loaded(action)
+        if self.readable_partition_ids is None:
+            return
+        loaded = set(self.readable_partition_ids)
+        for name, partition_id in self.partitions.items():
+            if partition_id not in loaded and (partition_ids is None or partition_id in partition_ids):
+                raise PartitionNotLoadedError(name, prefix=f"failed to {action}")
 
     def require_field(self, field: FieldSchema) -> None:
         """Raise RequestError if the field is not loaded."""

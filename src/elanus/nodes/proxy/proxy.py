@@ -50,6 +50,7 @@ from elanus.nodes.proxy.status import ServerStatus
 from elanus.nodes.proxy.write_ids import WriteIdSource
 from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.nodes.proxy.writes.ids import IdSource
+from elanus.nodes.proxy.writes.row_edits import RowEditor
 from elanus.nodes.proxy.writes.upsert import Upserter
 from elanus.nodes.proxy.writes.writer import Writer
 from elanus.objects.store import ObjectStore
@@ -119,6 +120,7 @@ class Proxy(Frontend, ProxyCache):
             AccessCalls(runtime, coordinator),
             self._writer,
             Upserter(runtime, routes, ids, reader),
+            RowEditor(runtime, routes, reader, cache, self._admission),
             reads,
             Explainer(runtime, reads, reader, routes),
             Maintenance(coordinator, cache, flusher),

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
+from elanus.base.errors import UnavailableError
 from elanus.base.telemetry.metrics import METRICS
 from elanus.expr import Filter
 from elanus.expr.row_policies import bind_condition, restrict
-from elanus.model.errors import PartitionNotLoadedError
 from elanus.model.read_shape import check_plan, shape_of
 from elanus.model.reads import ShardRead
 from elanus.model.segment import SegmentEntry
@@ -96,9 +96,16 @@ def _new_plan(shard: Shard, view: View, read: ShardRead) -> ShardPlan:
 
 
 def prune_segments(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> Sequence[SegmentEntry] | None:
-    """Return the segments that the filter and the row policies do not rule out; None means all."""
+    """Return the segments that the filter and the row policies do not rule out; None means all.
+
+    Raises UnavailableError if the view lacks a partition that the read requires.
+    """
+    if read.required_partition_ids != ():
+        _require_partitions(shard, view, read.required_partition_ids)
     if read.policy:
-        filter_ = _with_policy(shard, view, read, filter_)
+        if view.partition_ids is not None and bind_condition(read.policy, shard.schema).is_inverted:
+            _require_partitions(shard, view, None)  # A write asks for the rows that its principal may not change.
+        filter_ = restrict(filter_, read.policy, shard.schema)
     if filter_.root is None or not prunes(view, filter_):
         return None
     candidates = None
@@ -110,18 +117,14 @@ def prune_segments(shard: Shard, view: View, read: ShardRead, filter_: Filter) -
     return candidates if len(candidates) < len(view.manifest.segments) else None
 
 
-def _with_policy(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> Filter:
-    """Return the filter that prunes a restricted read.
-
-    A write asks for the rows that its principal may not change, and must not miss those of a released partition.
-    """
-    loaded = view.partition_ids
-    if loaded is not None and bind_condition(read.policy, shard.schema).is_inverted:
-        for partition_id in shard.partition_ids.difference(loaded):
-            raise PartitionNotLoadedError(
-                partition_id, prefix="a write under row policies needs every partition loaded"
-            )
-    return restrict(filter_, read.policy, shard.schema)
+def _require_partitions(shard: Shard, view: View, partition_ids: tuple[int, ...] | None) -> None:
+    """The proxy has checked these partitions too. So either its cache or this view is behind, and it should retry."""
+    required = shard.partition_ids if partition_ids is None else set(partition_ids)
+    missing = required & shard.dropped_partitions
+    if view.partition_ids is not None:
+        missing |= required.difference(view.partition_ids)
+    if missing:
+        raise UnavailableError(f"partition {min(missing)} is being loaded, released or dropped: try again")
 
 
 def visibility_of(shard: Shard, view: View, read: ShardRead, timestamp: int) -> Visibility:

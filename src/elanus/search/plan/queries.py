@@ -12,7 +12,7 @@ from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, element_positions, evaluate
 from elanus.model.columns import Column, Rows, Values
-from elanus.model.reads import ELEMENT_POSITIONS_ID, QueryResult, ShardRead
+from elanus.model.reads import ELEMENT_POSITIONS_ID, PARTITION_IDS_ID, QueryResult, ShardRead
 from elanus.search.field_order_scan import scan_in_field_order, scans_in_field_order
 from elanus.search.fulltext.bm25_stats import plan_term_count, sum_statistics
 from elanus.search.key_order_scan import probes_in_key_order, scan_in_key_order, scans_in_key_order
@@ -166,7 +166,17 @@ def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: 
         rows = first_rows(reader, rows, read)
     if len(rows) > SMALL_ROWS:
         check_response_size(read, taken_bytes(reader, read.output_field_ids, rows))
-    return rows_result(reader, rows, read.output_field_ids, filter_, timestamp)
+    result = rows_result(reader, rows, read.output_field_ids, filter_, timestamp)
+    if read.with_partitions:
+        result.fields[PARTITION_IDS_ID] = Column(_partition_ids(reader, rows))
+    return result
+
+
+def _partition_ids(reader: SegmentReader, rows: Rows) -> Rows:
+    if isinstance(reader, GrowingReader):
+        return reader.partition_ids_at(rows)
+    assert isinstance(reader, SealedSegment)
+    return np.full(len(rows), reader.entry.partition_id, np.int64)
 
 
 def first_rows(reader: SegmentReader, rows: Rows, read: ShardRead) -> Rows:

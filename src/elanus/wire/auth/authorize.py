@@ -20,7 +20,7 @@ from elanus.access.authorize import Authorizer
 from elanus.access.grants import GrantFilter
 from elanus.access.identity import Identity
 from elanus.access.policy import ANY, ROOT
-from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel
+from elanus.access.privileges import OF_SNAPSHOTS, PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.model.caller import Caller
 from elanus.model.errors import (
     BadParameterError,
@@ -39,6 +39,7 @@ from elanus.model.requests import (
     Request,
     RowRequest,
 )
+from elanus.model.row_edits import EditRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Authenticator
@@ -101,6 +102,8 @@ class AccessGate:
             _check_key_change(self._known.rights(), user, request)
             return request
         request = await self._check_call(user, call, fix_principal(user, request))
+        if isinstance(request, EditRequest):
+            request = await self._check_also(user, "Query", request)
         if isinstance(request, RowRequest) and request.skip_rls:
             return await self._check_skip(user, request)
         if isinstance(request, AlterPropertiesRequest) and request.changes_any(ROW_SECURITY_PROPERTIES):
@@ -129,6 +132,8 @@ class AccessGate:
         privileges = self._known.rights()
         if privileges.allows(user, need.privilege, ANY, ANY):
             return request
+        if need.privilege in OF_SNAPSHOTS and isinstance(request, CollectionRequest):
+            request = replace(request, is_confined=True)
         if isinstance(request, GrantFilter) and privileges.has_role(user, request.role):
             return request  # Every user may see the grants of their own roles.
         if isinstance(request, ImportJobsRequest | RestoreJobsRequest) and request.job_id is not None:

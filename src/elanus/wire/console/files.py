@@ -17,7 +17,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.http.application import HttpResponse
 from elanus.model.errors import RequestError
-from elanus.model.requests import CollectionRequest, QueryRequest, Request
+from elanus.model.requests import ALL_PARTITIONS_PARAMETER, CollectionRequest, QueryRequest, Request
 from elanus.nodes.protocols.codec import encode
 from elanus.wire.console.jobs import Job, pages, size_bytes, started
 from elanus.wire.console.protocol import (
@@ -149,7 +149,7 @@ async def export_file(caller: RestCaller, body: FileExportBody) -> HttpResponse:
     query = QueryRequest(database=caller.database_of(body), collection=body.collection_name, filter=body.filter)
     async with started(caller, "the export", "export_job") as job:
         names = await job.call("begin", encode(schema), body.output_fields)
-        query = msgspec.structs.replace(query, output_fields=tuple(names))
+        query = msgspec.structs.replace(query, output_fields=tuple(names), params={ALL_PARTITIONS_PARAMETER: "True"})
         total_bytes = 0
         async with aclosing(pages(caller, query, schema.primary.name)) as found:
             async for page in found:

@@ -69,14 +69,16 @@ async def pages(
 ) -> AsyncGenerator[QueryReply, None]:
     """Yield the query's rows in primary key order, all read at one timestamp. `share` selects a random sample."""
     strong = Consistency(ConsistencyLevel.STRONG)
-    pinning = replace(query, output_fields=(key,), params={**_ITERATOR, "limit": "1"}, consistency=strong)
+    pinning = replace(
+        query, output_fields=(key,), params={**query.params, **_ITERATOR, "limit": "1"}, consistency=strong
+    )
     timestamp = (await caller.perform("Query", pinning)).session_timestamp
     query = replace(query, consistency=Consistency(guarantee_timestamp=timestamp, use_default=True))
     own, sample = query.filter and f"({query.filter})", f"random_sample({share:.12f})" if share < 1 else ""
     after, limit = "", FIRST_PAGE_ROWS
     while True:
         condition = " and ".join(filter(None, (own, after, sample)))
-        request = replace(query, filter=condition, params={**_ITERATOR, "limit": str(limit)})
+        request = replace(query, filter=condition, params={**query.params, **_ITERATOR, "limit": str(limit)})
         page: QueryReply = await caller.perform("Query", request)
         if not row_count(page):
             return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
@@ -100,6 +101,7 @@ class RestCaller:
     workers: WorkerPool | None = None
     """Runs the console's jobs; None if the console is turned off."""
     idempotency_key: str = ""
+    timeout_s: float = inf
 
     def database_of(self, body: Any) -> str:
         """Return the body's database, or else the header's."""

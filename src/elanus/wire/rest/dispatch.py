@@ -155,6 +155,7 @@ class RestDispatcher:
             headers.get(b"accept-type-allow-int64", b"true").lower() not in (b"false", b"f", b"0"),
             partial(self._calls.handle_call, sender),
             workers=self.console_workers,
+            timeout_s=_seconds(headers),
             idempotency_key=headers.get(b"idempotency-key", b"").decode("latin-1"),
         )
 

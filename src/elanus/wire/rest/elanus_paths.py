@@ -12,6 +12,7 @@ from elanus.wire.rest.explain import EXPLAIN_PATHS
 from elanus.wire.rest.history import HISTORY_PATHS
 from elanus.wire.rest.monitoring import MONITORING
 from elanus.wire.rest.route import Route
+from elanus.wire.rest.row_edits import ROW_EDIT_PATHS
 from elanus.wire.rest.row_policies import ROW_POLICY_PATHS
 
 ELANUS_PREFIX: Final = "/elanus/"
@@ -19,6 +20,7 @@ ELANUS_PATHS: Final[Mapping[str, Route]] = {
     **MONITORING,
     **EXPLAIN_PATHS,
     **HISTORY_PATHS,
+    **ROW_EDIT_PATHS,
     **ERASURE_PATHS,
     **ROW_POLICY_PATHS,
     **API_KEY_PATHS,

@@ -25,9 +25,11 @@ from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, Unfores
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.meta.catalog import replace, run
+from elanus.meta.records import Collection
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
 from elanus.nodes.cluster.protocol_version import FENCES_CACHES
+from elanus.nodes.coordinator.backup.definitions import retain_definition
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
 from elanus.nodes.coordinator.metadata.ddl_intents import AlterSchema
@@ -80,11 +82,21 @@ class DdlRunner:
         """Store a collection record with these fields changed. An addition is only announced."""
         leader = self.leader
         stored = leader.catalog.collections[collection_id]
-        changes.setdefault("updated_timestamp", await leader.oracle.next())
+        timestamp = await leader.oracle.next()
+        changes.setdefault("updated_timestamp", timestamp)
         changed = msgspec.structs.replace(stored.record, **changes)
+        changed = retain_definition(leader, stored.record, changed, timestamp)
         check_size(changed)
         await self.commit(replace(stored, changed), collection_id)
         await (self.announce if is_addition else self.changed)(collection_id)
+
+    async def timestamp_after_reads(self, record: Collection) -> int:
+        """Return a timestamp above that of every read of the collection so far.
+
+        Shards count on their own within the oracle's window, so the oracle alone could be behind them.
+        """
+        statuses = [await self.leader.placement.owner_status(vchannel) for vchannel in record.vchannels]
+        return max(await self.leader.oracle.next(), *(status.last_timestamp + 1 for status in statuses))
 
     async def commit(self, transaction: Transaction, collection_id: int | None = None) -> None:
         """Log a transaction in the WAL of the collection that it concerns, commit it, and read its records back.

@@ -22,8 +22,11 @@ from elanus.model.properties import (
     DELETION_PROTECTION_PROPERTY,
     DESCRIPTION_PROPERTY,
     ROW_SECURITY_PROPERTIES,
+    STABLE_KEYS_PROPERTY,
+    UNIQUE_KEYS_PROPERTY,
     is_enabled,
 )
+from elanus.model.protections import check_spelling
 from elanus.model.requests import (
     AddFieldRequest,
     AlterPropertiesRequest,
@@ -45,13 +48,14 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES
+from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES, KEEPS_ROW_IDENTITY
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.row_policies import RowPolicies, check_policy_fields, with_protection
+from elanus.nodes.coordinator.backup.definitions import with_row_security_of
 from elanus.nodes.coordinator.backup.history import snapshot_before
 from elanus.nodes.coordinator.backup.restores import new_vchannels
 from elanus.nodes.coordinator.metadata.alter import (
@@ -129,6 +133,7 @@ class CollectionDdl(Service):
                 check_same(existing.record, request)
                 await self.leader.confirm()
                 return
+            self._check_protections(request.properties, {})
             count = leader.catalog.collection_count(database.database_id) + 1
             if count > (limit := int(database.properties.get(MAX_COLLECTIONS, count))):
                 raise CollectionLimitError(limit, prefix=f"raise the database property {MAX_COLLECTIONS} to allow more")
@@ -239,6 +244,11 @@ class CollectionDdl(Service):
 
     async def _alter_properties(self, record: Collection, request: AlterPropertiesRequest) -> None:
         """Alter properties. The description and the consistency level arrive as properties but are stored apart."""
+        self._check_protections(request.properties, record.properties)
+        if is_enabled(request.properties, UNIQUE_KEYS_PROPERTY) and not is_enabled(
+            record.properties, UNIQUE_KEYS_PROPERTY
+        ):
+            self._check_no_import(record)
         changes: dict[str, object] = {}
         properties = alter_properties(record.properties, request.properties, request.delete_keys)
         if DESCRIPTION_PROPERTY in properties:
@@ -253,12 +263,27 @@ class CollectionDdl(Service):
         await self.leader.prepare_history(request.properties)
         schema = with_protection(self.leader, new.schema, properties)
         if schema.is_protected != record.schema.is_protected:
-            await self._alter_schema(record, schema, properties=properties)
+            await self._alter_schema(record, schema, properties=with_row_security_of(record.properties, properties))
             changes.pop("schema", None)
         load = self._views.preset_load(new, self.leader.catalog.database_properties(record.database_id))
         if load is not None:
             await self._views.serve(load)
         await self.ddl.replace(record.collection_id, is_addition=False, properties=properties, **changes)
+
+    def _check_protections(self, requested: dict[str, str], stored: dict[str, str]) -> None:
+        """Reject a protection that would not take effect. A near miss that is stored already only gets a warning."""
+        check_spelling(requested.keys() - stored.keys())
+        if is_enabled(requested, STABLE_KEYS_PROPERTY):
+            self.leader.context.protocol.require(KEEPS_ROW_IDENTITY, STABLE_KEYS_PROPERTY)
+
+    def _check_no_import(self, record: Collection) -> None:
+        """The rows of a running import are not counted yet, and may repeat keys."""
+        for job in self.leader.imports.replies():
+            if job.collection_id == record.collection_id and not job.state.is_over:
+                raise BadParameterError(
+                    f"{UNIQUE_KEYS_PROPERTY} can be set only while the collection is empty, and import job "
+                    f"{job.job_id} is filling it"
+                )
 
     @uninterrupted
     async def add_field(self, request: AddFieldRequest) -> None:
@@ -317,7 +342,7 @@ class CollectionDdl(Service):
                 msgspec.structs.replace(partition, partition_id=ids.first + 1 + number)
                 for number, partition in enumerate(record.partitions)
             )
-            change = TruncateCollection(record.collection_id, partitions, await leader.oracle.next())
+            change = TruncateCollection(record.collection_id, partitions, await self.ddl.timestamp_after_reads(record))
             await leader.ddl.begin(ids.first, change)
             await self.ddl.changed(record.collection_id)
         await leader.reconcile(record.collection_id)

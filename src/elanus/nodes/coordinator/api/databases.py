@@ -11,6 +11,7 @@ from elanus.model.errors import (
     DatabaseNotFoundError,
     RequestError,
 )
+from elanus.model.protections import check_spelling
 from elanus.model.requests import (
     DatabaseReply,
     DatabaseRequest,
@@ -37,6 +38,7 @@ class DatabaseDdl(Service):
             leader = self.leader
             if request.database in leader.catalog.databases:
                 raise RequestError(f"database already exist: {request.database}")
+            check_spelling(request.properties)
             leader.counts.check_databases(len(leader.catalog.databases) + 1)
             await leader.prepare_history(request.properties)
             database = Database(
@@ -83,6 +85,7 @@ class DatabaseDdl(Service):
         async with self.ddl.exclusive():
             catalog = self.leader.catalog
             stored = catalog.database(request.database)
+            check_spelling(request.properties.keys() - stored.record.properties.keys())
             properties = alter_properties(stored.record.properties, request.properties, request.delete_keys)
             changed = replace(stored, msgspec.structs.replace(stored.record, properties=properties))
             validate(changed.compares, changed.operations)  # before any load is changed

@@ -48,6 +48,8 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         denied=denials(leader.catalog.database_properties(record.database_id)),
         replica_count=0 if load is None else load.record.replica_count,
         has_history=bool(leader.catalog.history_ms(record)),
+        removals=record.removals,
+        released_at={} if load is None else load.record.released_at,
         retention_ms=leader.background.retention_ms(record),
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,
     )

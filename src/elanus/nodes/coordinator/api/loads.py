@@ -54,7 +54,7 @@ class QueryViews(Service):
             if known is None or known.group_of_each != groups:
                 check_nodes(leader, groups)
             new = load_record(record, request, known, groups)
-            await self.serve(new)
+            await self.serve(await self._with_release_times(record, known, new))
         await self._soon(record.collection_id)
 
     async def serve(self, *loads: LoadRecord) -> None:
@@ -112,11 +112,22 @@ class QueryViews(Service):
             left = partitions_left(leader, record, request)
             if left:
                 changed = msgspec.structs.replace(old.record, partition_ids=left)
+                changed = await self._with_release_times(record, old.record, changed)
                 await self.ddl.commit(replace(old, changed), record.collection_id)
             else:
                 await self.ddl.commit(remove(old), record.collection_id)
             await self.ddl.announce(record.collection_id)
         await leader.reconcile(record.collection_id)
+
+    async def _with_release_times(self, record: Collection, old: LoadRecord | None, new: LoadRecord) -> LoadRecord:
+        """Note since when each partition is not loaded, so that an iterator which began before that fails."""
+        if new.partition_ids is None:
+            return new
+        unloaded = {partition.partition_id for partition in record.partitions}.difference(new.partition_ids)
+        known = {} if old is None else old.released_at
+        timestamp = await self.ddl.timestamp_after_reads(record) if unloaded - known.keys() else 0
+        released_at = {partition_id: known.get(partition_id, timestamp) for partition_id in sorted(unloaded)}
+        return msgspec.structs.replace(new, released_at=released_at)
 
     async def _soon(self, collection_id: int) -> None:
         """Wait briefly so that a small load finishes before the client polls its progress."""

@@ -32,6 +32,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
+from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage, WalUsage
@@ -77,6 +78,7 @@ class StoreMonitor(Service):
             *warnings.of_nodes(nodes, channels),
             *warnings.of_processes(reports),
             *warnings.of_backup(backup),
+            *warn_of_protections(leader, records),
             *(warning for one in collections for warning in one.warnings()),
         ]
         return StatusReport(

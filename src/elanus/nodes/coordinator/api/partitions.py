@@ -56,6 +56,6 @@ class PartitionDdl(Service):
                 raise RequestError("partition cannot be dropped, partition is loaded, please release it first")
             await snapshot_before(leader, record, f"the drop of the partition {request.partition}")
             intent_id = (await leader.ids.allocate(1)).first
-            change = DropPartition(record.collection_id, partition_id, await leader.oracle.next())
+            change = DropPartition(record.collection_id, partition_id, await self.ddl.timestamp_after_reads(record))
             await leader.ddl.begin(intent_id, change)
             await self.ddl.changed(record.collection_id)

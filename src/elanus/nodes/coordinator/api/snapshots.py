@@ -25,13 +25,22 @@ from elanus.meta.backup_manifest import (
     decode_backup_manifest,
     parse_backup_key,
 )
-from elanus.meta.catalog import StoredRecord, fetch
-from elanus.meta.records import BackupPointRecord, Collection, RestoreRecord, RestoreState, backup_point_key
+from elanus.meta.catalog import StoredRecord, fetch, fetch_all
+from elanus.meta.records import (
+    BackupPointRecord,
+    Collection,
+    PrincipalTags,
+    RestoreRecord,
+    RestoreState,
+    backup_point_key,
+    principals_prefix,
+)
 from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError, UnsupportedError
 from elanus.model.history import (
     TIME_PREFIX,
     HistoryRange,
     HistoryReply,
+    check_clock,
     history_ms,
     parse_time,
     timestamp_as_of,
@@ -58,6 +67,7 @@ from elanus.nodes.cluster.protocol_version import RECORDS_HISTORY
 from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.backup import capture, history, restores
+from elanus.nodes.coordinator.backup.definitions import protect_like, rewind_definition
 from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDestination, RestoreDraft, RestoreRequest
 from elanus.objects.checksums import read_verified
 from elanus.objects.export_locations import ExportLocation
@@ -107,23 +117,30 @@ class Snapshots(Service):
 
         A snapshot belongs to its collection's id. The name that the collection had also finds it, but only for callers
         whose grant covers the database: any user could give that name to a collection of their own.
+        Likewise, the name of a dropped database finds its snapshots only for those whose grant covers all databases.
         """
         catalog, database = self.leader.catalog, request.database or DEFAULT_DATABASE
         collection_id = self._collection_id(request)
         now_ms = self.leader.context.runtime.clock.now_ms()
+        home = catalog.databases.get(database)
+
+        def is_named(moment_id: int, snapshot: SnapshotMetadata) -> bool:
+            if snapshot.collection_id == collection_id:
+                return True
+            if request.authorized_id or request.collection not in ("", snapshot.collection):
+                return False
+            if current_database := catalog.database_of(snapshot.collection_id):
+                return current_database == database
+            # Ids only rise, so a database with a higher one was created after the snapshot.
+            is_same_database = home is not None and home.record.database_id < moment_id
+            return snapshot.database == database and (is_same_database or not request.is_confined)
+
         return [
             (stored, snapshot)
             for stored in await self.leader.pins.snapshots()
             if (snapshot := stored.record.snapshot) is not None
             and not snapshot.has_expired(now_ms)
-            and (
-                snapshot.collection_id == collection_id
-                or (
-                    not request.authorized_id
-                    and request.collection in ("", snapshot.collection)
-                    and (catalog.database_of(snapshot.collection_id) or snapshot.database) == database
-                )
-            )
+            and is_named(stored.record.moment_id, snapshot)
         ]
 
     async def find(self, request: SnapshotRequest) -> tuple[StoredRecord[BackupPointRecord], SnapshotMetadata]:
@@ -199,7 +216,11 @@ class Snapshots(Service):
         else:
             home = catalog.databases.get(request.database or DEFAULT_DATABASE)
             period_ms = history_ms({}, {} if home is None else home.record.properties)
-        return HistoryReply(ranges=tuple(one for _, one in await self._ranges(request)), history_s=period_ms // 1000)
+        return HistoryReply(
+            ranges=tuple(one for _, one in await self._ranges(request)),
+            history_s=period_ms // 1000,
+            clock_gaps=self.leader.oracle.clock_gaps(),
+        )
 
     def _with_history(self, request: CollectionRequest) -> list[Collection]:
         """Return the collection that the request names, or if it names none, those whose history is on."""
@@ -237,7 +258,10 @@ class Snapshots(Service):
             if not request.name.startswith(TIME_PREFIX):
                 raise
         time = request.name.removeprefix(TIME_PREFIX)
-        time_ms, ranges = parse_time(time), await self._ranges(request)
+        time_ms = parse_time(time, self.leader.context.runtime.clock.now_ms())
+        ranges = await self._ranges(request)
+        if not any(held.snapshot and held.latest_ms == time_ms for _, held in ranges):  # That is a whole snapshot.
+            check_clock(self.leader.oracle.clock_gaps(), time_ms)
         moment_id = next((number for number, one in ranges if one.covers(time_ms)), None)
         if moment_id is None:
             raise unavailable_time(request.collection, time, [one for _, one in ranges])
@@ -264,7 +288,7 @@ class Snapshots(Service):
                     started_ms=self.leader.context.runtime.clock.now_ms(),
                     timestamp=timestamp,
                 )
-                return await self._begin_restore(one, job)
+                return await self._begin_restore(rewind_definition(one, timestamp), job)
 
         return await run_shielded(self.leader, begin(), "restore_snapshot")
 
@@ -354,7 +378,7 @@ class Snapshots(Service):
         record, context, job = stored.record, self.leader.context, stored.record.job
         assert job is not None
         point, source = await self._source(job)
-        one = renamed(point.collections[0], (job.database, job.collection))
+        one = renamed(rewind_definition(point.collections[0], job.timestamp), (job.database, job.collection))
         (collection_id,) = record.collection_ids
         vchannels = restores.new_vchannels(self.leader.pchannels, collection_id, len(one.collection.vchannels))
         draft = RestoreDraft(
@@ -370,12 +394,28 @@ class Snapshots(Service):
         try:
             with as_bad_parameter(job.snapshot) if job.file else nullcontext():
                 collections = await moving.all((one,))
+            if not job.file:
+                collections = (await self._protect(collections[0], point.collections[0].collection.collection_id),)
             moved = BackupManifest(timestamp=point.timestamp, databases=point.databases, collections=collections)
             await self._backups.finish_restore(Restoration(restore_id=restore_id, moment=moved))
         finally:
             self._moving.pop(restore_id, None)
         with suppress_transient():  # Otherwise it expires.
             await self.leader.pins.end_unless_snapshot(job.snapshot_id)
+
+    async def _protect(self, restored: CollectionBackupManifest, source_id: int) -> CollectionBackupManifest:
+        """Apply the source's current row policies, or if it was dropped, those of its last snapshot."""
+        leader = self.leader
+        if leader.catalog.database_of(source_id):
+            current = leader.catalog.collections[source_id].record
+            principals = await fetch_all(leader.context.meta, PrincipalTags, principals_prefix(source_id))
+            return protect_like(restored, current, {stored.record.name: stored.record.tags for stored in principals})
+        snapshots = await self._found(CollectionRequest(authorized_id=source_id))
+        if not snapshots:
+            return restored
+        newest, _ = snapshots[-1]
+        (last,) = (await self.read_backup_point(newest.record)).collections
+        return protect_like(restored, last.collection, last.principals)
 
     @confirmed
     async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]:

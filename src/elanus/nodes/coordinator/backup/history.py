@@ -48,7 +48,9 @@ def snapshot_range(leader: Leader, snapshot: SnapshotMetadata) -> HistoryRange |
     if not snapshot.expires_ms:
         return None
     period_ms = snapshot.expires_ms - snapshot.created_ms
-    earliest_ms = max(snapshot.earliest_ms, leader.context.runtime.clock.now_ms() - period_ms)
+    now_ms = leader.context.runtime.clock.now_ms()
+    period_end_ms = snapshot.created_ms if snapshot.is_pinned(now_ms) else now_ms
+    earliest_ms = max(snapshot.earliest_ms, period_end_ms - period_ms)
     known = leader.catalog.collections.get(snapshot.collection_id)
     is_dropped = not leader.catalog.database_of(snapshot.collection_id)
     return HistoryRange(

@@ -124,6 +124,7 @@ class ShardDdl:
         self._manifests = context.manifests
         self.last_drop_ms = context.runtime.clock.now_ms()
         """No collection was dropped after this time. The drops of earlier leaders are not known."""
+        self._last_dropped_id = 0
         self._is_in_doubt = False
         self._deferred: dict[int, str] = {}
         """The failure reason for each collection with an intent that was set aside."""
@@ -380,7 +381,12 @@ class ShardDdl:
         """Advance the channel so that its new records are newer than the restored data."""
         await self._owners.call_owner(pchannel, lambda owner: owner.pass_timestamp(pchannel, timestamp))
 
+    def is_dropping(self, collection_id: int) -> bool:
+        """Return whether the collection's drop has begun. Its shards learn of that before the catalog does."""
+        return collection_id == self._last_dropped_id or not self._catalog.database_of(collection_id)
+
     async def _drop_collection(self, intent: Intent, body: DropCollection) -> None:
+        self._last_dropped_id = body.collection_id
         stored = self._catalog.collections[body.collection_id]
         collection = stored.record
         change = ShardChange(vchannel="", collection_id=collection.collection_id, kind=ChangeKind.DROP, intent_id=0)
@@ -425,7 +431,12 @@ class ShardDdl:
         )
         await self._log(intent, collection.vchannels, change)
         retained = tuple(one for one in collection.partitions if one.partition_id != body.partition_id)
-        changed = replace(stored, msgspec.structs.replace(collection, partitions=retained, history_from=body.timestamp))
+        name = next((one.name for one in collection.partitions if one.partition_id == body.partition_id), "")
+        removals = msgspec.structs.replace(collection.removals, dropped_at=body.timestamp, dropped_name=name)
+        reduced = msgspec.structs.replace(
+            collection, partitions=retained, history_from=body.timestamp, removals=removals
+        )
+        changed = replace(stored, reduced)
         await self._commit_without(intent, collection, {body.partition_id}, changed)
 
     async def _alter_schema(self, intent: Intent, body: AlterSchema) -> None:
@@ -466,7 +477,10 @@ class ShardDdl:
             dropped_partition_ids=tuple(new_ids),
         )
         await self._log(intent, collection.vchannels, change)
-        emptied = msgspec.structs.replace(collection, partitions=body.partitions, history_from=body.timestamp)
+        removals = msgspec.structs.replace(collection.removals, truncated_at=body.timestamp)
+        emptied = msgspec.structs.replace(
+            collection, partitions=body.partitions, history_from=body.timestamp, removals=removals
+        )
         changed = replace(stored, emptied)
         load = self._catalog.loads.get(collection.collection_id)
         if load is not None and load.record.partition_ids is not None:

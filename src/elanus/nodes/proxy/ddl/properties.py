@@ -18,6 +18,7 @@ from elanus.model.properties import (
     REJECTED,
     ROW_SECURITY_PROPERTIES,
     SKIP_FUNCTION_CHECK_PROPERTY,
+    STABLE_KEYS_PROPERTY,
     SUPPLIED_OUTPUTS_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
 )
@@ -44,6 +45,7 @@ _BOOLEAN_KEYS: Final = (
     SKIP_FUNCTION_CHECK_PROPERTY,
     SUPPLIED_OUTPUTS_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
+    STABLE_KEYS_PROPERTY,
 )
 _COUNT_KEYS: Final = ("collection.replica.number", "database.replica.number", "database.max.collections")
 _CIPHER_KEYS: Final = frozenset({"cipher.enabled", "cipher.ezID", "cipher.key"})

@@ -12,6 +12,7 @@ from elanus.model.requests import Consistency
 from elanus.model.timestamp import COUNTER_BITS
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.reads.completeness import last_removal
 
 _LITERAL_MIN: Final = 1 << COUNTER_BITS
 """Smaller values are markers (0 strong, 1 eventually, 2 bounded), not timestamps."""
@@ -34,6 +35,8 @@ def freshness(sent: Consistency, entry: CollectionEntry, *, is_iterator: bool = 
     literal = sent.guarantee_timestamp if sent.guarantee_timestamp >= _LITERAL_MIN else 0
     if is_iterator and literal:
         return Freshness(ConsistencyLevel.CUSTOMIZED, literal, literal)
+    if is_iterator:
+        return Freshness(freshness(sent, entry).level, last_removal(entry))
     level = entry.view.description.consistency_level if sent.use_default else sent.level
     if level is ConsistencyLevel.STRONG and not sent.use_default and sent.guarantee_timestamp > 0:
         level = _SIGNS.get(sent.guarantee_timestamp, ConsistencyLevel.CUSTOMIZED)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from elanus.model.errors import BadParameterError
 from elanus.model.read_shape import check_plan, shape_of
 from elanus.model.reads import Aggregate, Aggregation, OrderKey, ShardRead
-from elanus.model.requests import QueryRequest
+from elanus.model.requests import ALL_PARTITIONS_PARAMETER, QueryRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
@@ -99,6 +99,8 @@ def query_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
 def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
     params = request.params
     _check_identity(entry, params)
+    if ALL_PARTITIONS_PARAMETER in params:
+        entry.require_partitions(None, "query")
     is_iterator = boolean(params, {}, "iterator", "value for iterator field is invalid")
     boolean(params, {}, "reduce_stop_for_best", "value for reduce_stop_for_best is invalid")
     limit, offset = _window(params, entry.window_max)

@@ -37,6 +37,7 @@ from elanus.model.types import DataType, Metric
 from elanus.nodes.protocols.contracts import ShardRoute
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_pinned
+from elanus.nodes.proxy.reads.completeness import check_pinned_partitions
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
 from elanus.nodes.proxy.reads.exact import exact
 from elanus.nodes.proxy.reads.filters import (
@@ -222,6 +223,9 @@ class Reader:
         One shard's response may have `limit_bytes`, or less if the memory budget cannot hold that.
         """
         now_ms = self._runtime.clock.now_ms() if entry.has_ttl or fresh.at_timestamp else 0
+        required_ids = (
+            check_pinned_partitions(entry, request.partitions, fresh.at_timestamp) if fresh.at_timestamp else ()
+        )
         budget_bytes = self._runtime.memory.request_bytes_max // (RESPONSE_COPIES + len(entry.shards) - 1)
         return msgspec.structs.replace(
             read,
@@ -230,6 +234,7 @@ class Reader:
             at_timestamp=fresh.at_timestamp,
             retained_from=entry.view.retained_from(now_ms) if fresh.at_timestamp else 0,
             partition_ids=partition_ids,
+            required_partition_ids=required_ids,
             filter=request.filter,
             templates=request.templates,
             vector=vector,

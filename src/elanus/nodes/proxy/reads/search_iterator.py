@@ -18,6 +18,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
 
 from elanus.base.limits import MIB, TOP_K_MAX
 from elanus.base.lru import LruCache
@@ -30,7 +32,7 @@ from elanus.index.contract import Floats
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.model.columns import Column, concatenate
 from elanus.model.errors import RequestError, UnsupportedError
-from elanus.model.reads import Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import SearchReply, SearchRequest
 from elanus.model.timestamp import physical_ms
 from elanus.model.types import ConsistencyLevel, Metric
@@ -41,11 +43,13 @@ from elanus.nodes.proxy.reads.reduce import merge_parts
 from elanus.nodes.proxy.reads.rerank import check_model, rank
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, query_bytes, search_plan
 from elanus.nodes.proxy.shard_router import ShardRouter
-from elanus.search.merging.reduce import empty_hits, key_ranks
+from elanus.search.merging.reduce import empty_hits
 
 WINDOW_ROWS: Final = TOP_K_MAX
 """Ranking positions fetched at once; more if that many rows tie."""
 WINDOW_GROWTH: Final = 8
+SCORE_TOLERANCE: Final = 1e-3
+"""Two kernels may round the score of one row differently."""
 CACHED_BYTES_MAX: Final = 64 * MIB
 """Total size of all cached stretches."""
 _NAME: Final = re.compile("[0-9a-f]{16}-([0-9a-f]{1,11})")
@@ -135,7 +139,7 @@ class IteratorReader:
         end = page_end(begin, plan.limit)
         identity = _identity(entry, request, read.living_at_us)
         found = await self._ranking_window(entry, plan, read, identity, begin, end)
-        hits = await self._with_fields(entry, read, found)
+        hits = await self._with_fields(entry, plan, read, found)
         if ranker is not None:
             hits = await rank(entry, self._reader.compute, [hits], [Metric(plan.metric)], ranker)
         return self._reply(entry, plan, hits, name, end if len(found.scores) else begin)
@@ -177,7 +181,9 @@ class IteratorReader:
             count *= WINDOW_GROWTH
             read = _pin(read, hits.read_timestamp)
 
-    async def _with_fields(self, entry: CollectionEntry, read: ShardRead, found: RankingWindow) -> Hits:
+    async def _with_fields(
+        self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, found: RankingWindow
+    ) -> Hits:
         """Return the rows as hits with their output fields, which stretches do not store."""
         hits = Hits(
             counts=np.array([len(found.scores)]),
@@ -194,19 +200,47 @@ class IteratorReader:
         query = msgspec.structs.replace(
             _pin(read, found.timestamp),
             vector=None,
-            filter=f"{entry.primary.name} in {{ids}}",
-            templates={"ids": listed},
+            filter=f"{entry.primary.name} in {{elanus_keys}}",
+            templates={"elanus_keys": listed},
             limit=-1,
         )
-        rows = merge_parts(await self._reader.query_shards(entry.shards, query), query)
-        if rows.row_count != len(listed):
+        counting = msgspec.structs.replace(query, count_only=True, output_field_ids=())
+        row_count = merge_parts(await self._reader.query_shards(entry.shards, counting), counting).row_count
+        rows: Hits | QueryResult
+        if row_count > len(set(listed)):
+            rows = await self._search_keys(entry, plan, read, query, row_count, float(found.scores[0]))
+        else:
+            rows = merge_parts(await self._reader.query_shards(entry.shards, query), query)
+        fetched = [] if rows.keys is None else rows.keys.values.tolist()
+        keys = pa.array(listed)
+        positions = pc.index_in(keys, value_set=pa.array(fetched, keys.type))
+        if positions.null_count:
             raise RequestError(
                 "rows of this iterator are gone: their partition was released, dropped or emptied; begin it again"
             )
-        row_of_key = np.argsort(np.argsort(key_ranks(values)))
+        order = np.asarray(positions, np.int64)
         return msgspec.structs.replace(
-            hits, fields={field_id: column.take(row_of_key) for field_id, column in rows.fields.items()}
+            hits, fields={field_id: column.take(order) for field_id, column in rows.fields.items()}
         )
+
+    async def _search_keys(
+        self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, query: ShardRead, row_count: int, best: float
+    ) -> Hits:
+        """Repeat the search among a query's rows, which share keys. The query would return the newest, not the ranked.
+
+        Rows that beat the batch's `best` score belong to earlier batches.
+        """
+        assert read.vector is not None
+        margin = SCORE_TOLERANCE * max(1.0, abs(best))
+        radius, inner = beyond(plan, best + margin if plan.larger_is_better else best - margin)
+        search = msgspec.structs.replace(
+            query,
+            vector=msgspec.structs.replace(read.vector, k=row_count, radius=radius, range_filter=inner),
+            filter=f"{query.filter} and ({read.filter})" if read.filter.strip() else query.filter,
+            templates=read.templates | query.templates,
+            limit=row_count,
+        )
+        return (await self._reader.search_shards(entry, [search]))[0]
 
     @staticmethod
     def _reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits, name: str, position: int) -> SearchReply:

@@ -61,7 +61,7 @@ class ShardFanOut:
         # An iterator reads all its batches at this timestamp and must see the same rows each time. Each shard assigns
         # timestamps by its own clock, so a lagging shard could give a later write a lower one, and the row would appear
         # in the next batch. Once a shard has been read at this timestamp, it assigns only higher ones.
-        timestamp = max(responses[0].read_timestamp for responses in found)
+        timestamp = max(reads[0].guarantee_timestamp, *(responses[0].read_timestamp for responses in found))
         behind = [position for position, responses in enumerate(found) if responses[0].read_timestamp != timestamp]
         if behind:
             again = await self._read([shards[position] for position in behind], reads, kind, [timestamp] * len(behind))

@@ -14,6 +14,10 @@ Rules:
    before any shard is written.
 5. A row with an automatic key gets a new key, as in every Milvus 2 upsert. With a condition or a path it keeps its key,
    as in Milvus 3, because a concurrent writer of the same row must find it again rather than insert a duplicate.
+   With the property `primary_key.stable` it always does.
+6. With unique keys, a row stays in its partition unless the request names one.
+
+Subclasses of `Patch` choose other rows and values: `Replacement` here, and those of `row_edits`.
 """
 
 from __future__ import annotations
@@ -34,14 +38,16 @@ from elanus.base.runtime.interfaces import Clock
 from elanus.base.telemetry.metrics import METRICS
 from elanus.model.columns import Batch, Column, Rows, concatenate
 from elanus.model.errors import BadParameterError, WriteConflictError
-from elanus.model.reads import QueryResult, ShardRead
+from elanus.model.reads import PARTITION_IDS_ID, QueryResult, ShardRead
 from elanus.model.requests import FieldOperation, InsertRequest, MutationReply, WriteCondition
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
+from elanus.nodes.cluster.protocol_version import KEEPS_ROW_IDENTITY
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
+from elanus.nodes.proxy.writes.complete_reads import CompleteReader
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.nodes.proxy.writes.writer import upsert_record
 from elanus.rows.defaults import filler, missing_subfield, omitted_column
@@ -64,9 +70,8 @@ class PartialUpserter:
     """Runs partial and conditional upserts as a read-modify-write per shard."""
 
     def __init__(self, clock: Clock, routes: ShardRouter, reader: Reader) -> None:
-        self._clock = clock
         self._routes = routes
-        self._reader = reader
+        self._reader = CompleteReader(clock, routes, reader)
         self._protected = ProtectedWriter(clock, routes, reader)
 
     async def upsert(self, request: InsertRequest, patch: Patch, shards: Shards) -> MutationReply:
@@ -100,19 +105,15 @@ class PartialUpserter:
         )
 
     async def _draft_rows(self, request: InsertRequest, entry: CollectionEntry, shard: int, patch: Patch) -> _Draft:
-        """Read the current rows and build the record to write, retrying while the shard moves."""
-        retries = self._routes.retries()
-        while True:
-            try:
-                found = await self._current(entry.shards[shard], patch)
-                break
-            except NOT_STAMPED:
-                if not await retries.pause():
-                    raise
-            entry = await self._routes.refresh(request, entry)
-        positions = positions_of(patch.victims, found)
-        if patch.condition is not None:
-            patch, positions = patch.where_condition_holds(patch.condition, positions, found)
+        """Read the current rows and build the record to write."""
+        read = patch.stored_rows_read()
+        if self._keeps_partitions(request, patch):
+            read = msgspec.structs.replace(read, with_partitions=True)
+        # The patch's entry has the schema that it was validated against.
+        (found,) = await self._reader.query(
+            request, patch.entry, read, "query", lambda entry: [patch.route(entry, shard)]
+        )
+        patch, positions = patch.select(positions_of(patch.victims, found), found)
         keys = patch.keys_at(positions)
         if not len(keys):
             return _Draft(None, patch.rows, keys, found.read_timestamp)
@@ -122,6 +123,10 @@ class PartialUpserter:
         # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
         record = msgspec.structs.replace(record, guard_timestamp=found.read_timestamp)
+        if read.with_partitions and found.row_count:
+            stored_ids = found.fields[PARTITION_IDS_ID].values[positions]
+            partition_ids = np.where(positions < 0, patch.partition_id, stored_ids)
+            record = msgspec.structs.replace(record, partition_ids=partition_ids)
         if entry.guard is not None:
             authorized = await self._protected.authorize(request, entry, record)
             entry.guard.check_rows(batch, patch.entry.schema, patch.rows)
@@ -144,21 +149,13 @@ class PartialUpserter:
             draft = await self._draft_rows(request, entry, shard, patch)
         return draft
 
-    async def _current(self, shard: ShardRoute, patch: Patch) -> QueryResult:
-        """Read all fields of the current rows with the patch's keys."""
+    def _keeps_partitions(self, request: InsertRequest, patch: Patch) -> bool:
+        """Return whether rule 6 applies."""
+        protocol = self._routes.protocol
+        if protocol is not None and protocol.active < KEEPS_ROW_IDENTITY:
+            return False
         entry = patch.entry
-        read = ShardRead(
-            vchannel=shard.vchannel,
-            schema_version=entry.schema.version,
-            level=ConsistencyLevel.STRONG,
-            partition_ids=(patch.partition_id,) if patch.entry.upsert_scope(patch.partition_id) else None,
-            filter=f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}",
-            templates={KEYS_TEMPLATE: patch.victims.values.tolist()},
-            output_field_ids=tuple(field.field_id for field in entry.schema.fields),
-            expire_before=entry.expire_before(self._clock.now_ms()),
-            expiry=entry.expiry(self._clock.now_ms()),
-        )
-        return (await self._reader.query_shards([shard], read))[0]
+        return entry.has_unique_keys and entry.partition_key is None and request.is_partial and not request.partition
 
 
 class _Draft(NamedTuple):
@@ -209,6 +206,28 @@ class Patch:
         sent = {name: column.take(rows) for name, column in self.sent.items()}
         return replace(self, sent=sent, rows=self.rows[rows], fresh_keys=fresh_keys)
 
+    def stored_rows_read(self) -> ShardRead:
+        """Return the read of the rows that the patch replaces."""
+        entry = self.entry
+        return ShardRead(
+            vchannel="",
+            level=ConsistencyLevel.STRONG,
+            partition_ids=(self.partition_id,) if entry.upsert_scope(self.partition_id) else None,
+            filter=f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}",
+            templates={KEYS_TEMPLATE: self.victims.values.tolist()},
+            output_field_ids=tuple(field.field_id for field in entry.schema.fields),
+        )
+
+    def route(self, entry: CollectionEntry, shard: int) -> ShardRoute:
+        """Return the route for that read, which decides the row policies that it obeys."""
+        return entry.shards[shard]
+
+    def select(self, positions: Rows, stored: QueryResult) -> tuple[Patch, Rows]:
+        """Return the patch for the rows to write, and their positions in `stored` (-1: absent)."""
+        if self.condition is None:
+            return self, positions
+        return self.where_condition_holds(self.condition, positions, stored)
+
     def where_condition_holds(
         self, condition: WriteCondition, positions: Rows, found: QueryResult
     ) -> tuple[Patch, Rows]:
@@ -222,7 +241,7 @@ class Patch:
         """Return the rows' primary keys after the upsert (rule 5)."""
         if self.fresh_keys is None:
             return self.victims
-        if self.condition is None and not self._names_positions:
+        if self.condition is None and not self._names_positions and not self.entry.has_stable_keys:
             return self.fresh_keys
         count = len(positions)
         return concatenate([self.victims, self.fresh_keys]).take(np.arange(count) + np.where(positions < 0, count, 0))
@@ -275,6 +294,22 @@ class Patch:
         function = self.entry.functions.filling(output.field_id)
         sent = {self.entry.fields[name].field_id for name in self.sent}
         return function is not None and sent.isdisjoint(function.input_ids)
+
+
+class Replacement(Patch):
+    """Whole rows. All that they need of the stored rows is whether those exist."""
+
+    def stored_rows_read(self) -> ShardRead:
+        return msgspec.structs.replace(super().stored_rows_read(), output_field_ids=())
+
+    def applied(self, keys: Column, positions: Rows, found: QueryResult) -> Batch:
+        columns = {self.entry.fields[name].field_id: column for name, column in self.sent.items()}
+        return Batch(len(keys), columns | {self.entry.primary.field_id: keys})
+
+
+def name_columns(entry: CollectionEntry, columns: Mapping[int, Column]) -> dict[str, Column]:
+    """Return the columns by field name instead of by id."""
+    return {field.name: columns[field.field_id] for field in entry.schema.fields if field.field_id in columns}
 
 
 def positions_of(keys: Column, found: QueryResult) -> Rows:

@@ -29,11 +29,12 @@ from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import CollectionRequest
 from elanus.model.row_policies import RowAccessDeniedError
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.protocols.contracts import ShardWrite, WriteReply
+from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.row_guard import RowGuard, guarded_routes
-from elanus.nodes.proxy.shard_router import MOVED, NOT_STAMPED, ShardRouter, route_of, write_error
+from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, route_of, write_error
+from elanus.nodes.proxy.writes.complete_reads import CompleteReader
 from elanus.rows.field_ops import key_at
 
 _RETRIED: Final = (WriteConflictError, *NOT_STAMPED)
@@ -43,9 +44,8 @@ class ProtectedWriter:
     """Authorizes and sends the records of requests whose entry has a `RowGuard`."""
 
     def __init__(self, clock: Clock, routes: ShardRouter, reader: Reader) -> None:
-        self._clock = clock
         self._routes = routes
-        self._reader = reader
+        self._reader = CompleteReader(clock, routes, reader)
 
     async def write_all(
         self,
@@ -123,27 +123,19 @@ class ProtectedWriter:
     async def _foreign_rows(
         self, request: CollectionRequest, entry: CollectionEntry, guard: RowGuard, write: ShardWrite, keys: Column
     ) -> QueryResult:
-        """Read the foreign rows with these keys in all partitions, retrying while the shard moves."""
-        entry.require_loaded(guard.action.label)
-        now_ms, retries = self._clock.now_ms(), self._routes.retries()
+        """Read the foreign rows with these keys in all partitions."""
+
+        def owner_of(entry: CollectionEntry) -> Sequence[ShardRoute]:
+            owner = replace(route_of(entry, write), followers=())
+            return guarded_routes([owner], RowGuard(guard.action, guard.foreign))
+
         read = ShardRead(
             vchannel=write.vchannel,
-            schema_version=entry.schema.version,
             level=ConsistencyLevel.STRONG,
             filter=f"{entry.primary.name} in {{keys}}",
             templates={"keys": keys.values.tolist()},
-            expire_before=entry.expire_before(now_ms),
-            expiry=entry.expiry(now_ms),
         )
-        while True:
-            owner = replace(route_of(entry, write), followers=())
-            try:
-                routes = guarded_routes([owner], RowGuard(guard.action, guard.foreign))
-                return (await self._reader.query_shards(routes, read))[0]
-            except MOVED:
-                if not await retries.pause():
-                    raise
-            entry = await self._routes.refresh(request, entry)
+        return (await self._reader.query(request, entry, read, guard.action.label, owner_of))[0]
 
 
 def _deleted_count(write: ShardWrite) -> int:

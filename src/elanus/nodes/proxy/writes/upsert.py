@@ -5,6 +5,7 @@ Rules:
 1. The keys of a batch must be distinct, so that each key identifies one row.
 2. With automatic ids, the given key identifies the row to replace, and the new row gets a new id. That id is chosen to
    hash to the same shard, so the delete and the insert are one record and a crash cannot separate them.
+   With the property `primary_key.stable`, only a key that no row has is replaced, which takes a read.
 
 A partial upsert (`partial`) first builds whole rows from the stored ones.
 """
@@ -29,7 +30,7 @@ from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.ids import IdSource
-from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch
+from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch, Replacement, name_columns
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.nodes.proxy.writes.writer import (
     check_filled_size,
@@ -70,15 +71,17 @@ class Upserter:
         changes = validate_updates(entry, request) if request.updates else {}
         sent = await run_or_offload(self._reader.compute, checking_us(request), _validate, entry, request)
         shards = shards_of(sent[entry.primary.name], len(entry.shards))
+        if not request.is_partial and not entry.has_stable_keys:
+            return await self._upsert_whole(request, entry, partition_id, sent, shards)
+        rows = np.arange(request.row_count)
         if request.is_partial:
-            rows = np.arange(request.row_count)
             patch = Patch(entry, partition_id, sent, rows, changes, request.condition)
             patch.check()
-            entry.require_loaded("query")
-            return await self._partial.upsert(
-                request, replace(patch, fresh_keys=await self._fresh(entry, shards)), shards
-            )
-        return await self._upsert_whole(request, entry, partition_id, sent, shards)
+        else:
+            whole = name_columns(entry, complete(entry.schema, sent, request.row_count))
+            patch = Replacement(entry, partition_id, whole, rows, {}, None)
+        entry.require_loaded("query")
+        return await self._partial.upsert(request, replace(patch, fresh_keys=await self._fresh(entry, shards)), shards)
 
     async def _fresh(self, entry: CollectionEntry, shards: Shards) -> Column | None:
         """Allocate new keys for rows of these shards, or return None unless the collection has automatic ids."""

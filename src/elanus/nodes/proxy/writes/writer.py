@@ -35,6 +35,7 @@ from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, is_always_true, listed_keys
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
+from elanus.nodes.proxy.writes.complete_reads import CompleteReader
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.rows.defaults import check_filled, complete
@@ -57,7 +58,7 @@ class Writer:
         self._runtime = runtime
         self._routes = routes
         self._ids = ids
-        self._reader = reader
+        self._reader = CompleteReader(runtime.clock, routes, reader)
         self._protected = ProtectedWriter(runtime.clock, routes, reader)
 
     async def insert(self, request: InsertRequest) -> MutationReply:
@@ -123,24 +124,16 @@ class Writer:
 
     async def _matching_keys(self, entry: CollectionEntry, request: DeleteRequest, scope: int) -> Column:
         """Return the keys that match the filter, at the request's consistency level."""
-        entry.require_loaded("delete")
-        names = (request.partition,) if request.partition else ()
         fresh = freshness(Consistency(level=request.consistency_level), entry)
         read = ShardRead(
-            vchannel=entry.shards[0].vchannel,
-            schema_version=entry.schema.version,
+            vchannel="",
             level=fresh.level,
             guarantee_timestamp=fresh.guarantee_timestamp,
-            partition_ids=entry.partitions_to_read(names, "delete"),
+            partition_ids=(scope,) if scope else None,
             filter=request.filter,
             templates=request.templates,
-            timezone=entry.timezone,
-            casts=entry.casts,
-            expire_before=entry.expire_before(self._runtime.clock.now_ms()),
-            expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
-        parts = await self._reader.query_shards(entry.shards, read)
-        return found_keys(parts)
+        return found_keys(await self._reader.query(request, entry, read, "delete"))
 
 
 def checking_us(request: InsertRequest) -> float:

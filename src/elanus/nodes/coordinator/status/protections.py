@@ -1,0 +1,57 @@
+"""Warnings about protections that a user has asked for, and that are not in effect."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from elanus.meta.records import Collection
+from elanus.model.history import format_time
+from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled
+from elanus.model.protections import COLLECTION_PROTECTIONS, find_intended
+from elanus.model.status import StatusWarning
+from elanus.nodes.coordinator.allocators import CLOCK_WAIT_MS_MAX
+from elanus.nodes.coordinator.leader import Leader
+
+
+def warn_of_protections(leader: Leader, records: Iterable[Collection]) -> Iterator[StatusWarning]:
+    """Yield warnings about ineffective properties, row policies that are off, and a clock that was set back."""
+    for name, stored in leader.catalog.databases.items():
+        yield from _misspelt(stored.record.properties, name, "")
+        for key in COLLECTION_PROTECTIONS:
+            if is_enabled(stored.record.properties, key):
+                yield _ineffective(key, "Set it on each collection instead.", name, "")
+    for record in records:
+        database = leader.catalog.database_name(record.database_id)
+        yield from _misspelt(record.properties, database, record.name)
+        if record.row_policies and not record.schema.is_protected:
+            yield StatusWarning(
+                kind="policies_not_enforced",
+                message=f"the row policies of {record.name} are not enforced: every principal sees all rows",
+                advice=f"Set the collection's property {ROW_SECURITY_PROPERTY} to true, or drop the policies.",
+                database=database,
+                collection=record.name,
+            )
+    gaps = leader.oracle.clock_gaps()
+    if gaps and gaps[-1].end_ms > leader.context.runtime.clock.now_ms() + CLOCK_WAIT_MS_MAX:
+        yield StatusWarning(
+            kind="clock_behind",
+            message=f"timestamps are ahead of the clock until {format_time(gaps[-1].end_ms)}",
+            advice="Check the clock. A collection's TTL counts from that time, and no time until then can be restored.",
+        )
+
+
+def _misspelt(keys: Iterable[str], database: str, collection: str) -> Iterator[StatusWarning]:
+    for key in keys:
+        if intended := find_intended(key):
+            yield _ineffective(key, f"Drop it, and set {intended}.", database, collection)
+
+
+def _ineffective(key: str, advice: str, database: str, collection: str) -> StatusWarning:
+    owner = collection or f"the database {database}"
+    return StatusWarning(
+        kind="property_ineffective",
+        message=f"the property {key} of {owner} has no effect",
+        advice=advice,
+        database=database,
+        collection=collection,
+    )

@@ -1,0 +1,328 @@
+"""Update and undelete: pages through the keys that match a filter, and gives each page to the partial upsert.
+
+Rules:
+
+1. The keys are listed at one timestamp and in ascending order, so an edit ends whatever it or others write.
+2. Partitions are edited in turn, and a record replaces rows only in its own. So rows keep their partitions.
+3. The partial upsert's guard ensures that an updated row still matches, and that an undeleted key is still absent,
+   when the record is written. So no concurrent write is lost, and a repeat is safe.
+4. The keys are listed under the row policies of a query, and written under those of an upsert.
+5. Only one shard's part of a page is atomic. An error says how far the edit got.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeVar
+
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.base.errors import ElanusError
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Runtime
+from elanus.expr.binding.bound_tree import is_exact
+from elanus.model.columns import Column, Rows
+from elanus.model.durations import parse_duration_ms
+from elanus.model.errors import BadParameterError, ReadTimeoutError, RequestError
+from elanus.model.history import format_time, parse_time
+from elanus.model.reads import QueryResult, ShardRead
+from elanus.model.requests import IncomingField, InsertRequest
+from elanus.model.row_edits import EditReply, EditRequest
+from elanus.model.row_policies import EVERY_ROW, RowAction
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.protocols.contracts import ShardRoute
+from elanus.nodes.proxy.admission import CallAdmission
+from elanus.nodes.proxy.cache import CollectionCache
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.ddl.names import check_collection
+from elanus.nodes.proxy.reads.as_of import readable_timestamp
+from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, pinned_partitions
+from elanus.nodes.proxy.reads.reader import Reader
+from elanus.nodes.proxy.reads.reduce import merge_parts
+from elanus.nodes.proxy.row_guard import RowGuard
+from elanus.nodes.proxy.shard_router import ShardRouter
+from elanus.nodes.proxy.writes.complete_reads import CompleteReader
+from elanus.nodes.proxy.writes.partial import (
+    KEYS_TEMPLATE,
+    PartialUpserter,
+    Patch,
+    Replacement,
+    name_columns,
+    positions_of,
+)
+from elanus.nodes.proxy.writes.writer import delete_scope
+from elanus.quotas.errors import RateLimitError
+from elanus.quotas.rates import Quota
+from elanus.rows.defaults import as_keys
+from elanus.rows.field_ops import key_at
+from elanus.rows.routing import shards_of
+from elanus.rows.validate_request import validate_request_columns
+from elanus.search.sizing import is_oversized_answer
+
+T = TypeVar("T")
+
+PAGE_BYTES: Final = 8 * MIB
+PAGE_ROWS_MAX: Final = 4096
+FIRST_PAGE_ROWS: Final = 64
+QUOTA_PAUSE_S: Final = 0.1
+TIMEOUT_SHARE: Final = 0.9
+"""No page starts after this part of the client's timeout, so that the client still receives the progress."""
+_CURSOR_TEMPLATE: Final = "elanus_last_key"
+_UNRESTRICTED: Final = RowGuard(RowAction.QUERY, EVERY_ROW.encode())
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Update(Patch):
+    """Changes the rows that `matching` still returns."""
+
+    matching: ShardRead
+
+    def stored_rows_read(self) -> ShardRead:
+        templates = self.matching.templates | {KEYS_TEMPLATE: self.victims.values.tolist()}
+        return replace(self.matching, templates=templates)
+
+    def select(self, positions: Rows, stored: QueryResult) -> tuple[Patch, Rows]:
+        present = np.flatnonzero(positions >= 0)
+        return self.part(present), positions[present]
+
+
+class _Undelete(Replacement):
+    """Writes the rows whose keys no row has, in any partition and whoever owns it."""
+
+    def stored_rows_read(self) -> ShardRead:
+        return replace(super().stored_rows_read(), partition_ids=None)
+
+    def route(self, entry: CollectionEntry, shard: int) -> ShardRoute:
+        return _without_policies(entry).shards[shard]
+
+    def select(self, positions: Rows, stored: QueryResult) -> tuple[Patch, Rows]:
+        absent = np.flatnonzero(positions < 0)
+        return self.part(absent), positions[absent]
+
+
+@dataclass
+class _Edit:
+    """The progress of one request."""
+
+    request: EditRequest
+    deadline_s: float
+    listed_at: int = 0
+    partition_id: int = 0
+    last_key: object = None
+    page_rows: int = FIRST_PAGE_ROWS
+    matched_count: int = 0
+    written_count: int = 0
+    written_at: int = 0
+
+    @property
+    def action(self) -> str:
+        return "undelete" if self.request.as_of else "update"
+
+    def matching_read(self, key_condition: str, templates: Mapping[str, object]) -> ShardRead:
+        """Return the read of the current partition's rows that match the filter and the condition."""
+        request = self.request
+        return ShardRead(
+            vchannel="",
+            level=ConsistencyLevel.STRONG,
+            partition_ids=(self.partition_id,),
+            filter=" and ".join(f"({part})" for part in (key_condition, request.filter) if part.strip()),
+            templates={**request.templates, **templates},
+        )
+
+
+class RowEditor:
+    """Runs updates and undeletes."""
+
+    def __init__(
+        self, runtime: Runtime, routes: ShardRouter, reader: Reader, cache: CollectionCache, admission: CallAdmission
+    ) -> None:
+        self._runtime = runtime
+        self._routes = routes
+        self._cache = cache
+        self._admission = admission
+        self._reader = CompleteReader(runtime.clock, routes, reader)
+        self._upserter = PartialUpserter(runtime.clock, routes, reader)
+
+    async def edit_rows(self, request: EditRequest) -> EditReply:
+        """Update or undelete the matching rows. After an error, some may have been written."""
+        check_collection(request)
+        clock = self._runtime.clock
+        entry = await self._cache.fetch(request)
+        request = replace(request, authorized_id=entry.collection_id)  # The name may move between two pages.
+        edit = _Edit(request, clock.monotonic_s() + TIMEOUT_SHARE * request.timeout_s)
+        partition_ids = await self._run_step(edit, RowAction.UPSERT, self._validate)
+        as_of = request.as_of
+        if parse_duration_ms(as_of) is not None:
+            as_of = format_time(parse_time(as_of, clock.now_ms()))
+        if as_of:
+            edit.listed_at = await readable_timestamp(self._cache, entry, as_of)
+        try:
+            for partition_id in partition_ids:
+                edit.partition_id, edit.last_key = partition_id, None
+                while await self._edit_page(edit):
+                    pass
+        except ElanusError as error:
+            if not edit.written_count or request.is_dry_run:
+                raise
+            progress = f"the {edit.action} has written at least {edit.written_count} rows, and is safe to repeat"
+            raise error.with_message(f"{error.message}; {progress}") from error
+        return EditReply(
+            matched_count=edit.matched_count, written_count=edit.written_count, timestamp=edit.written_at, as_of=as_of
+        )
+
+    async def _run_step(
+        self, edit: _Edit, action: RowAction, step: Callable[[_Edit, CollectionEntry], Awaitable[T]]
+    ) -> T:
+        return await self._routes.with_entry(edit.request, partial(step, edit), row_action=action)
+
+    async def _validate(self, edit: _Edit, entry: CollectionEntry) -> tuple[int, ...]:
+        """Check the request before anything is written, and return the ids of the partitions to edit."""
+        request = edit.request
+        if not request.as_of:
+            if not request.filter.strip():
+                raise BadParameterError("an update needs a filter")
+            _validate_values(entry, request)
+        compute = self._runtime.compute
+        bound = await checked_filter_offloaded(compute, entry, request.filter, request.templates, entry.timezone)
+        if bound.elements is not None or (bound.root is not None and not is_exact(bound.root)):
+            raise BadParameterError(f"an {edit.action} must match whole rows exactly: use no element or bloom filter")
+        scope = delete_scope(entry, request.partition)
+        partition_ids: tuple[int, ...] | None = (scope,) if scope else None
+        entry.require_partitions(None if request.as_of else partition_ids, edit.action)
+        if entry.partition_key is not None:
+            partition_ids = pinned_partitions(entry, bound, None)
+        return tuple(entry.partitions.values()) if partition_ids is None else partition_ids
+
+    async def _edit_page(self, edit: _Edit) -> bool:
+        """Edit the partition's next page, and return whether another may follow."""
+        if self._runtime.clock.monotonic_s() > edit.deadline_s:
+            raise ReadTimeoutError(f"the {edit.action} needs more time: raise the timeout (the header Request-Timeout)")
+        limit = edit.page_rows
+        try:
+            keys = (await self._run_step(edit, RowAction.QUERY, self._list_keys)).keys
+            if keys is None or not len(keys):
+                return False
+            await self._admit(edit, Quota.QUERY, edit.request)
+            await self._run_step(edit, RowAction.UPSERT, partial(self._write_page, keys))
+        except ReadTimeoutError:
+            if edit.request.as_of or not edit.listed_at:
+                raise
+            edit.listed_at = 0  # The timestamp is no longer retained, so the update goes on at a new one.
+            return True
+        except RequestError as error:
+            if limit == 1 or not is_oversized_answer(error):
+                raise
+            edit.page_rows = max(1, limit // 4)
+            return True
+        edit.matched_count += len(keys)
+        edit.last_key = key_at(keys, len(keys) - 1)
+        return len(keys) == limit
+
+    async def _list_keys(self, edit: _Edit, entry: CollectionEntry) -> QueryResult:
+        if edit.last_key is None:
+            read = edit.matching_read("", {})
+        else:
+            after = f"{entry.primary.name} > {{{_CURSOR_TEMPLATE}}}"
+            read = edit.matching_read(after, {_CURSOR_TEMPLATE: edit.last_key})
+        read = replace(read, limit=edit.page_rows, at_timestamp=edit.listed_at)
+        parts = await self._reader.query(edit.request, entry, read, edit.action)
+        edit.listed_at = max(part.read_timestamp for part in parts)
+        return merge_parts(parts, read)
+
+    async def _write_page(self, keys: Column, edit: _Edit, entry: CollectionEntry) -> None:
+        request = edit.request
+        read = replace(
+            edit.matching_read(f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}", {KEYS_TEMPLATE: keys.values.tolist()}),
+            output_field_ids=tuple(field.field_id for field in entry.schema.fields),
+        )
+        at_timestamp = edit.listed_at if request.as_of else 0
+        rows = await self._query(edit, entry, replace(read, at_timestamp=at_timestamp, answer_bytes_max=2 * PAGE_BYTES))
+        if rows.keys is None or not rows.row_count:
+            return
+        row_bytes = rows.nbytes // rows.row_count + sum(field.column.nbytes for field in request.values)
+        edit.page_rows = max(1, min(PAGE_ROWS_MAX, PAGE_BYTES // row_bytes))
+
+        positions = np.arange(rows.row_count)
+        patch: Patch
+        if request.as_of:
+            patch = _Undelete(entry, edit.partition_id, name_columns(entry, rows.fields), positions, {}, None)
+            present = await self._query(edit, _without_policies(entry), patch.stored_rows_read())
+            patch, _ = patch.select(positions_of(rows.keys, present), present)
+        else:
+            await self._check_repeated_keys(edit, entry, read, rows)
+            values = _validate_values(entry, request)
+            sent = {name: column.take(np.zeros_like(positions)) for name, column in values.items()}
+            sent[entry.primary.name] = rows.keys
+            patch = _Update(entry, edit.partition_id, sent, positions, {}, None, matching=read)
+        if request.is_dry_run:
+            edit.written_count += len(patch.rows)
+        elif len(patch.rows):
+            await self._upsert(edit, patch)
+
+    async def _upsert(self, edit: _Edit, patch: Patch) -> None:
+        """Write the patch, at the quota cost of an upsert that sends its columns."""
+        entry = patch.entry
+        names = {partition_id: name for name, partition_id in entry.partitions.items()}
+        fields = tuple(
+            IncomingField(name=name, data_type=entry.fields[name].data_type, column=column)
+            for name, column in patch.sent.items()
+        )
+        upsert = edit.request.about_same(InsertRequest, partition=names.get(edit.partition_id, ""), fields=fields)
+        await self._admit(edit, Quota.UPSERT, upsert)
+        reply = await self._upserter.upsert(upsert, patch, shards_of(patch.victims, len(entry.shards)))
+        edit.written_count += reply.upsert_count
+        edit.written_at = max(edit.written_at, reply.timestamp)
+
+    async def _check_repeated_keys(
+        self, edit: _Edit, entry: CollectionEntry, read: ShardRead, rows: QueryResult
+    ) -> None:
+        """Refuse to update a row that shares its key with one that does not match, since both would be replaced."""
+        assert rows.keys is not None
+        if entry.has_unique_keys:
+            return
+        templates = read.templates | {KEYS_TEMPLATE: rows.keys.values.tolist()}
+        matching = replace(read, templates=templates, output_field_ids=(), at_timestamp=edit.listed_at, count_only=True)
+        stored = await self._query(
+            edit, entry, replace(matching, filter=f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}")
+        )
+        if (
+            stored.row_count > rows.row_count
+            and stored.row_count > (await self._query(edit, entry, matching)).row_count
+        ):
+            raise BadParameterError(
+                "a matching row shares its primary key with one that does not match, and the update would replace "
+                "both: upsert the row to keep, or filter by primary key"
+            )
+
+    async def _query(self, edit: _Edit, entry: CollectionEntry, read: ShardRead) -> QueryResult:
+        return merge_parts(await self._reader.query(edit.request, entry, read, edit.action), read)
+
+    async def _admit(self, edit: _Edit, quota: Quota, request: EditRequest | InsertRequest) -> None:
+        """Wait for the quota. A refusal would not do, since a repeat would spend it on the same pages again."""
+        clock = self._runtime.clock
+        while True:
+            try:
+                return await self._admission.admit(quota, request)
+            except RateLimitError:
+                if clock.monotonic_s() > edit.deadline_s:
+                    raise
+            await clock.sleep(QUOTA_PAUSE_S)
+
+
+def _validate_values(entry: CollectionEntry, request: EditRequest) -> dict[str, Column]:
+    """Return an update's values as one row with a placeholder key. Raises RequestError if they are invalid."""
+    primary = entry.primary
+    if not request.values:
+        raise BadParameterError("an update must set at least one field")
+    if any(field.name == primary.name for field in request.values):
+        raise BadParameterError(f"an update cannot set the primary key {primary.name}: insert a new row instead")
+    placeholder = as_keys(primary, Column(np.zeros(1, np.int64)))
+    key = IncomingField(name=primary.name, data_type=primary.data_type, column=placeholder)
+    return validate_request_columns(entry, InsertRequest(fields=(key, *request.values), row_count=1), is_upsert=True)
+
+
+def _without_policies(entry: CollectionEntry) -> CollectionEntry:
+    return entry if entry.guard is None else entry.guarded(_UNRESTRICTED)

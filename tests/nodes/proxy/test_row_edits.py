@@ -1,0 +1,239 @@
+"""Updates, undeletes and stable keys change rows in place, beside other writers and within every limit."""
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+
+import numpy as np
+import psutil
+import pyarrow as pa
+import pymilvus
+import pytest
+from msgspec.structs import replace
+from pymilvus import MilvusException
+
+import elanus
+from elanus.model.errors import ReadTimeoutError
+from elanus.model.row_edits import EditRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType
+from elanus.nodes.proxy.writes import row_edits
+from elanus.quotas.errors import RateLimitError
+from elanus.testing.client import FIELDS, ID, VALUE, Client, row, rows, sent
+from elanus.testing.harness.standalone import Options, World, play
+from tests.backup.test_history import alter, now
+from tests.row_security.reference import RefusedError, Server
+from tests.support.servers import LocalServer
+
+
+@pytest.fixture
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(row_edits, "PAGE_ROWS_MAX", 7)
+
+
+async def edit(world: World, **body: Any) -> tuple[int, int]:
+    reply = await Server(world).post("/elanus/undelete" if "asOf" in body else "/elanus/update", **body)
+    return reply["matched"], reply["written"]
+
+
+async def create(world: World, count: int, **options: Any) -> Client:
+    client = Client(world)
+    await client.create(shard_count=2, **options)
+    await client.insert(rows(range(count)))
+    return client
+
+
+@pytest.mark.usefixtures("small_pages")
+@pytest.mark.parametrize("seed", range(3))
+def test_beside_other_writers_no_update_is_lost_and_no_row_returns(seed: int) -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world, 90)
+        rng = random.Random(seed)
+
+        async def disturb(key: int) -> None:
+            for _ in range(rng.randrange(200)):
+                await asyncio.sleep(0)
+            if key % 3 == 0:
+                await client.delete_ids([key])
+            else:
+                change = {"name": "renamed"} if key % 3 == 1 else {"value": -1}
+                await client.upsert([{"id": key, **change}], partial_update=True)
+
+        (matched, written), *_ = await asyncio.gather(
+            edit(world, filter="value >= 0", set={"value": 1}), *map(disturb, range(90))
+        )
+        assert written < matched, "no write came between the listing and the update"
+        expected = [row(key, 1, name="renamed") if key % 3 == 1 else row(key, -1) for key in range(90) if key % 3]
+        assert await client.rows() == expected
+
+    play(scenario, Options(codec=True), seed=seed)
+
+
+def test_an_update_destroys_no_row_that_shares_a_key() -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world, 2)
+        await client.create_partition("other")
+        await client.insert([row(1, 5)], partition="other")
+        assert await edit(world, filter="id == 1", set={"name": None}) == (2, 2)
+        assert await client.rows(partitions=("other",)) == [row(1, 5, name=None)]
+        await client.insert([row(0, 7)])
+        with pytest.raises(RefusedError, match="shares its primary key"):
+            await edit(world, filter="value == 7", set={"name": "x"})
+        assert await client.count() == 4
+
+    play(scenario)
+
+
+def test_invalid_edits_are_refused_even_if_nothing_matches() -> None:
+    async def scenario(world: World) -> None:
+        await create(world, 1)
+        for text, body in {
+            "primary key": {"set": {"id": 3}},
+            "at least one": {"set": {}},
+            "not nullable": {"set": {"value": None}},
+            "length": {"set": {"name": "x" * 99}},
+            "needs a filter": {"set": {"value": 1}, "filter": " "},
+            "1100": {"set": {"value": 1}, "filter": "id < 0) or (id >= 0"},
+            "not available": {"asOf": "10m"},
+            "not a time": {"asOf": "yesterday"},
+        }.items():
+            with pytest.raises(RefusedError, match=text):
+                await edit(world, **{"filter": "id < 0", **body})
+
+    play(scenario)
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_undelete_brings_back_only_absent_unexpired_rows() -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world, 10, properties={"collection.ttl.seconds": "60"})
+        await world.sleep(50)
+        await client.create_partition("other")
+        await client.insert(rows(range(10, 100)), partition="other")
+        as_of = await now(world)
+        await client.delete("id >= 0")
+        await client.insert([row(10, 5)])
+        await client.flush()
+        await world.sleep(15)
+        assert await edit(world, asOf=as_of, dryRun=True) == (90, 89) and await client.count() == 1
+        racing = await asyncio.gather(edit(world, asOf=as_of), edit(world, asOf=as_of))
+        assert sum(written for _, written in racing) == 89
+        assert await edit(world, asOf=as_of) == (90, 0)
+        assert await client.rows(partitions=("other",)) == rows(range(11, 100)) and await client.count() == 90
+
+    play(scenario)
+
+
+def test_edits_obey_row_policies() -> None:
+    async def scenario(world: World) -> None:
+        client, server = await create(world, 4), Server(world)
+        await edit(world, filter="id < 3", set={"name": "ada"})
+        await server.protect()
+        await server.add_policy("own", "name == $current_principal")
+        assert await edit(world, filter="id >= 0", set={"value": 1}, rlsPrincipal="ada") == (3, 3)
+        for caller in ({"rlsPrincipal": "ada"}, {}):
+            with pytest.raises(RefusedError, match=r"1401|principal"):
+                await edit(world, filter="id >= 0", set={"name": "bo"}, **caller)
+        as_of = await now(world)
+        await client.delete("id >= 0", skip_rls=True)
+        await client.insert([row(0, 9, name="bo")], skip_rls=True)
+        assert await edit(world, asOf=as_of, rlsPrincipal="ada") == (3, 2)
+        assert await client.values(skip_rls=True) == {0: 9, 1: 1, 2: 1}
+
+    play(scenario)
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_an_update_waits_for_its_quota_reports_its_progress_and_outlasts_its_timestamp() -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world, 120)
+        await alter(world, {"collection.queryRate.max.qps": "0.2"})
+        request = EditRequest(collection="c", filter="id >= 0", values=(sent(VALUE, [1]),))
+        with pytest.raises((RateLimitError, ReadTimeoutError), match="has written at least 64 rows"):
+            await world.proxy.edit_rows(replace(request, timeout_s=1))
+        updating = asyncio.ensure_future(world.proxy.edit_rows(request))
+        while not updating.done():
+            await world.sleep(4)
+            await client.flush()
+            await client.compact()
+        assert updating.result().written_count == await client.count("value == 1") == 120
+        await alter(world, {"collection.insertRate.max.mb": "0", "collection.upsertRate.max.mb": "0"})
+        with pytest.raises(RefusedError, match="quota"):
+            await edit(world, filter="id >= 0", set={"value": 2})
+
+    play(scenario, Options(retention_ms=0))
+
+
+def test_pages_shrink_when_rows_grow(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(row_edits, "PAGE_BYTES", 200_000)
+
+    async def scenario(world: World) -> None:
+        text = FieldSchema(0, "name", DataType.VARCHAR, type_params={"max_length": "999"})
+        client = Client(world, fields=(*FIELDS[:3], text))
+        await client.create()
+        await client.insert([row(key, name="x" * 900 * (key > 99)) for key in range(3000)])
+        assert await edit(world, filter="id >= 0", set={"value": 1}) == (3000, 3000)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_partial", [False, True])
+def test_stable_keys_stay_and_unknown_ones_are_replaced(is_partial: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(replace(ID, auto_id=True), *FIELDS[1:]))
+        await client.create(shard_count=2, properties={"primary_key.stable": "true"})
+        (key,) = (await client.insert([{"vector": [0, 0], "value": 0}])).keys.values.tolist()
+        reply = await client.upsert([row(1, 1, id=key), row(2, 2)], partial_update=is_partial)
+        same, drawn = reply.keys.values.tolist()
+        assert same == key and drawn != 2 and await client.values() == {key: 1, drawn: 2}
+
+    play(scenario)
+
+
+@pytest.mark.slow
+def test_the_client_needs_query_and_upsert_and_rejects_as_of_elsewhere(serve: Callable[..., LocalServer]) -> None:
+    uri = serve("--set", "access.enabled=true").uri
+    with closing(elanus.connect(uri, token="root:Milvus")) as root:
+        root.create_collection("notes", dimension=2)
+        root.insert("notes", [{"id": 1, "vector": [1, 2], "price": 1, "tag": "a"}])
+        root.create_user("ada", "password1")
+        root.create_role("editor")
+        root.grant_role("ada", "editor")
+        for privilege in ("DescribeCollection", "Query", "Upsert", "ListSnapshots"):
+            root.grant_privilege_v2("editor", privilege, "notes", db_name="default")
+        with closing(elanus.connect(uri, token="ada:password1")) as ada:
+            assert ada.update("notes", filter="price == 1", set={"price": 2}) == {"matched": 1, "written": 1}
+            assert ada.get("notes", [1], ["price", "tag"])[0] == {"id": 1, "price": 2, "tag": "a"}
+            for privilege in ("Query", "Upsert"):
+                root.revoke_privilege_v2("editor", privilege, "notes", db_name="default")
+                with pytest.raises(MilvusException, match=privilege):
+                    ada.update("notes", filter="id == 1", set={"price": 3})
+                with pytest.raises(MilvusException, match=privilege):
+                    ada.undelete("notes", as_of="0s")
+                root.grant_privilege_v2("editor", privilege, "notes", db_name="default")
+        for method in (root.query, root.search, root.get, root.hybrid_search, root.query_iterator):
+            with pytest.raises(MilvusException, match="does not take as_of"):
+                method("notes", as_of="10m")
+
+
+@pytest.mark.extended
+@pytest.mark.soak
+def test_a_million_rows_are_updated_within_a_gibibyte(serve: Callable[..., LocalServer]) -> None:
+    count, dimension = 1_000_000, 32
+    server = serve("--memory", "1G")
+    with closing(elanus.connect(server.uri)) as client:
+        schema = client.create_schema()
+        schema.add_field("id", pymilvus.DataType.INT64, is_primary=True)
+        schema.add_field("vector", pymilvus.DataType.FLOAT_VECTOR, dim=dimension)
+        schema.add_field("price", pymilvus.DataType.INT64)
+        client.create_collection(
+            "big", schema=schema, index_params=client.prepare_index_params("vector", index_type="FLAT")
+        )
+        values = np.random.default_rng(0).random(count * dimension, np.float32)
+        vectors = pa.FixedSizeListArray.from_arrays(values, dimension)
+        elanus.write(client, "big", pa.table({"id": np.arange(count), "vector": vectors, "price": np.arange(count)}))
+        assert client.update("big", filter="price >= 0", set={"price": 7}) == {"matched": count, "written": count}
+        assert client.query("big", "price == 7", ["count(*)"])[0] == {"count(*)": count}
+    assert psutil.Process(server.process.pid).memory_info().rss < 2**30

@@ -19,6 +19,8 @@ from elanus.functions.encoders.tokenizer import TokenBatch, Tokenizer, Tokens, l
 
 BATCH_TOKENS_MAX: Final = 256
 """Including padding. A larger batch is no faster on a CPU, and divides less evenly among threads."""
+PADDING_TOKENS_MAX: Final = 8
+"""More padding in a batch costs more than another call of the network."""
 CONCURRENT_ATTENTION_MAX: Final = 4096**2
 """Bounds the squared lengths of the inputs that run at once, and so the memory of their attention scores."""
 _EPSILON: Final = 1e-12
@@ -105,11 +107,14 @@ class Encoder:
 def group_by_length(lengths: Sequence[int]) -> list[list[int]]:
     """Return the positions of inputs in batches, longest first, so that little is padded and threads end together."""
     order = sorted(range(len(lengths)), key=lengths.__getitem__, reverse=True)
-    batches, start = [], 0
-    while start < len(order):
-        count = max(1, BATCH_TOKENS_MAX // lengths[order[start]])
-        batches.append(order[start : start + count])
-        start += count
+    batches: list[list[int]] = []
+    width = padding = 0  # of the last batch, in tokens
+    for position in order:
+        padding += width - lengths[position]
+        if not batches or padding > PADDING_TOKENS_MAX or (len(batches[-1]) + 1) * width > BATCH_TOKENS_MAX:
+            batches.append([])
+            width, padding = lengths[position], 0
+        batches[-1].append(position)
     return batches
 
 

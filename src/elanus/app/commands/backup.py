@@ -99,7 +99,7 @@ async def _delete_old(args: argparse.Namespace, location: BackupLocation, newest
         raise BackupError(
             f"nothing was deleted: {min(unknown)} is not the cluster id of another store with backups here"
         )
-    for other_id in sorted(counts.keys() - set(args.forget)):
+    for other_id in sorted(counts.keys() - set(args.forget), key=str):
         _print_progress(f"{counts[other_id]} backups of another store are kept; `--forget {other_id}` deletes them")
     forgotten = [backup.name for backup in foreign if backup.cluster_id in args.forget]
     if forgotten:

@@ -44,8 +44,6 @@ class TimestampOracle:
         self._checked_ms = 0
         self._checked_s = 0.0
         """The wall and monotonic times at which the clock was last checked."""
-        self.timely_from_ms = clock.now_ms()
-        """From when timestamps are known to tell the time. They run ahead after a restart or a step of the clock."""
         self._lock = asyncio.Lock()
 
     async def start(self) -> None:
@@ -59,8 +57,6 @@ class TimestampOracle:
 
         If the clock steps back, windows continue from the last one, because an owner's timestamps must not decrease.
         """
-        if physical_ms(self._floor) > self._clock.now_ms():
-            self.timely_from_ms = max(self.timely_from_ms, physical_ms(self._floor) + 1)
         self._note_gap()
         first = self._floor = max(compose(self._clock.now_ms()), self._floor)
         end = compose(physical_ms(first) + TIMESTAMP_WINDOW_MS)

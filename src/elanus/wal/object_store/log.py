@@ -319,8 +319,8 @@ class ObjectLog:
                     raise CorruptedError(f"{slots.pchannel}: ends at {walk.key}, below {replay_from}")
                 if not is_racing and await slots.is_hole(walk.key):
                     raise CorruptedError(
-                        f"{slots.name(walk.key)} is missing, and held acknowledged writes: put it back, or give up the "
-                        "later ones with `elanus rebuild --allow-data-loss`"
+                        f"{slots.name(walk.key)} is missing within the WAL: put it back, or give up the "
+                        "later writes with `elanus rebuild --allow-data-loss`"
                     )
                 is_racing = True
                 lost += not await self._claim(slots, walk.key, opened)

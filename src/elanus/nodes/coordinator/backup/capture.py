@@ -96,8 +96,9 @@ async def take_store(leader: Leader) -> PinnedBackupPoint:
     moment_id = (await leader.ids.allocate(1)).first
     with leader.collector.suspended():
         point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections_of(leader), 0))
+        timely_from_ms = max((gap.end_ms + 1 for gap in leader.oracle.clock_gaps()), default=0)
         point = msgspec.structs.replace(
-            point, complete_from_ms=leader.ddl.last_drop_ms + 1, timely_from_ms=leader.oracle.timely_from_ms
+            point, complete_from_ms=leader.ddl.last_drop_ms + 1, timely_from_ms=timely_from_ms
         )
         return await leader.pins.keep(moment_id, await with_store_settings(leader, point))
 

@@ -123,7 +123,7 @@ class ShardDdl:
         self._term = term
         self._manifests = context.manifests
         self.last_drop_ms = context.runtime.clock.now_ms()
-        """No collection was dropped after this time. The drops of earlier leaders are not known."""
+        """No drop or truncation ended after this time. Those of earlier leaders are not known."""
         self._last_dropped_id = 0
         self._is_in_doubt = False
         self._deferred: dict[int, str] = {}
@@ -213,6 +213,8 @@ class ShardDdl:
                 await self._truncate(intent, body)
             case RestoreCollections() as body:
                 await self._restore(intent, body)
+        if isinstance(body, DropCollection | DropPartition | TruncateCollection):
+            self.last_drop_ms = max(self.last_drop_ms, self._context.runtime.clock.now_ms())
         await self._catalog.refresh_collection(intent.collection_id)
 
     def _is_there(self, collection_id: int) -> bool:
@@ -402,7 +404,6 @@ class ShardDdl:
         access, database = await fetch_policy(self._meta), self._catalog.database_name(collection.database_id)
         parts.append(access.changed(without_collection(access.policy, database, collection.name)))
         await self._commit(intent, combine(parts), collection.vchannels[0])
-        self.last_drop_ms = max(self.last_drop_ms, self._context.runtime.clock.now_ms())
 
     async def _create_partition(self, intent: Intent, body: CreatePartition) -> None:
         stored = self._catalog.collections[body.collection_id]

@@ -117,7 +117,11 @@ class Scope:
     def column(self, field_id: int) -> Column:
         """Return the field's values in this scope."""
         column = self.source.column(field_id)
-        return column if self.rows is None else column.take(self.rows)
+        rows = self.rows
+        if rows is None:
+            return column
+        is_range = len(rows) > 1 and rows.item(-1) - rows.item(0) == len(rows) - 1 and (np.diff(rows) == 1).all()
+        return column.slice(rows.item(0), rows.item(-1) + 1) if is_range else column.take(rows)
 
     def narrow(self, positions: Rows) -> Scope:
         """Return the sub-scope of the rows at these offsets within this scope."""

@@ -15,6 +15,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskContext, cache_mask, row_mask, uncached_mask
 from elanus.search.merging.reduce import merging_us
 from elanus.search.plan.drivers import ReadPlan, Steps
+from elanus.search.plan.text_scans import count_scan_steps, scan_in_steps
 from elanus.search.profiling import note_mask
 from elanus.search.sizing import CHUNK_BYTES, check_response_size
 from elanus.segment.growing import GrowingReader
@@ -67,7 +68,10 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
         with stage("filter") as span:
             if filter_.root is not None and (uncached := uncached_mask(reader, filter_, cache)) is not None:
                 cost_us = SEGMENT_US + uncached.cost_us(filter_)
-                cache_mask(uncached, (yield cost_us, partial(uncached.compute, filter_)), cache)
+                if (step_count := count_scan_steps(uncached, filter_, cost_us)) > 1:
+                    cache_mask(uncached, (yield from scan_in_steps(uncached, filter_, step_count)), cache)
+                else:
+                    cache_mask(uncached, (yield cost_us, partial(uncached.compute, filter_)), cache)
             if isinstance(reader, SealedSegment) and (cost_us := cache.living.pending_us(reader, self.visibility)):
                 yield cost_us, partial(cache.living.prepare, reader, self.visibility)
             mask = row_mask(reader, filter_, self.visibility, self.masking)

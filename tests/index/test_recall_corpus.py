@@ -78,3 +78,12 @@ def test_graph_kernel_is_not_below_faiss(index_type: str, distribution: Distribu
             BestRows(*plain.search(data.queries, K)), scores, reference_best(scores, K, metric), metric
         )
         assert measure_recalls(index, data, {"ef": ef}).mean() >= theirs - 0.02
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(["HNSW"])))
+def test_a_graph_that_leaves_its_vectors_to_the_column(index_type: str, distribution: Distribution, size: str) -> None:
+    data = draw(distribution, size)
+    resolved = ResolvedIndex(index_type, distribution.metric, dict(HNSW_PARAMS), True, has_column=True)
+    index = registry.load(memoryview(b"".join(registry.build(resolved, data.stored, 1))))
+    check_recall(index, distribution, data)

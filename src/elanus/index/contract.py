@@ -139,6 +139,8 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
     needs_file: bool
     similar_efforts: tuple[Effort, ...] = ()
     """The calibration of this index on a segment of about the same size, which a build may reuse."""
+    has_column: bool = False
+    """Whether searches will have the same float32 vectors as a column, so that the file need not repeat them."""
 
 
 class VectorIndex(Protocol):

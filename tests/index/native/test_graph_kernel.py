@@ -353,3 +353,16 @@ def test_a_pool_beyond_the_scratch_memory_and_the_row_count_finds_all_reachable_
     found: BestRows = small_graph(vectors, Metric.L2).walk(400, None, Widths.fixed(20_000)).run(queries[:2])[0]
     assert_well_formed(found, None, 400, Metric.L2)
     assert (found.rows >= 0).sum(axis=1).min() > 290
+
+
+@pytest.mark.parametrize("metric", METRICS)
+def test_a_column_replaces_the_copy_of_the_vectors(metric: Metric) -> None:
+    vectors, queries = drawn()
+    resolved = ResolvedIndex("HNSW", metric, dict(BUILT), True, has_column=True)
+    index = loaded(memoryview(b"".join(registry.build(resolved, vectors, 1))))
+    assert index.size_bytes < len(usual(metric)) - 0.99 * vectors.nbytes
+    for query in queries[:20]:
+        request = VectorSearch(query[None], K, metric)
+        hits = search_planned(index, Vectors(vectors.copy()), request)
+        expected = search_planned(loaded(usual(metric)), Vectors(vectors), request)
+        assert np.array_equal(hits.rows, expected.rows) and np.allclose(hits.scores, expected.scores)

@@ -5,7 +5,8 @@ World graphs". The quantized variants share this graph: it is built on the vecto
 
 Builds and searches read vectors at random, so they are bound by memory bandwidth. If 8-bit scalar quantization (SQ8)
 separates neighbours well enough, the graph is built and traversed on SQ8 codes, and the few remaining candidates are
-reranked by the raw vectors, which follow the graph in the file. Otherwise it is traversed on the raw vectors. For
+reranked by the raw vectors, which come from the segment's column, or follow the graph in the file if there is no such
+column (`ResolvedIndex.has_column`). Otherwise it is traversed on the raw vectors. For
 narrow types such as float16 the file has one copy of the vectors, as SQ8 codes or in their stored precision, and the
 segment's column gives the scores.
 
@@ -289,6 +290,11 @@ class HnswType(Declaration):
                 trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
             trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample, copies))
         if codes is not None:
+            file = write(graph, trailer)
+        elif resolved.has_column and TRAVERSAL_CODES in trailer.params:
+            # The calibration includes reranking, so it needs no candidates beyond `_rerank_count`.
+            efforts = tuple(msgspec.structs.replace(point, candidates=point.rank) for point in trailer.efforts)
+            trailer = msgspec.structs.replace(trailer, params=params | {"code": BYTES}, efforts=efforts)
             file = write(graph, trailer)
         else:
             write_graph = write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors

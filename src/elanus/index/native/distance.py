@@ -130,6 +130,8 @@ def set_row_as_query(graph: Graph, walk: Walk, row: int) -> None:
 def _float_distance(graph: Graph, walk: Walk, row: int) -> float:
     address = graph.rows + row * graph.row_bytes
     score = float_score(address, graph.encoding, walk.query, graph.dimension, graph.metric == L2)
+    if graph.zeros and graph.rows == graph.exact:  # A column's vectors are not normalized.
+        score *= _inverse_norm(graph, address)
     if graph.terms:
         score -= walk.constant + float32s(graph.terms)[row]
     return score if graph.metric == L2 else -score

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from copy import copy
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -42,7 +43,7 @@ RESCORED_BYTE_NS: Final = 0.15
 """Costs per query, in the units of `scan.brute_force`. `EF_BYTE_US` is for M 16. Measured on 60k x 384."""
 
 _METRICS: Final = {Metric.L2: structs.L2, Metric.IP: structs.IP, Metric.COSINE: structs.COSINE}
-_ENCODINGS: Final = {"float32": FLOAT32, "float16": FLOAT16, "uint16": BFLOAT16, "int8": INT8}
+_ENCODINGS: Final = {np.float32: FLOAT32, np.float16: FLOAT16, np.uint16: BFLOAT16, np.int8: INT8}
 _idle_scratch: Final[list[np.ndarray]] = []
 """At most one for each thread that has searched."""
 
@@ -103,8 +104,10 @@ class KernelGraph:
         self._dimension = int(fields["dimension"])
         self._ef_us = EF_US + EF_BYTE_US * fields["row_bytes"] * math.sqrt(fields["degree"] / 16)
         self.has_codes = fields["encoding"] == BYTES
+        self._scored: KernelGraph | None = None
+        """The last result of `scored_by`, without its column, whose file may be evicted."""
         self._packed_exact = None
-        if self.has_codes and fields["exact_encoding"] != BYTES and "zeros" not in fields:
+        if self.has_codes and fields["exact_encoding"] != BYTES:
             rows = {"rows": fields["exact"], "encoding": fields["exact_encoding"], "row_bytes": fields["exact_bytes"]}
             self._packed_exact = Graph.packed(**{**fields, **rows})
 
@@ -126,11 +129,16 @@ class KernelGraph:
 
     def scored_by(self, vectors: Vectors) -> KernelGraph:
         """Return this graph with its scores taken from a column."""
-        fields = {**self._fields, **_exact_fields(vectors.values)}
-        zeros = np.zeros(self._dimension, np.float32)
-        if fields["metric"] == structs.COSINE:
-            fields["zeros"] = address_of(zeros)
-        return KernelGraph(fields, (self._alive, vectors, zeros))
+        values = vectors.values
+        exact, template = _exact_fields(values), self._scored
+        if template is None or not exact.items() <= template._fields.items():
+            zeros = np.zeros(self._dimension, np.float32)
+            if self._fields["metric"] == structs.COSINE:
+                exact["zeros"] = address_of(zeros)
+            template = self._scored = KernelGraph({**self._fields, **exact}, (self._alive, zeros))
+        scored = copy(template)
+        scored._alive = template, values
+        return scored
 
     def skipping(self, copies: np.ndarray | None) -> KernelGraph:
         """Return this graph with the bitmap of copies that `builder.build_graph` returned for it."""
@@ -224,5 +232,5 @@ def storage_fields(storage: Any) -> dict[str, float] | None:
 
 def _exact_fields(values: np.ndarray) -> dict[str, float]:
     """Describe the vectors that give the scores."""
-    encoding, row_bytes = _ENCODINGS[values.dtype.name], values.shape[1] * values.itemsize
+    encoding, row_bytes = _ENCODINGS[values.dtype.type], values.shape[1] * values.itemsize
     return {"exact": address_of(values), "exact_encoding": encoding, "exact_bytes": row_bytes}

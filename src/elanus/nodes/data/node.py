@@ -166,7 +166,8 @@ class DataNode:
         else:
             vectors, non_null = await self._stored_vectors(file, field)
         compute, key = self._runtime.compute, (task.definition.index_id, task.entry.row_count.bit_length())
-        resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or ())
+        has_column = field.data_type is DataType.FLOAT_VECTOR and non_null is None
+        resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or (), has_column=has_column)
         parts = await compute.run_background(progress.run, build, resolved, vectors, self._threads, non_null)
         self._calibrations.put(key, read_reusable_efforts(resolved, parts))
         if isinstance(vectors, MultiVectors):

@@ -351,4 +351,10 @@ def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]
     found |= {file: load.field_warmup.get(field_id, Warmup.DISABLE) for field_id, file in entry.vectors.items()}
     for field_id, texts in entry.texts.items():
         found |= {one.file: load.field_warmup.get(field_id, Warmup.DISABLE) for one in texts}
-    return found | {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
+    found |= {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
+    for index in entry.indexes:
+        vectors = entry.vectors.get(index.field_id)
+        # A graph that is smaller than its vectors has no copy of them, so each search reads their file.
+        if index.resolved_type == "HNSW" and vectors is not None and index.file.size_bytes < vectors.size_bytes:
+            found[vectors] = min(found[vectors], found[index.file], key=list(Warmup).index)
+    return found

@@ -1,0 +1,1 @@
+"""The data, calls and systems of `bench.parts.documents`."""

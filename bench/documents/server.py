@@ -1,0 +1,163 @@
+"""An Elanus server that is filled and called through pymilvus, as the applications do."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any, Final
+
+from pymilvus import DataType, Function, FunctionType, MilvusClient
+from pymilvus.client.embedding_list import EmbeddingList
+
+from bench.documents.calls import Call, Condition
+from bench.documents.corpus import TOKEN_DIMENSIONS, Corpus, Row
+from bench.support.server_process import Server, free_ports
+from bench.systems.client import first_answer
+from bench.systems.milvus import Milvus
+
+CHUNKS: Final = "chunks"
+_IDLE_CPU_MS: Final = 40
+"""A server that uses less in two seconds has no background work."""
+
+
+@contextmanager
+def serve(directory: Path, memory: str = "4G") -> Iterator[Elanus]:
+    """Run one process on a store. The slow-query log is off, since a slow call would have the next ones profiled."""
+    (port,) = free_ports(1)
+    command = [sys.executable, "-m", "elanus", "serve", "--data", str(directory), "--port", str(port)]
+    command += ["--metrics-port", "-1", "--processes", "1", "--memory", memory, "--set", "monitoring.slow_query_s=-1"]
+    with Server(command, directory.with_suffix(".log"), {}, directory.parent) as process:
+        first_answer(Milvus(port), 120)
+        with closing(MilvusClient(f"http://127.0.0.1:{port}")) as client:
+            server = Elanus(process, port, client)
+            server.wait_until_idle()
+            yield server
+
+
+def _format_condition(condition: Condition) -> str:
+    path, operator, value = condition
+    name, *keys = path.split(".")
+    name += "".join(f'["{key}"]' for key in keys)
+    if operator == "any":
+        return f"{'json' if keys else 'array'}_contains_any({name}, {json.dumps(value)})"
+    return f"{name} {operator} {json.dumps(value)}"
+
+
+class Elanus:
+    """A running server. No collection gets a scalar index."""
+
+    def __init__(self, process: Server, port: int, client: Any) -> None:
+        self.process, self._port, self.client = process, port, client
+
+    def read_cpu_ms(self) -> float:
+        """Return the CPU time of the server's process."""
+        time.sleep(0.001)  # The kernel updates a thread's CPU time when the thread sleeps.
+        return 1000 * time.clock_gettime((~self.process.pid << 3) | 2)
+
+    def wait_until_idle(self) -> None:
+        """Wait for loads, merges and index builds."""
+        while True:
+            before_ms = self.read_cpu_ms()
+            time.sleep(2)
+            if self.read_cpu_ms() - before_ms < _IDLE_CPU_MS:
+                return
+
+    def fill_chunks(self, corpus: Corpus, partition_count: int = 0) -> None:
+        """Store the chunks, partitioned by tenant if a count is given."""
+        schema = self.client.create_schema(enable_dynamic_field=True)
+        schema.add_field("id", DataType.VARCHAR, max_length=36, is_primary=True)
+        schema.add_field("vector", DataType.FLOAT_VECTOR, dim=corpus.vectors.shape[1])
+        schema.add_field("text", DataType.VARCHAR, max_length=65535, enable_analyzer=True, enable_match=True)
+        schema.add_field("metadata", DataType.JSON)
+        schema.add_field("groups", DataType.ARRAY, element_type=DataType.VARCHAR, max_length=32, max_capacity=16)
+        schema.add_field("tenant", DataType.VARCHAR, max_length=36, is_partition_key=bool(partition_count))
+        schema.add_field("document", DataType.VARCHAR, max_length=36)
+        schema.add_field("created", DataType.INT64)
+        schema.add_field("sparse", DataType.SPARSE_FLOAT_VECTOR)
+        schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["sparse"]))
+        options = {"num_partitions": partition_count} if partition_count else {}
+        self._fill(CHUNKS, schema, {"vector": "COSINE", "sparse": "BM25"}, corpus.build_batches(), **options)
+
+    def fill_other_vectors(self, corpus: Corpus) -> None:
+        """Store the learned sparse vectors and the vector lists."""
+        schema = self.client.create_schema().add_field("id", DataType.INT64, is_primary=True)
+        schema.add_field("sparse", DataType.SPARSE_FLOAT_VECTOR)
+        batches = ([{"id": key, "sparse": vector} for key, vector in batch] for batch in corpus.build_sparse_batches())
+        self._fill("splade", schema, {"sparse": "IP"}, batches)
+        token = self.client.create_struct_field_schema()
+        token.add_field("vector", DataType.FLOAT_VECTOR, dim=TOKEN_DIMENSIONS)
+        schema = self.client.create_schema().add_field("id", DataType.INT64, is_primary=True)
+        schema.add_field("tokens", DataType.ARRAY, element_type=DataType.STRUCT, struct_schema=token, max_capacity=64)
+        batches = (
+            [{"id": key, "tokens": [{"vector": vector} for vector in tokens]} for key, tokens in batch]
+            for batch in corpus.build_token_batches()
+        )
+        self._fill("colbert", schema, {"tokens[vector]": "MAX_SIM_COSINE"}, batches)
+
+    def _fill(
+        self, name: str, schema: Any, metrics: dict[str, str], batches: Iterable[list[Row]], **options: int
+    ) -> None:
+        indexes = self.client.prepare_index_params()
+        for field, metric in metrics.items():
+            indexes.add_index(field, index_type="AUTOINDEX", metric_type=metric)
+        self.client.create_collection(name, schema=schema, index_params=indexes, **options)
+        for batch in batches:
+            self.client.insert(name, batch)
+        self.client.flush(name)
+        while any(self.client.describe_index(name, field)["pending_index_rows"] for field in metrics):
+            time.sleep(1)
+        self.wait_until_idle()
+
+    def run(self, call: Call) -> Iterable[str]:
+        """Make the call, and return the keys if it is a dense search."""
+        client, condition = self.client, " and ".join(map(_format_condition, call.where))
+        common = {"filter": condition, "output_fields": call.fields, **call.options}
+        match call.kind:
+            case "search":
+                return list(
+                    client.search(CHUNKS, [call.vector], anns_field="vector", limit=call.limit, **common)[0].ids
+                )
+            case "bm25":
+                client.search(CHUNKS, [call.text], anns_field="sparse", limit=call.limit, **common)
+            case "splade":
+                client.search("splade", [call.vector])
+            case "colbert":
+                client.search("colbert", [EmbeddingList(call.vector)], anns_field="tokens[vector]")
+            case "search iterator":
+                _read_three_batches(
+                    client.search_iterator(CHUNKS, [call.vector], call.limit, anns_field="vector", **common)
+                )
+            case "query iterator":
+                _read_three_batches(client.query_iterator(CHUNKS, call.limit, **common))
+            case "get":
+                client.get(CHUNKS, call.where[0][2], output_fields=call.fields)
+            case "query":
+                client.query(CHUNKS, condition, call.fields or ["id"], **({"limit": call.limit} if call.limit else {}))
+            case "count":
+                client.query(CHUNKS, condition, ["count(*)"])
+            case "aggregate":
+                self._query_by_rest(
+                    filter=condition, groupByFields=["tenant"], outputFields=["tenant", "count(*)"], limit=call.limit
+                )
+            case _:
+                raise NotImplementedError(call.kind)
+        return ()
+
+    def _query_by_rest(self, **body: object) -> None:
+        with closing(HTTPConnection("127.0.0.1", self._port)) as connection:
+            connection.request("POST", "/v2/vectordb/entities/query", json.dumps({"collectionName": CHUNKS, **body}))
+            reply = json.load(connection.getresponse())
+        if reply["code"]:
+            raise RuntimeError(reply["message"])
+
+
+def _read_three_batches(iterator: Any) -> None:
+    with closing(iterator):
+        for _ in range(3):
+            if not len(iterator.next()):
+                break

@@ -1,0 +1,223 @@
+"""The server's CPU time for the reads of RAG applications, against qdrant-edge, tantivy and DuckDB.
+
+  python -m bench.parts.documents [--rows 105000] [--data FILE] [--only REGEX]
+
+Rows have UUID keys, 768 dimensions, 1.6 KB of text with BM25, and JSON. Elanus has default settings and no scalar index
+of the user's. The peers have their indexes, and search as widely as a recall of 0.95 needs. Each call has new values.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from importlib.util import find_spec
+from pathlib import Path
+from statistics import fmean, geometric_mean, median
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+from threadpoolctl import threadpool_limits
+
+from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.documents.calls import VECTOR_STORE_READS, WORKLOADS, Call, draw_calls, search_exactly
+from bench.documents.corpus import DOCUMENT_CHUNKS, Corpus
+from bench.documents.peers import DuckDb, Peer, Qdrant, Tantivy
+from bench.documents.server import CHUNKS, Elanus, serve
+from bench.support.results import GOAL_MISSED, print_row, print_table
+from bench.support.server_process import MIB, disk_mib
+
+CALLS: Final = 30
+RECALL_MIN: Final = 0.95
+SMALL_ROWS: Final = 5000
+GROWING_ROWS: Final = 4000
+COLLECTION_WAIT_S: Final = 35
+"""Until the files that merges have replaced are deleted."""
+MEM0: Final = "JSON user ==, * (mem0)"
+LIKE: Final = "query text like %words%"
+PEERS: Final = (Qdrant, Tantivy, DuckDb)
+RATIO_GOALS: Final = {
+    "tenant ==": 1.3,
+    MEM0: 1.5,
+    "groups any of 30": 1.5,
+    "top 100": 0.7,
+    "BM25, 4 words": 0.8,
+    "BM25, 25 words, tenant": 0.8,
+    LIKE: 1.0,
+    "count by tenant, 50 %": 1.5,
+}
+
+
+class Cost(NamedTuple):
+    """A workload's median CPU time, and its recall if it is a dense top-k search."""
+
+    cpu_ms: float
+    recall: float | None
+
+    @property
+    def has_recall(self) -> bool:
+        return self.recall is None or self.recall >= RECALL_MIN
+
+    def __str__(self) -> str:
+        return f"{self.cpu_ms:.2f}" + ("" if self.recall is None else f" ({self.recall:.2f})")
+
+
+class Figure(NamedTuple):
+    """A measured value, which should not exceed its goal."""
+
+    name: str
+    value: float
+    goal: float
+
+
+def measure(
+    system: Elanus | Peer, corpus: Corpus, calls: Sequence[Call], prepare: Callable[[], object] = tuple
+) -> Cost:
+    """Make the calls, each after `prepare`."""
+    costs_ms, answers = [], []
+    for call in calls:
+        prepare()
+        before_ms = system.read_cpu_ms()
+        answers.append(system.run(call))
+        costs_ms.append(system.read_cpu_ms() - before_ms)
+    pairs = zip((search_exactly(corpus, call) for call in calls), answers, strict=True)
+    recalls = [len(exact.intersection(keys)) / len(exact) for exact, keys in pairs if exact]
+    return Cost(median(costs_ms), fmean(recalls) if recalls else None)
+
+
+def measure_warm(system: Elanus | Peer, corpus: Corpus, name: str) -> Cost:
+    """Measure a workload after as many other calls of its kind."""
+    calls = draw_calls(corpus, name, 2 * CALLS)
+    for call in calls[CALLS:]:
+        system.run(call)
+    return measure(system, corpus, calls[:CALLS])
+
+
+def warm_up(server: Elanus, corpus: Corpus) -> None:
+    """Touch most pages, and have the kernels loaded, as an hour of traffic would."""
+    for call in draw_calls(corpus, "top 1000", 15, "warm") + draw_calls(corpus, "BM25, 25 words", 1, "warm"):
+        server.run(call)
+    server.wait_until_idle()
+
+
+def compare_with_peers(corpus: Corpus, costs: dict[str, Cost]) -> list[Figure]:
+    """Print each call's cost beside its peer's."""
+    ratios = {}
+    print_table(["Call", "Elanus, ms (recall)", "Peer", "Peer, ms (recall)", "Ratio"])
+    for kind in PEERS:
+        names = [name for name in costs if name in kind.workloads]
+        if not names:
+            continue
+        with TemporaryDirectory() as directory, closing(kind()) as peer:
+            peer.fill(corpus, Path(directory))
+            for name in names:
+                for width in peer.widths:
+                    peer.width = width
+                    if (cost := measure_warm(peer, corpus, name)).has_recall:
+                        break
+                ratios[name] = costs[name].cpu_ms / max(cost.cpu_ms, peer.call_ms_min)
+                print_row(name, costs[name], peer.module, cost, f"{ratios[name]:.1f}")
+    figures = [
+        Figure(f"{name}, over the peer", ratios[name], goal) for name, goal in RATIO_GOALS.items() if name in ratios
+    ]
+    if to_qdrant := [ratio for name, ratio in ratios.items() if name in VECTOR_STORE_READS]:
+        figures.append(Figure("Over qdrant-edge, geometric mean", geometric_mean(to_qdrant), 0.9))
+        figures.append(Figure("Over qdrant-edge, worst", max(to_qdrant), 2))
+    return [*figures, Figure("Calls with too low a recall", sum(not cost.has_recall for cost in costs.values()), 0)]
+
+
+def measure_stall_ms(server: Elanus, corpus: Corpus) -> float:
+    """Return the longest wall time of mem0's search while two clients scan the texts."""
+    waits_s = []
+    searches = draw_calls(corpus, MEM0, 1000, "stall")
+    with ThreadPoolExecutor(2) as clients:
+        scans = [clients.submit(server.run, call) for call in draw_calls(corpus, LIKE, 2 * CALLS, "stall")]
+        for call in searches:
+            start_s = time.perf_counter()
+            server.run(call)
+            waits_s.append(time.perf_counter() - start_s)
+            if scans[-1].done():
+                break
+            time.sleep(0.01)
+        for scan in scans:
+            scan.result()
+    return 1000 * max(waits_s)
+
+
+def measure_conditions(store: Path, corpus: Corpus, costs: dict[str, Cost]) -> list[Figure]:
+    """Measure with little memory, after a restart, beside heavy calls and between inserts."""
+    with serve(store, f"{max(400, round(corpus.size_bytes / MIB))}M") as server:
+        warm_up(server, corpus)
+        tight = measure_warm(server, corpus, "top 100")
+    with serve(store) as server:
+        first = measure(server, corpus, draw_calls(corpus, MEM0, 1))
+        warm_up(server, corpus)
+        stall_ms = measure_stall_ms(server, corpus)
+    with serve(store) as server:  # Without the filters that the last one has cached.
+        warm_up(server, corpus)
+        stop = corpus.row_count + GROWING_ROWS
+        server.client.insert(CHUNKS, corpus.build_rows(corpus.row_count, stop))
+        documents = (list(corpus.build_document(stop // DOCUMENT_CHUNKS + number)) for number in range(CALLS))
+        calls = draw_calls(corpus, MEM0, CALLS)
+        growing = measure(server, corpus, calls, lambda: server.client.insert(CHUNKS, next(documents)))
+    return [
+        Figure(
+            "Top 100 on a budget of the data's size, over an ample one", tight.cpu_ms / costs["top 100"].cpu_ms, 1.3
+        ),
+        Figure("mem0's first search after a restart, over a warm one", first.cpu_ms / costs[MEM0].cpu_ms, 5),
+        Figure("mem0's search after an insert, over a warm one", growing.cpu_ms / costs[MEM0].cpu_ms, 1.5),
+        Figure("Its longest wall time beside two LIKE scans, ms", stall_ms, 50),
+    ]
+
+
+def measure_partitions(directory: Path, corpus: Corpus) -> Figure:
+    """Compare a search of many small partitions with one of the same rows in a single partition."""
+    costs_ms = []
+    for partition_count in (64, 0):
+        with serve(directory / f"partitions-{partition_count}") as server:
+            server.fill_chunks(corpus, partition_count)
+            costs_ms.append(measure_warm(server, corpus, "top 10").cpu_ms)
+    return Figure("A search of 64 small partitions, over one partition", costs_ms[0] / costs_ms[1], 2)
+
+
+def main() -> int:
+    """Measure and print."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rows", type=int, default=105_000, help=f"a multiple of {SMALL_ROWS}")
+    parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
+    parser.add_argument("--only", default="", help="measure just the calls whose names match this expression")
+    options = parser.parse_args()
+    if options.rows <= 0 or options.rows % SMALL_ROWS:
+        parser.error(f"--rows must be a positive multiple of {SMALL_ROWS}")
+    if not all(find_spec(peer.module) for peer in PEERS):
+        parser.error("install the peers: sh tools/install.sh .venv/bin/python 'qdrant-edge-py==0.9.*' tantivy duckdb")
+    threadpool_limits(1)  # Idle BLAS threads would spin at the peers' expense.
+    corpus = Corpus(options.data, options.rows)
+    with TemporaryDirectory(prefix="elanus-documents-") as directory:
+        store, data_mib = Path(directory, "store"), corpus.size_bytes / MIB
+        with serve(store) as server:
+            server.fill_chunks(corpus)
+            time.sleep(COLLECTION_WAIT_S)
+            figures = [Figure("Bytes on disk per byte of data", disk_mib(store / "objects") / data_mib, 1.6)]
+            server.fill_other_vectors(corpus)
+        with serve(store) as server:
+            warm_up(server, corpus)
+            costs = {name: measure_warm(server, corpus, name) for name in WORKLOADS if re.search(options.only, name)}
+            figures.append(Figure("Anonymous memory per byte of data", server.process.own_memory_mib() / data_mib, 0.4))
+        figures += compare_with_peers(corpus, costs)
+        if not options.only:
+            figures += measure_conditions(store, corpus, costs)
+            figures.append(measure_partitions(Path(directory), Corpus(options.data, SMALL_ROWS)))
+    print_table(
+        [f"{options.rows:,} chunks", "Measured", "Goal"],
+        [(name, f"{value:.2f}", goal) for name, value, goal in figures],
+    )
+    return GOAL_MISSED if any(figure.value > figure.goal for figure in figures) else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

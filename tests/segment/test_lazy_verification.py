@@ -18,10 +18,11 @@ import pytest
 from elanus.base.errors import CorruptedError
 from elanus.index.contract import ResolvedIndex
 from elanus.index.registry import build, load, load_unverified
-from elanus.model.columns import Batch, Column
+from elanus.model.columns import BINARY, STRING, Batch, Column, to_arrow
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef
 from elanus.model.timestamp import TIMESTAMP_MAX
-from elanus.model.types import Metric
+from elanus.model.types import DataType, Metric
 from elanus.objects import block_checksums
 from elanus.objects.block_checksums import BlockVerifier, add_block_checksums
 from elanus.objects.store import Content
@@ -216,3 +217,28 @@ def test_rows_of_included_columns_are_read_without_decoding(strings: bool, count
         return found
 
     check_damage(file, read, {one: Column(values).take(rows).values.tolist() for one, values in included.items()}, 0.2)
+
+
+@pytest.mark.parametrize("data_type", [DataType.VARCHAR, DataType.JSON])
+@pytest.mark.parametrize("count", [1, 70])
+def test_row_addressed_columns_are_stored_once_and_read_by_row(data_type: DataType, count: int) -> None:
+    rng, row_count = np.random.default_rng(count), 3000
+    valid = rng.random(row_count) < 0.9
+    texts = [f'"é{rng.bytes(row % 200).hex()}"' if valid[row] else "" for row in range(row_count)]
+    column = Column(pa.array(["sliced off", *texts], BINARY if data_type is DataType.JSON else STRING)[1:], valid)
+    schema = CollectionSchema("c", (schema_of(False).primary, FieldSchema(101, "text", data_type, nullable=True)))
+    keys = np.arange(row_count)
+    data = SegmentData(Batch(row_count, {100: Column(keys), 101: column}), keys.astype(np.uint64), None)
+    chosen = files.choose_row_addressed(data, schema)
+    parquet = memoryview(encode_segment(data, schema, chosen).scalars)
+    with pytest.raises(CorruptedError, match="columns are missing"):
+        ScalarFile(parquet, "the-file")
+    file = checksummed(add_key_index(parquet, keys, chosen))
+    assert pq.read_table(io.BytesIO(file[0])).column_names == ["id", "$timestamp"]
+    rows = rng.integers(row_count, size=count)
+
+    def read(view: memoryview, verifier: BlockVerifier) -> Any:
+        scalars = ScalarFile(view, file[1].key, verifier)
+        return to_arrow(scalars.lazy_column(101, column.nbytes).take(rows)).to_pylist(), scalars.decoded_bytes
+
+    check_damage(file, read, (to_arrow(column.take(rows)).to_pylist(), 0), 0.02 + count / 500)

@@ -15,6 +15,7 @@ from elanus.index.declaration import Declaration
 from elanus.index.errors import IndexParameterError
 from elanus.index.parameters import IntegerParameter
 from elanus.index.scalars.contract import IndexedValues, ScalarIndex
+from elanus.index.scalars.default_indexes import build_default_index, is_default_index
 from elanus.index.scalars.extract import JSON_TYPES, LIST_PREFIX, Cast, column_values, path_values
 from elanus.index.scalars.file import is_of_documents
 from elanus.index.scalars.inverted import KeyedIndex, keyed_file
@@ -69,6 +70,8 @@ class Inverted(ScalarType):
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
         """Build a flattened document index for the JSON cast, otherwise an inverted index."""
+        if is_default_index(definition.index_id):
+            return build_default_index(field, column)
         if field.data_type is DataType.JSON and _cast_name(definition) == WHOLE:
             return document_file(self.name, column, definition.document_path(field))
         return super().build(definition, field, column)

@@ -27,7 +27,7 @@ from elanus.meta.records import (
 from elanus.model.file_resources import FileResource
 from elanus.model.resource_groups import ResourceGroupConfig
 from elanus.model.row_policies import Tags
-from elanus.model.segment import FileRef, Manifest
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef, Manifest
 from elanus.model.timestamp import physical_ms
 
 FORMAT_VERSION: Final = 1
@@ -71,6 +71,11 @@ class BackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     file_resources: tuple[FileResource, ...] = ()
 
     @property
+    def segment_format(self) -> int:
+        """The newest format among the segments."""
+        return max((shard.segment_format for entry in self.collections for shard in entry.manifests), default=1)
+
+    @property
     def files(self) -> dict[str, FileRef]:
         """All files of the backup, by key."""
         manifests = [manifest for one in self.collections for manifest in one.manifests]
@@ -102,7 +107,7 @@ def encode_backup_manifest(point: BackupManifest) -> bytes:
     version = DELETION_VECTORS_VERSION if has_vectors else FORMAT_VERSION
     if any(one.collection.has_row_security for one in point.collections):
         version = ROW_POLICIES_VERSION
-    return msgspec.msgpack.encode((version, _KIND, point))
+    return msgspec.msgpack.encode((max(version, point.segment_format), _KIND, point))
 
 
 def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManifest:
@@ -111,9 +116,9 @@ def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManife
         version, kind, fields = _ENVELOPE.decode(data)
         if kind != _KIND:
             raise CorruptedError(f"{where}: not a backup manifest")
-        if version > DELETION_VECTORS_VERSION:
+        if version > ROW_ADDRESSED_FORMAT:
             raise NewerFormatError(
-                f"{where}: format {version} is too new; this Elanus reads up to format {DELETION_VECTORS_VERSION}"
+                f"{where}: format {version} is too new; this Elanus reads up to format {ROW_ADDRESSED_FORMAT}"
             )
         return msgspec.msgpack.decode(fields, type=BackupManifest)
     except msgspec.MsgspecError as error:

@@ -18,6 +18,7 @@ import msgspec
 
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB
+from elanus.index.scalars.default_indexes import define_default_indexes
 from elanus.index.scalars.text_index import word_indexes
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.erasure import ErasurePoint
@@ -28,7 +29,7 @@ from elanus.model.requests import PartitionInfo, PartitionRemovals
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.row_policies import RowPolicy, Tags
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import FileRef, Manifest
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef, Manifest
 from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.model.types import ConsistencyLevel
 from elanus.model.write_ids import SavedWriteIds
@@ -314,8 +315,9 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
 
     @property
     def built_indexes(self) -> tuple[IndexDefinition, ...]:
-        """User-defined indexes, plus the implicit text match indexes of its fields."""
-        return (*self.indexes, *word_indexes(self.schema))
+        """User-defined indexes, plus the implicit text match indexes and default indexes of its fields."""
+        defaults = define_default_indexes(self.schema, self.indexes, self.properties)
+        return (*self.indexes, *word_indexes(self.schema), *defaults)
 
 
 class SchemaVersion(CatalogRecord, frozen=True, kw_only=True):
@@ -723,13 +725,15 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Manifest: "manifest",
     CatalogCheckpoint: "catalog_snapshot",
 }
-_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: DELETION_VECTORS_VERSION, Collection: ROW_POLICIES_VERSION}
+_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: ROW_ADDRESSED_FORMAT, Collection: ROW_POLICIES_VERSION}
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 
 def encode(record: msgspec.Struct) -> bytes:
     """Encode a record, manifest or catalog checkpoint."""
     version = DELETION_VECTORS_VERSION if isinstance(record, Manifest) and record.deletion_vectors else FORMAT_VERSION
+    if isinstance(record, Manifest):
+        version = max(version, record.segment_format)
     if isinstance(record, Collection) and record.has_row_security:
         version = ROW_POLICIES_VERSION
     return msgspec.msgpack.encode((version, _KINDS[type(record)], record))

@@ -110,6 +110,8 @@ class ImportTask(msgspec.Struct, frozen=True, kw_only=True):
     token: str
     policy: bytes = b""
     """The encoded `RowCondition` that every row must pass, if there is one."""
+    format_max: int = 1
+    """The newest format in which segments may be written."""
 
 
 class ImportSurvey(msgspec.Struct, frozen=True):

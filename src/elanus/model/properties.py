@@ -12,6 +12,7 @@ from typing import Final
 AUTO_COMPACTION_PROPERTY: Final = "collection.autocompaction.enabled"
 SUPPLIED_OUTPUTS_PROPERTY: Final = "collection.function.allowInsertNonBM25FunctionOutputs"
 SKIP_FUNCTION_CHECK_PROPERTY: Final = "disable_func_runtime_check"
+DEFAULT_INDEXES_PROPERTY: Final = "default_indexes.enabled"
 DESCRIPTION_PROPERTY: Final = "collection.description"
 QUERY_MODE_PROPERTY: Final = "query_mode"
 LARGE_TOP_K: Final = "large_topk"

@@ -16,6 +16,8 @@ import msgspec
 
 from elanus.model.channel import ORIGIN, Position
 
+ROW_ADDRESSED_FORMAT: Final = 4
+"""The format of a segment whose wide strings and JSON are read by row, and of a manifest or backup that names one."""
 RANGE_CHARACTERS_MAX: Final = 64
 """Strings in min/max statistics are truncated to this length."""
 
@@ -180,6 +182,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     deleted_since: int = 0
     scalar_field_ids: tuple[int, ...] = ()
     analyzers: dict[int, str] = {}
+    format_version: int = 1
+    """That of the scalar file."""
 
     def has_stale_terms(self, field_id: int) -> bool:
         """Return whether a function output field is known to hold the terms of another version of its analyzer."""
@@ -188,6 +192,11 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     def lacks_output(self, field_id: int) -> bool:
         """Return whether a function output field has yet to be backfilled."""
         return field_id in self.unfilled or field_id not in self.vectors
+
+    def rescoring_file(self, index: IndexFile) -> FileRef | None:
+        """Return the vector file that every search of a graph reads, if the graph is too small to hold a copy."""
+        vectors = self.vectors.get(index.field_id) if index.resolved_type == "HNSW" else None
+        return vectors if vectors is not None and index.file.size_bytes < vectors.size_bytes else None
 
     def staged_rows(self, field_id: int) -> int:
         """Return the number of rows that a function's staged outputs cover."""
@@ -283,6 +292,12 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
     def deletion_vectors(self) -> list[DeletionVector]:
         """The deletion vectors of all segments. Those of a running import have none."""
         return [vector for entry in self.segments for vector in entry.deletion_vectors]
+
+    @property
+    def segment_format(self) -> int:
+        """The newest format among the segments, including those of running imports."""
+        imported = (entry for job in self.imports for entry in job.segments)
+        return max((entry.format_version for entry in (*self.segments, *imported)), default=1)
 
     @property
     def files(self) -> tuple[FileRef, ...]:

@@ -108,6 +108,10 @@ class BlockVerifier:
         """Return about how many bytes `verify` would read."""
         return BLOCK_BYTES * self._pending.count(1, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES))
 
+    def is_verified(self, start: int, stop: int) -> bool:
+        """Return whether `verify` would read nothing."""
+        return self._pending.find(1, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)) < 0
+
     def prefetch(self, start: int, stop: int) -> None:
         """Start reading the bytes [start, stop) from disk, and the others that `verify` would read."""
         if self.pending_bytes(start, stop):

@@ -150,8 +150,8 @@ def _mark_deleted(
         return deleted, None
     file: Content = memoryview(replace_deleted_at(data, marks if len(deleted.rows) else None))
     keys = scalars.column(origin.primary_id)
-    if keys.nbytes >= STORED_BYTES_MIN:
-        file = add_key_index(file, keys.values, {one: column.values for one, column in scalars.included.items()})
+    if keys.nbytes >= STORED_BYTES_MIN or scalars.included:
+        file = add_key_index(file, keys.values, scalars.included)
     elif size_of(file) <= WHOLE_BYTES_MAX:
         return deleted, file
     return deleted, add_block_checksums(file)[0]

@@ -181,7 +181,7 @@ class SealedSegment:
             scalars, texts = self._scalars.get(), self._texts.get(field_id)
             if texts is not None:
                 return TextLocatorColumn(texts, scalars.column(field_id))
-            if len(self.block_bounds) <= 2:
+            if len(self.block_bounds) <= 2 and field_id not in scalars.included:
                 return scalars.column(field_id)
             return scalars.lazy_column(field_id, self._sizes.get(field_id) or self._column_bytes(field_id))
         field = self._field(field_id)

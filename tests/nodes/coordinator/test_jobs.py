@@ -256,7 +256,7 @@ def test_index_build_is_deferred_for_segment_about_to_be_merged(monkeypatch: pyt
         await client.insert(rows(range(200_000, 200_000 + 4 * FEW)))
         await client.insert(rows([300_000]))
         await world.sleep(100)
-        assert len(witness.built) == 2
+        assert len(set(witness.built)) == 2  # The second segment is large enough for a default index too.
 
     run(scenario, Options(growing_bytes_max=36_000), parts=WitnessRoles)
 

@@ -16,8 +16,8 @@ from elanus.model.chains import Chain, Limit
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import BadParameterError
 from elanus.model.reads import ShardRead, VectorQuery
-from elanus.model.requests import AlterPropertiesRequest, LoadRequest
-from elanus.model.schema import FieldSchema
+from elanus.model.requests import AlterPropertiesRequest, CreateCollectionRequest, LoadRequest
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.protocols.contracts import SegmentLoad, SegmentRead
 from elanus.nodes.query import node as node_module
@@ -293,14 +293,18 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
 
 
 @pytest.mark.extended
-def test_search_works_without_index_that_does_not_fit_cache() -> None:
+@pytest.mark.parametrize("degree", [8, 94])
+def test_search_works_without_files_that_do_not_fit_cache(degree: int) -> None:
+    """A graph of the lower degree is smaller than its vectors, and is warmed up together with them."""
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "128"})
     rng = np.random.default_rng(3)
     vectors = (rng.normal(size=(4 * 1100, 12)) @ rng.normal(size=(12, 128))).astype(np.float32)
 
     async def scenario(world: World) -> None:
         client = Client(world, fields=(ID, wide))
-        await client.create(index_type="HNSW")
+        await world.proxy.create_collection(CreateCollectionRequest(schema=CollectionSchema("c", client.fields)))
+        await client.index("vector", {"index_type": "HNSW", "metric_type": "L2", "M": str(degree)})
+        await client.load()
         for start in range(0, len(vectors), 1100):
             some = enumerate(vectors[start : start + 1100].tolist(), start)
             await client.insert([{"id": number, "vector": vector} for number, vector in some])

@@ -99,7 +99,8 @@ class KernelGraph:
     """A loaded graph as the kernel sees it."""
 
     def __init__(self, fields: Mapping[str, float], alive: object) -> None:
-        self._fields, self._alive = fields, alive
+        self._fields = fields
+        self._alive = alive
         self._packed = Graph.packed(**fields)
         self._dimension = int(fields["dimension"])
         self._ef_us = EF_US + EF_BYTE_US * fields["row_bytes"] * math.sqrt(fields["degree"] / 16)

@@ -6,7 +6,7 @@ array positions are not indexed. Each value type has one section (see `SECTIONS`
 path after path and sorted within each, and each path records its range.
 
 At a path that no document has, every comparison is false. So the index can answer for such paths too, unless the
-documents had more than `PATHS_MAX` paths and it does not cover them all.
+documents had more than `PATHS_MAX` paths, or it was built for chosen paths, and so does not cover them all.
 """
 
 from __future__ import annotations
@@ -170,6 +170,25 @@ def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
 def document_file(index_type: str, column: Column, prefix: Path) -> Sequence[memoryview]:
     """Build the index file for everything below a path of a JSON column."""
     laid, knows_all = _flatten_documents(column, prefix)
+    return _write_documents(index_type, column, prefix, laid, knows_all=knows_all)
+
+
+def build_path_index(index_type: str, column: Column, paths: Sequence[Path]) -> Sequence[memoryview]:
+    """Build an index file that covers only these paths. Each is decoded exactly as a scan decodes it."""
+    by_path = {path: _PathValues() for path in paths}
+    start = 0
+    for block in json_shredding.split_into_blocks(column):
+        rows = start + np.arange(len(block))
+        for path, collected in by_path.items():
+            values = json_shredding.decoded_values(block, path)
+            collected.add(rows, json_shredding.classify_values(values), values)
+        start += len(block)
+    return _write_documents(index_type, column, (), by_path, knows_all=False)
+
+
+def _write_documents(
+    index_type: str, column: Column, prefix: Path, laid: dict[Path, _PathValues], *, knows_all: bool
+) -> Sequence[memoryview]:
     arrays: dict[str, npt.NDArray[Any]] = {}
     bounds = []
     for number, section in enumerate(SECTIONS):

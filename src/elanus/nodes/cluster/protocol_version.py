@@ -30,6 +30,7 @@ from elanus.meta.catalog import create_or_replace, fetch, fetch_all, replace, ru
 from elanus.meta.records import NODES, PROTOCOL_VERSION, NodeRecord, ProtocolVersion, encode
 from elanus.meta.store import MetaStore, Put, Transaction, has_value
 from elanus.model.errors import RequestError
+from elanus.model.segment import ROW_ADDRESSED_FORMAT
 
 OLDEST_VERSION: Final = 2
 """The newest version of the previous release. Version 0 is that of the releases that state none."""
@@ -76,6 +77,8 @@ TWO_PHASE_IMPORTS: Final = 3
 """From this version, every coordinator lets an import with `auto_commit=false` wait for its commit."""
 STORES_API_KEYS: Final = 3
 """From this version, every coordinator keeps users' API keys when it rewrites the policy."""
+ROW_ADDRESSED_COLUMNS: Final = 3
+"""From this version, wide strings and JSON are written in segment format 4."""
 
 
 class IncompatibleReleaseError(ElanusError):
@@ -92,6 +95,11 @@ class ClusterProtocol:
     oldest: int = OLDEST_VERSION
     newest: int = NEWEST_VERSION
     active: int = NEWEST_VERSION
+
+    @property
+    def segment_format(self) -> int:
+        """The newest format in which a segment may be written."""
+        return ROW_ADDRESSED_FORMAT if self.active >= ROW_ADDRESSED_COLUMNS else 1
 
     def require(self, version: int, feature: str) -> None:
         """Raise RequestError while a node that does not know `feature` may join the cluster."""

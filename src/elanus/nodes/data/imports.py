@@ -240,7 +240,13 @@ class _ImportRun:
         shard = self._task.shards[share[0]]
         self._end_id -= 1
         destination = SegmentDestination(
-            self._task.collection_id, shard.vchannel, self._end_id, share[1], shard.deletes_through, self._task.token
+            self._task.collection_id,
+            shard.vchannel,
+            self._end_id,
+            share[1],
+            shard.deletes_through,
+            self._task.token,
+            self._task.format_max,
         )
         primary = self._rules.primary.field_id
         data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)

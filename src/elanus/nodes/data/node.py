@@ -249,7 +249,13 @@ class DataNode:
         entries: list[SegmentEntry] = []
         for output_id, share in zip(task.output_ids, shares, strict=False):
             destination = SegmentDestination(
-                task.collection_id, task.manifest.vchannel, output_id, partition_id, through, task.token
+                task.collection_id,
+                task.manifest.vchannel,
+                output_id,
+                partition_id,
+                through,
+                task.token,
+                task.format_max,
             )
             data = await self._runtime.compute.run_background(merged.copied, share.positions)
             data = await filler.filled(data, merged.rows if share.positions is None else merged.rows[share.positions])

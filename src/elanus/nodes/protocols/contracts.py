@@ -680,6 +680,8 @@ class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
     clustered_by: int = 0
     expiry: Expiry | None = None
     cells: Cells | None = None
+    format_max: int = 1
+    """The newest format in which segments may be written."""
 
 
 class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):

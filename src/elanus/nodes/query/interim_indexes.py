@@ -98,6 +98,9 @@ class InterimIndexes:
                     await self._code(segment, self._loaded.files[segment_id], index.field_id, Metric(index.metric_type))
                 if segment.can_search_without_index(index.field_id):
                     done_without.append(near)
+                vectors, files = segment.entry.rescoring_file(index), self._loaded.files.get(segment_id)
+                if vectors is not None and files is not None and near.value is not None:
+                    done_without += [file for file in files.all if file.ref == vectors]
         while await self._loaded.file_cache.prefetch_hottest(done_without):
             pass
 

@@ -38,6 +38,7 @@ from elanus.index.native.graph import KernelSearchable
 from elanus.index.registry import has_plain_lists, is_disk_index, is_readable, is_scalar, load_scalar, load_unverified
 from elanus.index.registry import load as load_index
 from elanus.index.scalars.contract import ScalarIndex
+from elanus.index.scalars.default_indexes import is_default_index
 from elanus.model.errors import SegmentNotFoundError
 from elanus.model.index import Warmup
 from elanus.model.reads import Hits, QueryResult
@@ -186,10 +187,10 @@ class QueryNode(LocalSegments):
     ) -> Sequence[CachedFile[Any]]:
         """Return the files to fetch at this warmup stage.
 
-        Without a cache limit, all are fetched synchronously except text files and deferred indexes.
+        Without a cache limit, all are fetched synchronously except text files, and default and deferred indexes.
         """
         if not self._loaded.file_cache.is_limited:
-            on_demand = {*entry.text_files, *self._deferred_indexes(files, entry, load)}
+            on_demand = {*entry.text_files, *self._deferred_indexes(files, entry, load), *_default_index_files(entry)}
             return [file for file in files.all if file.ref not in on_demand] if when is Warmup.SYNC else ()
         warmups = _warmups(entry, load)
         return [file for file in files.all if warmups.get(file.ref, Warmup.SYNC) == when]
@@ -353,8 +354,11 @@ def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]
         found |= {one.file: load.field_warmup.get(field_id, Warmup.DISABLE) for one in texts}
     found |= {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
     for index in entry.indexes:
-        vectors = entry.vectors.get(index.field_id)
-        # A graph that is smaller than its vectors has no copy of them, so each search reads their file.
-        if index.resolved_type == "HNSW" and vectors is not None and index.file.size_bytes < vectors.size_bytes:
+        if (vectors := entry.rescoring_file(index)) is not None:
             found[vectors] = min(found[vectors], found[index.file], key=list(Warmup).index)
-    return found
+    return found | dict.fromkeys(_default_index_files(entry), Warmup.DISABLE)
+
+
+def _default_index_files(entry: SegmentEntry) -> list[FileRef]:
+    """Return the files that only a filter on their field opens, so that they delay no load."""
+    return [index.file for index in entry.indexes if is_default_index(index.index_id)]

@@ -236,6 +236,7 @@ class Flusher:
                 partition_id,
                 work.through,
                 fencing_token.token(runtime.random.token()),
+                self._storage.protocol.segment_format,
             )
             return await write_segment(runtime, objects, data, work.schema, destination)
 

@@ -12,10 +12,13 @@ from elanus.expr import Filter, evaluate
 from elanus.expr.binding.bound_tree import And, Like, MatchText, Not, OperandKind, Or, Spatial, Tree, operands
 from elanus.model.columns import Mask
 from elanus.search.masks import UncachedMask
-from elanus.search.plan.drivers import Steps
+from elanus.search.plan.drivers import LONG_STEP_US, Steps
 
-STEP_US: Final = 40_000.0
-"""The estimated cost of one step. Estimates assume a regular expression; a substring takes a tenth of that."""
+STEP_US: Final = 1.2 * LONG_STEP_US
+"""The estimated cost of one step, which keeps it off the thread that is reserved for short ones.
+
+Estimates assume a regular expression; a substring takes a tenth of that.
+"""
 STEPS_MAX: Final = 64
 """Each step builds the masks of the filter's other, indexed predicates again."""
 

@@ -74,6 +74,7 @@ class LazyVectorColumn(Column):
         """Return the dense vectors of these rows in their stored type."""
         remote = self.remote
         if remote is not None and remote.are_few(rows):
+            self.file.request()
             return remote.take(rows)
         return np.asarray(self.values).take(rows, axis=0)
 

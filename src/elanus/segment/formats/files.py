@@ -8,12 +8,13 @@ Out-of-line TEXT values (`text_files`) are Arrow IPC files too, compressed in ch
 a format version in its metadata.
 
 A large file also has block checksums (`objects.block_checksums`), and a scalar file its key index (`key_index`). Both
-lie between the data and the footer, so the formats stay readable to whoever does not know them.
+lie between the data and the footer, so the formats stay readable to whoever does not know them. In format 4,
+wide strings and JSON are not Parquet columns: they lie uncompressed beside the key index, and are read by row.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
@@ -29,8 +30,9 @@ from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB, MIB
 from elanus.model.columns import STRING, Batch, Column, Rows, Values, from_arrow, to_arrow
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import RANGE_CHARACTERS_MAX, ValueRange
+from elanus.model.segment import RANGE_CHARACTERS_MAX, ROW_ADDRESSED_FORMAT, ValueRange
 from elanus.model.timestamp import TIMESTAMP_MAX
+from elanus.model.types import DataType
 from elanus.objects.block_checksums import BlockVerifier
 from elanus.segment.cache.small_file_cache import SMALL_BYTES, cache_small_files
 from elanus.segment.deletes import RowDeletes, Timestamps
@@ -41,6 +43,7 @@ from elanus.segment.formats.text_files import CompressedTexts, chunk_bounds
 from elanus.segment.stacked_vectors import StackedVectors
 
 FORMAT_VERSION: Final = "1"
+_SCALAR_VERSIONS: Final = (FORMAT_VERSION, str(ROW_ADDRESSED_FORMAT))
 COMPRESSED_TEXT_VERSION: Final = "2"
 """Format version of text files. Version 1 was not compressed."""
 TIMESTAMP_COLUMN: Final = "$timestamp"
@@ -59,6 +62,8 @@ BLOCK_BYTES: Final = 256 * KIB
 BLOCK_ROWS_MAX: Final = 16384
 INCLUDED_ROW_BYTES_MAX: Final = 64
 """An uncompressed copy of a wider column would cost too much disk."""
+ROW_ADDRESSED_BYTES_MIN: Final = 256 * KIB
+"""A smaller column costs little to decode and to cache."""
 CHUNKS_MAX: Final = 32768
 """Limits blocks times columns, and with that the footer, which is parsed when the file is opened."""
 
@@ -80,19 +85,21 @@ class SegmentFiles:
     vectors: Mapping[int, Sequence[memoryview]]
 
 
-def encode_segment(data: SegmentData, schema: CollectionSchema) -> SegmentFiles:
+def encode_segment(data: SegmentData, schema: CollectionSchema, row_addressed: Collection[int] = ()) -> SegmentFiles:
+    """Encode all fields but those with an id in `row_addressed`, which the caller must pass to `add_key_index`."""
     scalars: dict[str, tuple[int, pa.Array]] = {}
     vectors: dict[int, Sequence[memoryview]] = {}
     for field in schema.fields:
         column = data.batch.columns[field.field_id]
         if field.data_type.is_vector:
             vectors[field.field_id] = encode_vectors(column)
-        else:
+        elif field.field_id not in row_addressed:
             scalars[field.name] = (field.field_id, to_arrow(column))
     scalars[TIMESTAMP_COLUMN] = (TIMESTAMP_ID, pa.array(data.timestamps))
     if data.deleted_at is not None:
         scalars[DELETED_AT_COLUMN] = (_DELETED_AT_ID, pa.array(data.deleted_at))
-    return SegmentFiles(_encode_scalars(scalars), vectors)
+    version = str(ROW_ADDRESSED_FORMAT) if row_addressed else FORMAT_VERSION
+    return SegmentFiles(_encode_scalars(scalars, version), vectors)
 
 
 def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
@@ -118,9 +125,23 @@ def choose_included(data: SegmentData, primary_id: int) -> dict[int, Values]:
     }
 
 
-def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]]) -> pa.Buffer:
+def choose_row_addressed(data: SegmentData, schema: CollectionSchema) -> dict[int, Column]:
+    """Return the large columns of JSON and of wide strings, by field id."""
+    chosen = {}
+    for field in schema.fields:
+        if field.is_primary or field.data_type not in (DataType.VARCHAR, DataType.JSON):
+            continue
+        column = data.batch.columns[field.field_id]
+        text_bytes = column.values.nbytes - 8 * len(column)  # Without the offsets.
+        is_wide = column.nbytes > INCLUDED_ROW_BYTES_MAX * len(column)
+        if text_bytes >= ROW_ADDRESSED_BYTES_MIN and (is_wide or field.data_type is DataType.JSON):
+            chosen[field.field_id] = column
+    return chosen
+
+
+def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]], version: str) -> pa.Buffer:
     fields = [_scalar_field(name, array.type, field_id) for name, (field_id, array) in columns.items()]
-    arrow_schema = pa.schema(fields, metadata={VERSION_KEY: FORMAT_VERSION.encode()})
+    arrow_schema = pa.schema(fields, metadata={VERSION_KEY: version.encode()})
     return _write_parquet(pa.Table.from_arrays([array for _, array in columns.values()], schema=arrow_schema))
 
 
@@ -292,7 +313,7 @@ def _scalars_of(data: memoryview | bytes) -> _Scalars:
     # Without buffering, the reader has no state, so threads may share it.
     file = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data)), pre_buffer=False)
     arrow_schema = file.schema_arrow
-    if _version_of(arrow_schema.metadata) != FORMAT_VERSION:
+    if _version_of(arrow_schema.metadata) not in _SCALAR_VERSIONS:
         return _Scalars(file, arrow_schema.metadata, {}, {})
     names = {int(f.metadata[_FIELD_ID_KEY]): f.name for f in arrow_schema}
     scalars = _Scalars(file, arrow_schema.metadata, names, {})
@@ -357,9 +378,13 @@ class ScalarFile:
         self._whole_bytes = 0
         self._by_block: dict[int, BlockColumn] = {}
         self._block_ranges: dict[int, list[ValueRange | None]] = {}
-        check_version(self._scalars.metadata, name)
+        has_row_addressed = _version_of(self._scalars.metadata) == str(ROW_ADDRESSED_FORMAT)
+        if not has_row_addressed:
+            check_version(self._scalars.metadata, name)
         self._key_index, self.included = open_key_index(memoryview(data), verifier)
         """The columns that are mapped instead of decoded, by field id."""
+        if has_row_addressed and not self.included:
+            raise CorruptedError(f"{name}: its row-addressed columns are missing")
         metadata = self._scalars.file.metadata
         self.block_bounds: Rows = np.cumsum(
             [0, *(metadata.row_group(one).num_rows for one in range(metadata.num_row_groups))]
@@ -378,7 +403,7 @@ class ScalarFile:
 
     def has(self, field_id: int) -> bool:
         """Return whether the file was written with this field."""
-        return field_id in self._scalars.names
+        return field_id in self._scalars.names or field_id in self.included
 
     def column(self, field_id: int) -> Column:
         """Return the column with this field id; 1 is `$timestamp` and 2 is `$deleted_at`."""
@@ -386,7 +411,7 @@ class ScalarFile:
         if column is not None:
             return column
         if (included := self.included.get(field_id)) is not None:
-            return Column(included.values)
+            return Column(included.values, included.valid)
         if (by_block := self._by_block.get(field_id)) is not None:
             return by_block.whole()
         column = self._scalars.columns[field_id] = self._decoder.decode(field_id, None)
@@ -410,6 +435,8 @@ class ScalarFile:
     def block_column(self, field_id: int, size_bytes: int) -> BlockColumn | None:
         """Return the column of about `size_bytes` as blocks, or None if it is only decoded as a whole."""
         if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2 or field_id in self._scalars.columns:
+            return None
+        if field_id in self.included:
             return None
         column = self._by_block.get(field_id)
         if column is None:
@@ -436,12 +463,16 @@ class ScalarFile:
 
     def block_ranges(self, field_id: int) -> list[ValueRange | None]:
         """Return the min/max statistics of each block of a flat column. They ignore NaN."""
+        if field_id not in self._scalars.names:
+            return [None] * (len(self.block_bounds) - 1)
         if field_id not in self._block_ranges:
             self._block_ranges[field_id] = list(map(_range_of, self._decoder.chunks(field_id)))
         return self._block_ranges[field_id]
 
     def estimate_bytes(self, field_id: int) -> int:
         """Estimate a column's decoded size from its first block."""
+        if field_id in self.included:
+            return self.included[field_id].nbytes
         if field_id in self._scalars.columns or len(self.block_bounds) <= 2:
             return self.column(field_id).nbytes
         first = self._decoder.decode(field_id, 0)

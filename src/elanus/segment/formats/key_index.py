@@ -3,6 +3,7 @@
 A large segment stores both uncompressed in its scalar file, after the last row group, where Parquet readers do not
 look. They are searched in the mapping. A small segment, or one of an earlier release, decodes its key column instead.
 Like a covering index, it also includes the segment's large, narrow columns, so that reading a row decodes nothing.
+In format 4 it is also the only place of the *row-addressed* columns: wide strings and JSON, with one offset per row.
 
 A binary search may cross blocks that are not verified. Its result is right all the same if the keys on both sides of
 it are intact, since it has compared those, so only they are verified.
@@ -20,7 +21,8 @@ import pyarrow as pa
 
 from elanus.base.limits import KIB
 from elanus.index.file import ALIGNMENT, Section, read_array, read_trailer_as, write_arrays
-from elanus.model.columns import STRING, Column, Rows, Values
+from elanus.index.scalars.extract import pack_bits, unpack_bits
+from elanus.model.columns import BINARY, STRING, Column, Rows, Values
 from elanus.objects.block_checksums import BlockVerifier, body_bytes, split_footer
 from elanus.objects.store import Content, size_of
 from elanus.segment.formats.mapped_column import MappedColumn, mapped_column
@@ -30,6 +32,7 @@ from elanus.segment.pk_index import Key, KeyBound, find_rows, has_duplicates, pa
 MAGIC: Final = b"ELNSKEY3"
 STORED_BYTES_MIN: Final = 256 * KIB
 """Smaller key columns are decoded and resident."""
+FENCE_ROWS: Final = 512
 BISECT_US: Final = 8.0
 """Cost of one binary search for a string in Python."""
 _BISECTED_KEYS_MAX: Final = 4
@@ -43,26 +46,45 @@ _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
 class _Trailer(msgspec.Struct, frozen=True):
     """Describes the arrays, whose offsets count from `start`.
 
-    They are `filter`, and either `keys` or `offsets` and `text`. Another column prefixes them with its field id.
+    They are `filter`, and either `keys` or `offsets` and `text`. Another column prefixes them with its field id, and
+    has the bitmap `valid` if it has nulls. Those in `binary_ids` are not UTF-8 strings. The prefix `fence.` has every
+    `fence_rows`-th key, for a reader that cannot afford the scattered blocks of a binary search.
     """
 
     start: int
     has_duplicates: bool
     sections: dict[str, Section] = {}
     field_ids: tuple[int, ...] = ()
+    binary_ids: tuple[int, ...] = ()
+    fence_rows: int = 0
 
 
-def add_key_index(scalars: Content, keys: Values, others: Mapping[int, Values] = _NO_COLUMNS) -> list[memoryview]:
+def add_key_index(
+    scalars: Content, keys: Values, others: Mapping[int, Values | Column] = _NO_COLUMNS
+) -> list[memoryview]:
     """Return the buffers of a scalar file with the index of its sorted keys. It still needs its block checksums.
 
-    `others` are the numbers or strings of further columns, by field id.
+    `others` are further columns of numbers, strings or JSON, by field id.
     """
     body, footer = split_footer(scalars)
     arrays = {**_to_arrays("", keys), "filter": build_filter(keys)}
-    for field_id, values in others.items():
-        arrays |= _to_arrays(f"{field_id}.", values)
+    binary_ids = []
+    for field_id, other in others.items():
+        column = other if isinstance(other, Column) else Column(other)
+        arrays |= _to_arrays(f"{field_id}.", column.values)
+        if column.valid is not None and not column.valid.all():
+            arrays[f"{field_id}.valid"] = pack_bits(column.valid)
+        if isinstance(column.values, pa.LargeBinaryArray):
+            binary_ids.append(field_id)
+    arrays |= _to_arrays("fence.", keys[::FENCE_ROWS])  # Last, so that it can be fetched with the trailer.
     padding = -size_of(body) % ALIGNMENT
-    trailer = _Trailer(size_of(body) + padding, has_duplicates(keys), field_ids=tuple(others))
+    trailer = _Trailer(
+        size_of(body) + padding,
+        has_duplicates(keys),
+        field_ids=tuple(others),
+        binary_ids=tuple(binary_ids),
+        fence_rows=FENCE_ROWS,
+    )
     return [*body, memoryview(bytes(padding)), *write_arrays(arrays, trailer, MAGIC), memoryview(footer)]
 
 
@@ -86,7 +108,7 @@ def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> tuple[Ke
     trailer = read_trailer_as(data[:end], _Trailer, MAGIC)
     arrays = {name: read_array(data[trailer.start : end], trailer, name) for name in trailer.sections}
 
-    def open_column(prefix: str) -> Column:
+    def open_column(prefix: str, kind: pa.DataType = STRING) -> Column:
         if (numbers := arrays.get(f"{prefix}keys")) is not None:
             return mapped_column(numbers, verifier)
         offsets, text = arrays[f"{prefix}offsets"], arrays[f"{prefix}text"]
@@ -94,10 +116,16 @@ def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> tuple[Ke
             ends = verifier.offset_of(offsets) + np.array([0, offsets.nbytes - offsets.itemsize])
             verifier.verify_ranges(ends, ends + offsets.itemsize)
         buffers = [None, *map(pa.py_buffer, (offsets, text))]
-        return mapped_column(pa.Array.from_buffers(STRING, len(offsets) - 1, buffers), verifier)
+        row_count, valid = len(offsets) - 1, None
+        if (bitmap := arrays.get(f"{prefix}valid")) is not None:
+            valid = unpack_bits(mapped_column(bitmap, verifier).values, row_count)
+        return mapped_column(pa.Array.from_buffers(kind, row_count, buffers), verifier, valid)
 
     words = Column(arrays["filter"]) if verifier is None else MappedColumn(arrays["filter"], verifier)
-    others = {field_id: open_column(f"{field_id}.") for field_id in trailer.field_ids}
+    others = {
+        field_id: open_column(f"{field_id}.", BINARY if field_id in trailer.binary_ids else STRING)
+        for field_id in trailer.field_ids
+    }
     return KeyIndex(open_column(""), trailer.has_duplicates, words), others
 
 

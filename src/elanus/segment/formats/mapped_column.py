@@ -25,16 +25,16 @@ _ROWS_PER_BLOCK_MAX: Final = 4
 _OFFSET_BYTES: Final = 8
 
 
-def mapped_column(values: Values, verifier: BlockVerifier | None) -> Column:
+def mapped_column(values: Values, verifier: BlockVerifier | None, valid: Mask | None = None) -> Column:
     """Return the column of `values`, which view the verifier's file (None: it is verified). Raises CorruptedError."""
     if verifier is None:
-        return Column(values)
-    column = MappedColumn(values, verifier)
-    return Column(column.values) if column.nbytes <= EAGER_BYTES_MAX else column
+        return Column(values, valid)
+    column = MappedColumn(values, verifier, valid)
+    return Column(column.values, valid) if column.nbytes <= EAGER_BYTES_MAX else column
 
 
 class MappedColumn(Column):
-    """Numbers, dense vectors or strings, without nulls. Every method raises CorruptedError if it meets damage.
+    """Numbers, dense vectors, strings or JSON. Every method raises CorruptedError if it meets damage.
 
     Row i of `unverified` has `row_bytes` bytes at `start + i * row_bytes`. For strings, these are their `offsets` into
     the text at `text_start`, which ends at `stop`.
@@ -49,7 +49,7 @@ class MappedColumn(Column):
     stop: int
     valid: Mask | None = None
 
-    def __init__(self, values: Values, verifier: BlockVerifier) -> None:
+    def __init__(self, values: Values, verifier: BlockVerifier, valid: Mask | None = None) -> None:
         if isinstance(values, np.ndarray):
             start, offsets, row_bytes = verifier.offset_of(values), None, values.nbytes // len(values)
             text_start = stop = start + values.nbytes
@@ -59,7 +59,8 @@ class MappedColumn(Column):
             start, text_start = verifier.offset_of(offsets), verifier.offset_of(np.frombuffer(text, np.uint8))
             stop = text_start + text.size
         self.__dict__.update(  # Column is frozen
-            unverified=Column(values),
+            unverified=Column(values, valid),
+            valid=valid,
             verifier=verifier,
             offsets=offsets,
             row_bytes=row_bytes,
@@ -99,7 +100,9 @@ class MappedColumn(Column):
 
     def verify_rows(self, rows: Rows) -> None:
         """Verify these rows."""
-        if len(rows) <= _FEW_ROWS:
+        if self.verifier.is_verified(self.start, self.stop):
+            _ = self.values
+        elif len(rows) <= _FEW_ROWS:
             for row in rows.tolist():
                 self.verify_span(row % len(self), row % len(self) + 1)
         elif len(rows) * BLOCK_BYTES >= _ROWS_PER_BLOCK_MAX * self.nbytes:

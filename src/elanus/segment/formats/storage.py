@@ -16,7 +16,7 @@ from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.model.segment import FileRef, Manifest, SegmentEntry, TextFile
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef, Manifest, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import DataType
 from elanus.objects import paths
@@ -38,6 +38,7 @@ from elanus.segment.formats.files import (
     ScalarFile,
     SegmentData,
     choose_included,
+    choose_row_addressed,
     encode_segment,
     encode_texts,
     open_texts,
@@ -68,6 +69,8 @@ class SegmentDestination:
     partition_id: int
     deletes_through: Position
     token: str
+    format_max: int = 1
+    """The newest format that every reader knows; see `ClusterProtocol.segment_format`."""
 
 
 async def write_segment(
@@ -79,17 +82,18 @@ async def write_segment(
     )
     data, schema = _without_virtual(data, schema)
     data, texts = await _write_text_files(runtime, objects, data, schema, directory)
-    files = await runtime.compute.run_background(encode_segment, data, schema)
+    row_addressed = choose_row_addressed(data, schema) if destination.format_max >= ROW_ADDRESSED_FORMAT else {}
+    files = await runtime.compute.run_background(encode_segment, data, schema, row_addressed)
     ranges, regions = await runtime.compute.run_background(
         lambda: (value_ranges(data.batch, schema), vector_regions(data.batch, schema))
     )
     keys, key = data.batch.columns[schema.primary.field_id], paths.scalars(directory)
-    if keys.nbytes < STORED_BYTES_MIN:
+    if keys.nbytes < STORED_BYTES_MIN and not row_addressed:
         scalars = await write_mappable(runtime, objects, key, memoryview(files.scalars))
     else:
         indexed = await runtime.compute.run_background(
             lambda: add_key_index(
-                memoryview(files.scalars), keys.values, choose_included(data, schema.primary.field_id)
+                memoryview(files.scalars), keys.values, choose_included(data, schema.primary.field_id) | row_addressed
             )
         )
         scalars = await write_with_block_checksums(runtime, objects, key, indexed)
@@ -108,6 +112,7 @@ async def write_segment(
         timestamp_min=int(data.timestamps.min()),
         timestamp_max=int(data.timestamps.max()),
         scalars=scalars,
+        format_version=ROW_ADDRESSED_FORMAT if row_addressed else 1,
         vectors=vectors,
         scalar_bytes=scalar_bytes(data, schema),
         unfilled=tuple(field.field_id for field in schema.fields if _is_unfilled(data, field)),

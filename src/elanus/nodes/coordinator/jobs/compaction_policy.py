@@ -24,6 +24,7 @@ import msgspec
 
 from elanus.base.limits import MIB
 from elanus.index.registry import is_readable, plugin_fault, resolve
+from elanus.index.scalars.default_indexes import is_default_index, is_worth_indexing
 from elanus.meta.manifests import EditRefusal
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema
@@ -288,6 +289,8 @@ def needs_index(
     """Return whether the segment needs a file for this index and has no readable one."""
     field = schema.field_by_id(definition.field_id)
     if field is None or entry.deleted_total >= entry.row_count:
+        return False
+    if is_default_index(definition.index_id) and not is_worth_indexing(entry, field):
         return False
     if entry.row_count < rows_min and entry.text_bytes(field.field_id) < INDEXED_TEXT_BYTES_MIN:
         return False

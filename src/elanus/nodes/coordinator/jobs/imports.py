@@ -35,6 +35,7 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job
 from elanus.base.runtime.tasks import create_detached_future, gather_all, settle_by
 from elanus.index.errors import IndexBuildError
+from elanus.index.scalars.default_indexes import is_default_index
 from elanus.meta.catalog import StoredRecord, create, elected, fetch, fetch_all, remove, replace, run
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import IMPORTS, Collection, CollectionState, ImportJob, import_key
@@ -392,6 +393,7 @@ class ImportJobRunner:
                     options=job.options,
                     policy=job.policy,
                     segment_bytes_max=self._limits.segment_bytes_max,
+                    format_max=self._context.protocol.segment_format,
                     first_id=ids.first,
                     end_id=ids.end,
                     token=token,
@@ -431,6 +433,7 @@ class ImportJobRunner:
         async def begin(node: Data, token: str) -> tuple[SegmentEntry, ...]:
             return await node.compact(
                 CompactTask(
+                    format_max=self._context.protocol.segment_format,
                     collection_id=job.collection_id,
                     manifest=inputs,
                     inputs=tuple(entry.segment_id for entry in inputs.segments),
@@ -453,7 +456,8 @@ class ImportJobRunner:
     def _missing_indexes(
         self, collection: Collection, entries: Sequence[SegmentEntry]
     ) -> list[tuple[SegmentEntry, IndexDefinition]]:
-        return plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
+        awaited = [index for index in collection.built_indexes if not is_default_index(index.index_id)]
+        return plan_builds(entries, awaited, collection.schema, self._limits.index_rows_min)
 
     async def _index(self, job: ImportJob) -> None:
         """Build the missing indexes. Builds that fail or lack memory are left to the background scheduler."""

@@ -11,6 +11,7 @@ from typing import Final
 from elanus.base.errors import ElanusError, TooLargeError, check
 from elanus.base.lru import LruCache
 from elanus.index.errors import IndexBuildError
+from elanus.index.scalars.default_indexes import is_default_index
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
 from elanus.model.index import IndexDefinition
@@ -95,6 +96,8 @@ class IndexBuilds:
     def _may_wait(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
         age_s = (self._runtime.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
         lasts_s = build_s(entry, _field(collection, definition))
+        if is_default_index(definition.index_id):  # No user waits for it, so it need not precede the vector indexes.
+            lasts_s = max(build_s(entry, field) for field in collection.schema.fields)
         return self._tasks.compacts(collection) and should_delay_build(
             entry, self._tasks.merged_bytes_max, age_s, lasts_s
         )
@@ -116,6 +119,9 @@ class IndexBuilds:
         try:
             file = await self.build(planned, vchannel, entry, definition, find)
         except TooLargeError as error:
+            if is_default_index(definition.index_id):  # It is not worth a split.
+                self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
+                return
             self._events.warning("segment.divided", shard=vchannel, segment=entry.segment_id, reason=error.message)
             split(planned, vchannel, entry)
             return

@@ -15,6 +15,7 @@ import msgspec
 
 from elanus.base.errors import ElanusError, TooLargeError
 from elanus.base.limits import MIB
+from elanus.index.scalars.default_indexes import list_requested_indexes
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
 from elanus.model.errors import BadParameterError
@@ -106,9 +107,15 @@ class Merges:
         )
 
     def start_due(
-        self, collection: Collection, manifest: Manifest, policy: CompactionPolicy, is_idle: bool
+        self,
+        collection: Collection,
+        manifest: Manifest,
+        policy: CompactionPolicy,
+        is_idle: bool,
+        *,
+        is_ingesting: bool = False,
     ) -> MergePlan:
-        """Start the merges that can run now."""
+        """Start the merges that can run now. `is_idle` refers to the manifest, and `is_ingesting` to growing rows."""
         merging = self._running_inputs(collection.collection_id)
         replaced = {segment_id for segment_ids in merging for segment_id in segment_ids}
         for merge in self.manual.waiting(collection.collection_id, manifest):
@@ -122,7 +129,8 @@ class Merges:
         free = without_segments(manifest, replaced | building)
         few = msgspec.structs.replace(policy, merge_count_min=2)
         compacts = self._tasks.compacts(collection)
-        plans = plan_compactions(free, few if is_idle else policy) if compacts else []
+        eventual = policy if is_ingesting else few
+        plans = plan_compactions(free, eventual if is_idle else policy) if compacts else []
         unplanned = without_segments(free, {entry.segment_id for inputs in plans for entry in inputs})
         for inputs in plans + self._plan_erasure(collection, unplanned, policy):
             bytes_max, clustered_by = bytes_allowed(inputs[0], self._tasks.merged_bytes_max), inputs[0].clustered_by
@@ -135,7 +143,7 @@ class Merges:
         if not compacts:
             return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
         waits = bool(plan_compactions(without_segments(free, replaced), few))
-        replaced |= merged_soon(manifest, merging, few)
+        replaced |= merged_soon(manifest, merging, eventual)
         return MergePlan(replaced, without_segments(free, replaced), waits)
 
     def erasure_policy(self, collection: Collection) -> ErasurePolicy:
@@ -214,6 +222,7 @@ class Merges:
             token=token,
             clustered_by=merge.clustered_by,
             cells=merge.cells,
+            format_max=self._tasks.context.protocol.segment_format,
         )
         return _MergeResult(merge.inputs, await node.compact(task), task.purge_before, purge_ms)
 
@@ -231,7 +240,7 @@ class Merges:
         needed = self._builds.missing_indexes(
             collection, [entry for entry in merged.outputs if entry.segment_id not in passing]
         )
-        if not any(entry.indexes for entry in merged.inputs):
+        if not any(map(list_requested_indexes, merged.inputs)):
             waiting = await self._builds.delayed_builds(collection, vchannel, needed)
             needed = [one for one in needed if one not in waiting]
 

@@ -5,7 +5,8 @@ work that can start becomes a separate task, which waits for a data node and is 
 delays only an automatic merge that would replace its segment. When a task ends, its collection is checked again.
 
 A timer also checks a collection when deleted or expired rows can be purged. Small merges wait until a shard has been
-idle for `IDLE_S`, as do builds on the segments that they would replace.
+idle for `IDLE_S`, as do builds on the segments that they would replace. A shard that still receives rows is not idle:
+its segments are indexed as they are, and merged once there are enough of them.
 """
 
 from __future__ import annotations
@@ -58,6 +59,8 @@ from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
 IDLE_S: Final = 1.0
+WRITE_PAUSE_MS_MAX: Final = 3000
+"""Ingestion that waits for an embedding service pauses for up to this long."""
 TIMER_S_MIN: Final = 0.1
 UPGRADE_CHECK_S: Final = 60.0
 """How often a shard with delete files checks whether the cluster may write deletion vectors."""
@@ -212,6 +215,7 @@ class BackgroundScheduler:
 
     async def _check_shard(self, collection: Collection, vchannel: str, is_idle: bool) -> bool:
         """Start the work that can run on a shard now. Return whether to check again even without a change."""
+        is_ingesting = is_idle and await self._is_ingesting(vchannel)
         state = await self._tasks.placement.shard_as_seen(vchannel)
         if state is None or self._resolver.is_resolving(collection.collection_id, vchannel):
             return False
@@ -222,7 +226,9 @@ class BackgroundScheduler:
         changed = self._settled.unsettled(collection, manifest)
         policy = self.merges.policy(collection, manifest)
         self._await_erasure(collection, changed)  # first, so that no segment becomes due unnoticed in between
-        replaced, idle, merges_wait = self.merges.start_due(collection, changed, policy, is_idle)
+        replaced, idle, merges_wait = self.merges.start_due(
+            collection, changed, policy, is_idle, is_ingesting=is_ingesting
+        )
         self._await_reclaimable(collection, idle, policy)
         if self._tasks.resolves_deletes:
             self._check_in(collection.collection_id, self._resolver.start_due(collection, manifest))
@@ -233,6 +239,19 @@ class BackgroundScheduler:
         if not (is_busy or merges_wait or builds_wait):
             self._settled.remember(collection, manifest)
         return merges_wait or builds_wait
+
+    async def _is_ingesting(self, vchannel: str) -> bool:
+        """Return whether the shard has several segments, and growing rows that have just been written to."""
+        state = await self._tasks.placement.shard_as_seen(vchannel)
+        if state is None or len(state.manifest.segments) < 2:
+            return False
+        try:
+            status = await self._tasks.placement.owner_status(vchannel)
+        except ElanusError:
+            return False  # The channel has no owner, so it receives no writes.
+        pause_ms = self._runtime.clock.now_ms() - physical_ms(status.last_timestamp)
+        # Timestamps can be far ahead of a clock that was set back.
+        return bool(status.row_counts) and abs(pause_ms) < WRITE_PAUSE_MS_MAX
 
     async def _merge_delete_files(self, collection: Collection, manifest: Manifest) -> None:
         """Keep the delete files few until they can be resolved."""

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from elanus.index.scalars.default_indexes import is_default_index, list_requested_indexes
 from elanus.meta.records import Collection
 from elanus.model.channel import pchannel_of
 from elanus.model.segment import Manifest, SegmentEntry
@@ -82,7 +83,7 @@ class CollectionStatus:
             (entry.segment_id, index.index_id)
             for entry in entries
             for index in record.built_indexes
-            if needs_index(record, entry, index)
+            if not is_default_index(index.index_id) and needs_index(record, entry, index)
         )
         waiting = {segment_id for segment_id, _ in lacking}
         return SealedSums(
@@ -189,12 +190,12 @@ class CollectionStatus:
                     id=str(entry.segment_id),
                     shard=vchannel,
                     partition=names[entry.partition_id],
-                    state="indexed" if entry.indexes and entry.segment_id not in waiting else "sealed",
+                    state="indexed" if list_requested_indexes(entry) and entry.segment_id not in waiting else "sealed",
                     rows=entry.row_count,
                     deleted_rows=self._deleted(entry),
                     data_bytes=entry.size_bytes,
                     index_bytes=_index_bytes(entry),
-                    indexes=tuple(one.resolved_type for one in entry.indexes),
+                    indexes=tuple(one.resolved_type for one in list_requested_indexes(entry)),
                     nodes=tuple(locations.get(entry.segment_id, ())),
                 )
         for vchannel in self._record.vchannels:

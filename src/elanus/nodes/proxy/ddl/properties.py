@@ -12,6 +12,7 @@ from elanus.model.history import check_history
 from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
 from elanus.model.properties import (
     AUTO_COMPACTION_PROPERTY,
+    DEFAULT_INDEXES_PROPERTY,
     DELETION_PROTECTION_PROPERTY,
     LARGE_TOP_K,
     QUERY_MODE_PROPERTY,
@@ -40,6 +41,7 @@ _BOOLEAN_KEYS: Final = (
     "partitionkey.isolation",
     *ROW_SECURITY_PROPERTIES,
     AUTO_COMPACTION_PROPERTY,
+    DEFAULT_INDEXES_PROPERTY,
     DELETION_PROTECTION_PROPERTY,
     DYNAMIC_FIELD_PROPERTY,
     SKIP_FUNCTION_CHECK_PROPERTY,

@@ -1,0 +1,105 @@
+"""A whole server with documents: row-addressed columns, default indexes, and merges during steady ingestion."""
+
+from __future__ import annotations
+
+import random
+from unittest.mock import patch
+
+import msgspec
+import pytest
+
+from elanus.expr.execution import json_shredding
+from elanus.index.scalars import default_indexes
+from elanus.meta.records import encode
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.segment import Manifest
+from elanus.model.types import DataType
+from elanus.nodes.cluster.protocol_version import ROW_ADDRESSED_COLUMNS
+from elanus.testing.harness.standalone import Options, World
+from tests.expr.mixed_documents import draw_case, draw_documents
+from tests.nodes.node_calls import FIELDS, Client, row, rows, run
+
+pytestmark = pytest.mark.slow
+
+ROWS = 1100
+TEXT = FieldSchema(0, "text", DataType.VARCHAR, nullable=True, type_params={"max_length": "2000"})
+META = FieldSchema(0, "meta", DataType.JSON, nullable=True)
+DOCUMENTS = draw_documents(random.Random(1), ROWS)
+TEXTS = [f"é{key}." * (key % 200) if key % 7 else None for key in range(ROWS)]
+
+
+async def fill(world: World) -> Client:
+    client = Client(world, fields=(*FIELDS, TEXT, META))
+    await client.create()
+    await client.insert([row(key, text=TEXTS[key], meta=DOCUMENTS[key]) for key in range(ROWS)])
+    await client.flush()
+    await world.settle()
+    return client
+
+
+async def read_manifest(world: World) -> Manifest:
+    description = await world.proxy.describe_collection(CollectionRequest(collection="c"))
+    head = await world.process.leader.context.manifests.read(description.virtual_channels[0])
+    assert head is not None
+    return head.manifest
+
+
+async def check_reads(client: Client, seed: int) -> None:
+    rng = random.Random(seed)
+    for case in (draw_case(rng) for _ in range(6)):
+        expected = [(key, TEXTS[key]) for key, passes in enumerate(case.expected(DOCUMENTS)) if passes]
+        assert [(hit["id"], hit["text"]) for hit in await client.rows(case.text, ("id", "text"))] == expected
+    assert await client.ids('text like "%.é12.%"') == [12]
+
+
+def test_format_4_waits_for_the_protocol_and_comes_with_a_compaction() -> None:
+    async def scenario(world: World) -> None:
+        protocol = world.process.leader.context.protocol
+        protocol.active = ROW_ADDRESSED_COLUMNS - 1
+        client = await fill(world)
+        for expected in (1, 1, 4, 4):
+            manifest = await read_manifest(world)
+            assert msgspec.msgpack.decode(encode(manifest))[0] == manifest.segment_format == expected
+            await check_reads(client, manifest.version)
+            await client.compact()
+            protocol.active = ROW_ADDRESSED_COLUMNS
+
+    run(scenario, Options(codec=True))
+
+
+def test_default_indexes_spare_the_parsing_until_they_are_turned_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(default_indexes, "ROWS_MIN", ROWS)
+
+    async def scenario(world: World) -> None:
+        client = await fill(world)
+        for is_enabled in (True, False):
+            await world.restart()
+            (entry,) = (await read_manifest(world)).segments
+            assert entry.format_version == 4 and len(entry.indexes) == 2 * is_enabled  # `name` and `meta`
+            with patch.object(json_shredding, "decoded_values", wraps=json_shredding.decoded_values) as decode:
+                assert await client.count('meta["a"] == "1"')
+            assert decode.called != is_enabled
+            await check_reads(client, 1)
+            properties = {"default_indexes.enabled": "false"}
+            await world.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties=properties))
+            await world.settle()
+
+    run(scenario)
+
+
+def test_a_shard_that_receives_rows_is_indexed_but_not_idle() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT")
+        for start in (0, ROWS):
+            await client.insert(rows(range(start, start + ROWS)))
+            await client.flush()
+        for key in range(-10, 0):
+            await client.insert(rows([key]))
+            await world.sleep(2)
+        assert [len(entry.indexes) for entry in (await read_manifest(world)).segments] == [1, 1]
+        await world.sleep(10)
+        assert len((await read_manifest(world)).segments) == 1
+
+    run(scenario)

@@ -224,7 +224,7 @@ def start_azurite(directory: Path) -> Service:
         pytest.skip("needs azurite: npm install --prefix .services azurite")
     port = free_port()
     flags = ["--blobHost", "127.0.0.1", "--blobPort", str(port), "--location", str(directory), "--skipApiVersionCheck"]
-    service = Service([node, str(program), *flags], port, directory / "azurite.log")
+    service = Service([node, str(program), *flags, "--disableTelemetry"], port, directory / "azurite.log")
     service.wait_ready()
     make_container(port)
     return service

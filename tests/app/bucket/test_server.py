@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
+import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -13,7 +15,10 @@ import obstore
 import pytest
 from pymilvus import MilvusClient, MilvusException
 
+from elanus.app.config.object_store_urls import open_objects
 from elanus.app.server.serve import EXIT_REPLACED
+from elanus.base.runtime.system import real_runtime
+from elanus.objects import paths, remote
 from tests.support import services
 from tests.support.servers import LocalServer, StartRefusedError, cluster, elanus
 
@@ -114,6 +119,21 @@ def test_killed_server_is_replaced_on_an_empty_disk(serve: Serve, url: str) -> N
         assert client.search("docs", [[7.0, 1.0]], limit=1)[0][0]["id"] == 7
     assert read_keys(second.uri) >= set(acknowledged)
     assert url in second.announcement and second.stop() == 0
+
+
+@pytest.mark.parametrize("url", ["s3", "az"], indirect=True)
+def test_real_stores_accept_concurrent_parts(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = os.urandom(remote.CONCURRENT_PARTS_FROM_BYTES + 5)
+    key = paths.scalars(paths.segment_directory(1, "shard", 2, "token"))
+
+    async def upload() -> bytes:
+        with closing(real_runtime(lambda *_: None)) as runtime:
+            bucket = await open_objects(runtime, url, os.environ)
+            monkeypatch.setattr(bucket, "_with_fallback", lambda *_, **__: pytest.fail("it was sent in one piece"))
+            await bucket.put(key, [data[:9], data[9:]])
+            return await bucket.get(key)
+
+    assert asyncio.run(upload()) == data
 
 
 def test_second_server_takes_over(serve: Serve) -> None:

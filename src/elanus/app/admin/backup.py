@@ -34,6 +34,8 @@ from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import ObjectStore, list_sizes, stat_sizes
 from elanus.objects.transfers import TransferWindow
 
+REQUESTED_BYTES_MAX: Final = 128 * MIB
+"""Limit on the ranges that the server reads for one backup at a time."""
 HELD_BYTES_MAX: Final = GIB
 HELD_MEMORY_SHARE: Final = 0.25
 """Limits on the files that are in memory together, so that one is stored while the next is downloaded."""
@@ -220,7 +222,7 @@ class _Download:
         self._runtime = runtime
         self._server = server
         self._backup_point_id = moment_id
-        self._ranges = TransferWindow()
+        self._ranges = TransferWindow(bytes_max=REQUESTED_BYTES_MAX)
         self._copied_bytes = 0
 
     async def fetch(self, file: FileRef) -> list[bytes]:

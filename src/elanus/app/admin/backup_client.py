@@ -40,7 +40,7 @@ from elanus.wire.serving.backup_http import PREFIX, REFUSED
 T = TypeVar("T")
 
 RETRY_DEADLINE_S: Final = 60.0
-CALLS_AT_ONCE: Final = 16
+CALLS_AT_ONCE: Final = 32
 PAUSE_S: Final = 0.2
 PAUSE_S_MAX: Final = 2.0
 IDLE_S_MAX: Final = 900.0

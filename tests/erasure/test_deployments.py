@@ -3,9 +3,10 @@
 import io
 import json
 import os
+import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, nullcontext, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,9 @@ import elanus
 from elanus.app.cli import main
 from elanus.app.embedded_endpoint import runtime_directory
 from elanus.nodes.coordinator.jobs.compaction_policy import INDEX_ROWS_MIN
-from tests.erasure.markers import MARKED_NUMBERS, MARKER, holds_marker
+from tests.access.served import ADA, call, post, serve_books
+from tests.app import test_stored
+from tests.erasure.markers import MARKED_NUMBERS, MARKER, decode_file, holds_marker
 from tests.support import servers, services
 
 WAIT_S_MAX = 150.0
@@ -138,9 +141,10 @@ def test_standalone_with_a_read_worker(tmp_path: Path, dense: tuple[str, ...], o
 @pytest.mark.extended
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("on_request", [True, False])
-def test_cluster_on_a_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, on_request: bool) -> None:
+@pytest.mark.parametrize("is_cluster", [True, False])
+def test_on_a_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_cluster: bool, on_request: bool) -> None:
     def files() -> Iterator[tuple[str, bytes]]:
-        yield from files_in(tmp_path / "cluster")
+        yield from files_in(tmp_path / "local")
         for entry in obstore.list(bucket).collect():
             with suppress(FileNotFoundError):
                 yield entry["path"], bytes(obstore.get(bucket, entry["path"]).bytes())
@@ -151,8 +155,14 @@ def test_cluster_on_a_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, on
         for name, value in services.s3_environment(minio.port).items():
             monkeypatch.setenv(name, value)
         bucket = S3Store(services.BUCKET, client_options={"allow_http": True})
-        flags = ("--store", f"s3://{services.BUCKET}/store", "--processes", "1", *(() if on_request else SHORT))
-        with servers.cluster(tmp_path / "cluster", *flags) as address:
+        url, flags = f"s3://{services.BUCKET}/store", ("--processes", "1", *(() if on_request else SHORT))
+        with ExitStack() as stack:
+            if is_cluster:
+                address = stack.enter_context(servers.cluster(tmp_path / "local", "--store", url, *flags))
+            else:
+                server = servers.LocalServer(tmp_path, "--data", url, "--cache", str(tmp_path / "local"), *flags)
+                stack.callback(server.kill)
+                address = server.wait_ready().address
             check_server(f"http://{address}", files, on_request)
     finally:
         minio.kill()
@@ -206,5 +216,31 @@ def test_the_command_erases_only_after_a_confirmation(tmp_path: Path, monkeypatc
             with nullcontext() if erases else pytest.raises(SystemExit, match="2"):
                 main(["erase", "people", "--from", server.uri])
             assert any(holds_marker(content) for _, content in files_in(tmp_path)) != erases
+    finally:
+        server.kill()
+
+
+@pytest.mark.extended
+def test_a_reader_cannot_erase(tmp_path: Path) -> None:
+    with serve_books(tmp_path) as server:
+        for _ in ("existing", "dropped"):
+            for route in ("/elanus/erase", "/elanus/erase/describe"):
+                assert "permission deny" in post(server, route, ADA, collectionName="books")["message"]
+                assert call(server, route, collectionName="books")["stage"]
+            call(server, "collections/drop", collectionName="books")
+
+
+@pytest.mark.extended
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("example", ["1", "2", "3", "backup-3"])
+def test_rows_that_an_earlier_release_deleted_are_erased(tmp_path: Path, example: str) -> None:
+    def stored_keys() -> set[int]:
+        parts = (part for _, content in files_in(tmp_path / "store") for part in decode_file(content))
+        return {int(key) for part in parts for key in re.findall(rb'"free (\d+)"', part)}
+
+    server = test_stored.start(tmp_path, example)
+    try:
+        assert servers.elanus("erase", "all", "--from", server.uri, "--yes").returncode == 0
+        assert stored_keys() == set(range(90)) - test_stored.DELETED
     finally:
         server.kill()

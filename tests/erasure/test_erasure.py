@@ -351,6 +351,30 @@ def test_a_dropped_collection_leaves_only_what_its_snapshot_holds(has_snapshot: 
     play(scenario, Options(**({} if on_request else SHORT)))
 
 
+@pytest.mark.parametrize("compacts", [False, True])
+@pytest.mark.parametrize("outcome", ["undone", "deadline", "request"])
+def test_rows_that_a_new_ttl_expires_have_their_whole_retention_period(outcome: str, compacts: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=FIELDS)
+        await client.create(properties={"history.seconds": "100"})
+        await client.insert([MARKED])
+        await client.flush()
+        await world.sleep(300)
+        before = f"@{format_time(world.process.runtime.clock.now_ms() - 1000)}"
+        await set_property(client, "collection.ttl.seconds", 1)
+        await client.compact()
+        await world.sleep(90)
+        if outcome == "undone":
+            await world.proxy.restore_snapshot(RestoreSnapshotRequest(collection="c", name=before, new_name="back"))
+            await world.sleep(5)
+            assert await Client(world, "back", FIELDS).ids() == [MARKER]
+        else:
+            await (erase(client) if outcome == "request" else world.sleep(10 + DEADLINE_S))
+            assert await marked_files(world) == []
+
+    play(scenario, Options(compacts=compacts, **SHORT))
+
+
 def test_requests_without_a_collection_or_an_erasure_are_refused() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -48,3 +48,11 @@ def ttl_ms(properties: Mapping[str, str]) -> int:
 def expire_before(ttl_ms: int, now_ms: int) -> int:
     """Return the timestamp below which rows have expired, or 0 if there is no TTL."""
     return compose(max(now_ms - ttl_ms, 0)) if ttl_ms else 0
+
+
+def longest_ttl(versions: Sequence[Mapping[str, str]]) -> Mapping[str, str]:
+    """Return properties that expire only rows that all these versions of a collection's properties expire."""
+    if all(map(ttl_ms, versions)):
+        return max(versions, key=ttl_ms)
+    field_names = {properties.get(TTL_FIELD_PROPERTY, "") for properties in versions}
+    return {TTL_FIELD_PROPERTY: field_names.pop()} if len(field_names) == 1 else {}

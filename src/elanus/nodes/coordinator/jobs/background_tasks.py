@@ -6,7 +6,7 @@ the shard is checked again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Final
@@ -17,11 +17,12 @@ from elanus.base.errors import ElanusError
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.meta.catalog import elected
 from elanus.meta.manifests import CommitResult, EditRefusal, ShardEdit
-from elanus.meta.records import Collection, CollectionState
+from elanus.meta.records import Collection, CollectionState, PastDefinition
 from elanus.model.erasure import DEADLINE_S
 from elanus.model.properties import AUTO_COMPACTION_PROPERTY, is_enabled
 from elanus.model.segment import Manifest
 from elanus.model.timestamp import compose
+from elanus.model.ttl import longest_ttl
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -176,6 +177,16 @@ class BackgroundTasks:
         """Return the timestamp through which deleted rows may be purged."""
         erased = 0 if collection.erasure is None else collection.erasure.timestamp
         return max(erased, compose(self.purge_ms(collection)))
+
+    def recent_definitions(self, collection: Collection) -> list[PastDefinition]:
+        """Return the definitions that were replaced within the retention period, oldest first."""
+        purge_before = self.purge_before(collection)
+        return [past for past in collection.past_definitions if past.replaced_at > purge_before]
+
+    def purge_ttl(self, collection: Collection) -> Mapping[str, str]:
+        """Return the TTL properties to purge by. Rows that a shorter TTL has expired died only when it was set."""
+        recent = (past.properties for past in self.recent_definitions(collection))
+        return longest_ttl([collection.properties, *recent])
 
     def retention_ms(self, collection: Collection) -> int:
         """Return how long the collection's dead rows stay readable at earlier timestamps."""

@@ -8,7 +8,7 @@ four rewrites per deadline. A requested erasure makes its segments due at once.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -30,6 +30,8 @@ class ErasurePolicy(msgspec.Struct, frozen=True):
     collection: Collection
     purge_ms: int
     deadline_s: float
+    ttl: Mapping[str, str]
+    """See `BackgroundTasks.purge_ttl`."""
 
     def due_in_s(self, entry: SegmentEntry) -> float:
         """Return the least time until the segment must be rewritten; infinite if none of its rows is going to die."""
@@ -66,10 +68,9 @@ class ErasurePolicy(msgspec.Struct, frozen=True):
 
     def _expired_ms(self, entry: SegmentEntry) -> float:
         """Return the time by which the segment's first row has expired, or infinity."""
-        properties = self.collection.properties
-        if lifetime_ms := ttl_ms(properties):
+        if lifetime_ms := ttl_ms(self.ttl):
             return physical_ms(entry.timestamp_min) + lifetime_ms + 1
-        expiry = expiry_of_rows(properties, self.collection.schema, 0)
+        expiry = expiry_of_rows(self.ttl, self.collection.schema, 0)
         times_us = None if expiry is None else entry.ranges.get(expiry.field_id)
         if times_us is None or not isinstance(times_us.lowest, int):
             return math.inf

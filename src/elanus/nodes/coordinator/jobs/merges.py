@@ -93,13 +93,14 @@ class Merges:
 
     def policy(self, collection: Collection, manifest: Manifest) -> CompactionPolicy:
         limits, purge_ms = self._limits, self._tasks.purge_ms(collection)
+        ttl = self._tasks.purge_ttl(collection)
         return CompactionPolicy(
             self._tasks.merged_bytes_max,
             limits.merge_count_min,
             limits.deleted_ratio_min,
-            expire_before(ttl_ms(collection.properties), purge_ms),
+            expire_before(ttl_ms(ttl), purge_ms),
             tuple(field.field_id for field in collection.schema.fields if field.is_function_output),
-            expiry_of_rows(collection.properties, collection.schema, purge_ms),
+            expiry_of_rows(ttl, collection.schema, purge_ms),
             compose(purge_ms),
             LiveDefinitions(collection.schema, collection.built_indexes),
             shard_reclaimable_from(manifest, limits.deleted_ratio_min),
@@ -147,7 +148,12 @@ class Merges:
         return MergePlan(replaced, without_segments(free, replaced), waits)
 
     def erasure_policy(self, collection: Collection) -> ErasurePolicy:
-        return ErasurePolicy(collection, self._tasks.purge_ms(collection), self._limits.erasure_deadline_s)
+        return ErasurePolicy(
+            collection,
+            self._tasks.purge_ms(collection),
+            self._limits.erasure_deadline_s,
+            self._tasks.purge_ttl(collection),
+        )
 
     def _plan_erasure(
         self, collection: Collection, manifest: Manifest, policy: CompactionPolicy
@@ -209,6 +215,7 @@ class Merges:
         self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
     ) -> _MergeResult:
         purge_ms = self._tasks.purge_ms(collection)
+        ttl = self._tasks.purge_ttl(collection)
         ids = await self._ids.allocate(merge.output_count(merge.inputs))
         task = CompactTask(
             collection_id=collection.collection_id,
@@ -217,8 +224,8 @@ class Merges:
             output_ids=tuple(range(ids.first, ids.end)),
             schema=collection.schema,
             purge_before=self._tasks.purge_before(collection),
-            expire_before=expire_before(ttl_ms(collection.properties), purge_ms),
-            expiry=expiry_of_rows(collection.properties, collection.schema, purge_ms),
+            expire_before=expire_before(ttl_ms(ttl), purge_ms),
+            expiry=expiry_of_rows(ttl, collection.schema, purge_ms),
             token=token,
             clustered_by=merge.clustered_by,
             cells=merge.cells,

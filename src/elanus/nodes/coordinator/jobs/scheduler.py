@@ -274,9 +274,12 @@ class BackgroundScheduler:
         segments = manifest.segments
         deleted = (reclaimable_from(one, manifest, policy) for one in segments)
         times_ms: list[float] = [physical_ms(int(one)) for one in deleted if math.isfinite(one)]
-        if lifetime_ms := ttl_ms(collection.properties):
+        # When a definition leaves the retention period, a shorter TTL may take effect.
+        times_ms += (physical_ms(past.replaced_at) for past in self._tasks.recent_definitions(collection))
+        ttl = self._tasks.purge_ttl(collection)
+        if lifetime_ms := ttl_ms(ttl):
             times_ms += (physical_ms(expiry_of(one)) + lifetime_ms for one in segments)
-        elif (expiry := expiry_of_rows(collection.properties, collection.schema, 0)) is not None:
+        elif (expiry := expiry_of_rows(ttl, collection.schema, 0)) is not None:
             times_ms += (row_expiry_of(one, expiry.field_id) / 1000 for one in segments)
         wait_s = (min(times_ms, default=math.inf) - self._tasks.purge_ms(collection)) / 1000 + 1
         self._check_in(collection.collection_id, max(1.0, wait_s))

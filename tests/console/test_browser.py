@@ -376,6 +376,8 @@ def test_rows_are_inserted_and_deleted_and_requests_are_sent(uri: str, open_tab:
     tab.button("Delete selected").click()
     confirm(tab, "Delete 3 rows", "of 2 rows")
     assert keys_shown(tab) == ["1", "9"]
+    confirm(tab, "Undo", "of 5 rows")
+    assert keys_shown(tab) == ["0", "1", "2", "3", "9"]
 
     for text, (marked, words) in {
         'title == "a=b" and year = 3': ("=", "“=” is not expected here. Write equality as"),

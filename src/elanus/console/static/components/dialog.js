@@ -30,7 +30,7 @@ export function openDialog(title, kind, ...children) {
  * @property {string} title
  * @property {Child[]} content
  * @property {string} submit The label of the button.
- * @property {() => Promise<string>} action Returns the message of success. Its error is shown in the dialog.
+ * @property {() => Promise<string>} action Returns the message of success, if any. Its error is shown in the dialog.
  * @property {() => void} [after] Runs after success; by default the view is rendered again.
  * @property {string} [kind]
  * @property {boolean} [isDestructive]
@@ -44,7 +44,7 @@ export function openForm({ title, content, submit, action, after = refresh, kind
     try {
       const message = await action();
       dialog.close();
-      toast(message);
+      if (message) toast(message);
       after();
     } catch (error) {
       fill(problem, notice("bad", messageOf(error)));

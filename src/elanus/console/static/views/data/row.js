@@ -7,11 +7,12 @@ import { deferred } from "../../components/blocks.js";
 import { button, copyButton } from "../../components/controls.js";
 import { confirmDestroy, openDialog } from "../../components/dialog.js";
 import { icon } from "../../components/icons.js";
+import { reportFailure, toast } from "../../components/toast.js";
 import { fullValue, plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { counted } from "../../lib/format.js";
-import { collectionHref } from "../../lib/router.js";
+import { collectionHref, refresh } from "../../lib/router.js";
 import { fetchRow, fieldsIn, isVector, typeLabel, valueIn } from "../../lib/schema.js";
 import { openRowEditor } from "./row_editor.js";
 
@@ -27,19 +28,38 @@ export function rowButton(key, onclick, label = plainText(key)) {
 }
 
 /**
- * Ask for confirmation, and delete these rows.
+ * Ask for confirmation, delete these rows, and offer to undo that.
  * @param {Collection} collection
  * @param {Key[]} keys
  * @param {() => void} after
  */
-export function confirmDeleteRows({ target, key }, keys, after) {
+export async function confirmDeleteRows({ target, key }, keys, after) {
   const rows = keys.length > 1 ? counted(keys.length, "row") : "row";
   const body = { ...target, filter: `${key.name} in {keys}`, exprParams: { keys } };
+  /** @returns {Promise<string>} The server's time, or nothing if it would refuse this user an undelete. */
+  const undoTime = () =>
+    call("elanus/undelete", { ...body, asOf: "0s", dryRun: true }).then(
+      ({ asOf }) => asOf,
+      () => "",
+    );
+  /** @param {string} asOf */
+  const undo = async (asOf) => {
+    const { written } = await call("elanus/undelete", { ...body, asOf });
+    toast(`Brought back ${counted(written, "row")}`);
+    refresh();
+  };
+  const outlook = (await undoTime()) ? "You can undo it right afterwards." : "It cannot be undone here.";
   confirmDestroy({
     title: `Delete ${keys.length > 1 ? rows : "this row"}`,
-    warning: `This deletes ${keys.length > 1 ? rows : `the row ${plainText(keys[0])}`}. It cannot be undone.`,
+    warning: `This deletes ${keys.length > 1 ? rows : `the row ${plainText(keys[0])}`}. ${outlook}`,
     submit: `Delete ${rows}`,
-    action: () => call("entities/delete", body).then(() => `Deleted the ${rows}`),
+    async action() {
+      const asOf = await undoTime();
+      await call("entities/delete", body);
+      const offer = button("Undo", () => undo(asOf).catch(reportFailure), { kind: "small" });
+      toast(`Deleted the ${rows}`, "check", asOf ? offer : undefined);
+      return "";
+    },
     after,
   });
 }
@@ -65,7 +85,7 @@ export function openRow({ can, signal }, collection, key, onChange) {
       can("Search") &&
         collection.fields.some(isVector) &&
         h("a", { class: "button", href: similar }, icon("search"), "Find similar"),
-      can("Upsert") && button("Edit", () => openRowEditor(collection, row, after), { icon: "edit" }),
+      can("Upsert") && button("Edit", () => openRowEditor(collection, key, row, after), { icon: "edit" }),
       can("Delete") && button("Delete", remove, { icon: "trash", kind: "destructive" }),
     );
     return h(

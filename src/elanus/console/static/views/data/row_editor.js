@@ -1,6 +1,6 @@
-/** The dialogs that insert a row, and edit one. An edit sends only the changed fields, as a partial update. */
+/** The dialogs that insert a row, and edit one. An edit sends only the changed fields, as an update. */
 
-/** @import {Collection, Field, Row} from "../../lib/schema.js" */
+/** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
 import { button, checkbox, labelled } from "../../components/controls.js";
 import { openForm } from "../../components/dialog.js";
 import { plainText } from "../../components/values.js";
@@ -24,10 +24,11 @@ const isPlain = (field) => isText(field) || ["Geometry", "Timestamptz"].includes
 
 /**
  * @param {Collection} collection
+ * @param {Key} rowKey
  * @param {Row} row
  * @param {() => void} after
  */
-export function openRowEditor(collection, row, after) {
+export function openRowEditor(collection, rowKey, row, after) {
   const { key, target } = collection;
   const fields = fieldsIn(collection, [row]).filter((field) => field !== key && !field.source);
   const editors = fields.map((field) => valueEditor(field, row));
@@ -39,8 +40,9 @@ export function openRowEditor(collection, row, after) {
     async action() {
       const changes = editors.filter((editor) => editor.isChanged()).map((editor) => [editor.name, editor.value()]);
       if (!changes.length) return "Nothing was changed";
-      const data = [Object.fromEntries([[key.name, row[key.name]], ...changes])];
-      await call("entities/upsert", { ...target, data, partialUpdate: true });
+      const body = { ...target, filter: `${key.name} in {keys}`, exprParams: { keys: [rowKey] } };
+      const { written } = await call("elanus/update", { ...body, set: Object.fromEntries(changes) });
+      if (!written) throw new Error("Nothing was saved: the row was deleted, or a row policy protects it.");
       return "Saved the row";
     },
     after,

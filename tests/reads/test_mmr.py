@@ -63,6 +63,12 @@ def test_hybrid_search_matches_reference(client: MilvusClient, rows: Rows) -> No
         same(hits, mmr(rows, candidates[:25], 0.5, 6, scales=True))
 
 
+def test_pages_do_not_overlap(client: MilvusClient, rows: Rows) -> None:
+    options = {"anns_field": "l2", "limit": 30, "ranker": reranker("mmr", ["cosine"])}
+    pages = [client.search("c", QUERIES[:1], offset=offset, **options)[0] for offset in range(0, 150, 30)]
+    assert len({hit["id"] for page in pages for hit in page}) == 150
+
+
 def test_few_or_no_hits(client: MilvusClient, rows: Rows) -> None:
     for keys in ([], [rows[0].key], [rows[0].key, rows[1].key]):
         ranker = reranker("mmr", ["cosine"])

@@ -1,0 +1,7 @@
+"""A black-box test that compares real servers and clients with a model, which shares no code with them.
+
+A seed chooses the features (`config`) and a sequence of `operations`. After each, `reads` compares new and repeated
+reads with the model (`state`, `filters`). To cover a new feature, add a function with `@operation`.
+
+Not modelled: BM25 scores, struct arrays, and a collection's TTL.
+"""

@@ -1,0 +1,58 @@
+"""The combination of features in one run."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, kw_only=True)
+class Config:
+    deployment: str
+    """`standalone`, `embedded` or `cluster`, which no seed chooses because it needs etcd."""
+    keys: str
+    """`distinct`, `repeated`, `unique`, `automatic` or `stable`."""
+    has_text_keys: bool
+    has_partition_key: bool
+    has_policies: bool
+    has_ttl_field: bool
+    row_count: int
+    shard_count: int
+    index_type: str
+    settings: dict[str, str]
+    properties: dict[str, str]
+
+    @property
+    def has_automatic_keys(self) -> bool:
+        return self.keys in ("automatic", "stable")
+
+    @property
+    def has_history(self) -> bool:
+        return "history.seconds" in self.properties
+
+
+def choose_config(seed: int) -> Config:
+    """Return the seed's configuration. Any 15 consecutive seeds have each kind of key in each deployment."""
+    rng = random.Random(f"config {seed}")
+    keys = ("distinct", "repeated", "unique", "automatic", "stable")[seed % 5]
+    deployment = ("standalone", "standalone", "embedded")[seed % 3]
+    settings = {
+        "compaction.enabled": rng.choice(("true", "false")),
+        "segment.flush_bytes_max": str(rng.choice((1 << 16, 1 << 27))),
+        "log.file_bytes_max": str(rng.choice((1 << 16, 1 << 26))),
+    }
+    if deployment == "standalone":
+        settings |= rng.choice(({}, {"access.enabled": "true"}, {"memory.limit": "500M"}, {"server.processes": "2"}))
+    return Config(
+        deployment=deployment,
+        keys=keys,
+        has_text_keys=rng.random() < 0.4,
+        has_partition_key=keys != "repeated" and rng.random() < 0.25,
+        has_policies=keys != "repeated" and rng.random() < 0.4,
+        has_ttl_field=rng.random() < 0.3,
+        row_count=rng.choice((200, 200, 2500)),
+        shard_count=rng.choice((1, 2)),
+        index_type=rng.choice(("FLAT", "FLAT", "AUTOINDEX", "HNSW", "IVF_FLAT")),
+        settings=settings,
+        properties={"history.seconds": "86400"} if rng.random() < 0.75 else {},
+    )

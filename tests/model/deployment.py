@@ -1,0 +1,86 @@
+"""The real server under test, and its clients."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import psutil
+from pymilvus import MilvusClient
+
+import elanus
+from tests.model.config import Config
+from tests.support import servers
+
+WAIT_S_MAX = 240.0
+
+
+class Deployment:
+    """`client` is Elanus's own. `clients` also has a plain pymilvus client, unless the store is embedded."""
+
+    def __init__(self, home: Path, config: Config) -> None:
+        self.home = home
+        self.location = ""
+        self.client: Any = None
+        self.clients: list[Any] = []
+        self._config = config
+        self._token = "root:Milvus" if config.settings.get("access.enabled") == "true" else ""
+        self._running = ExitStack()
+
+    def start(self, *, read_only: bool = False) -> None:
+        directory, running = self.home / "data", self._running
+        settings = self._config.settings
+        if self._config.deployment == "embedded":
+            variables = {f"ELANUS_{name.replace('.', '_').upper()}": value for name, value in settings.items()}
+            running.enter_context(patch.dict(os.environ, variables))
+            running.callback(elanus.stop, directory)
+            self.location = str(directory)
+            self.clients = [elanus.connect(directory, read_only=read_only)]
+        else:
+            if read_only:
+                settings = settings | {"storage.read_only": "true", "server.processes": "1"}
+            self.location = self._serve(directory, dict(settings))
+            self.clients = [connect(self.location, token=self._token) for connect in (elanus.connect, MilvusClient)]
+        self.client = self.clients[0]
+        for client in self.clients:
+            running.enter_context(closing(client))
+
+    def _serve(self, directory: Path, settings: dict[str, str]) -> str:
+        processes = settings.pop("server.processes", "1")
+        flags = [f"--set={name}={value}" for name, value in settings.items()]
+        if self._config.deployment == "cluster":
+            return f"http://{self._running.enter_context(servers.cluster(directory, *flags))}"
+        server = servers.LocalServer(directory, "--processes", processes, *flags, anew=processes != "1")
+        self._running.callback(_kill, server)
+        return server.wait_ready().uri
+
+    def stop(self) -> None:
+        """Kill the server, or stop the embedded store's helper."""
+        self._running.close()
+
+    def post(self, path: str, **body: Any) -> Any:
+        return self.client._post(path, body, WAIT_S_MAX)
+
+    def run_command(self, *words: str) -> None:
+        process = servers.elanus(*words, *(("--token", self._token) if self._token else ()))
+        assert process.returncode == 0, process.stdout + process.stderr
+
+
+def _kill(server: servers.LocalServer) -> None:
+    family = psutil.Process(server.process.pid).children(recursive=True) if server.is_alive else []
+    log = server.errors()
+    server.kill()
+    psutil.wait_procs(family, timeout=WAIT_S_MAX)
+    assert "Traceback" not in log, log
+
+
+def wait_until(is_done: Callable[[], bool]) -> None:
+    deadline_s = time.monotonic() + WAIT_S_MAX
+    while not is_done():
+        assert time.monotonic() < deadline_s, "the job did not finish"
+        time.sleep(0.05)

@@ -1,0 +1,322 @@
+"""The operations. Each changes the server and the model alike, or does nothing if it does not apply."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+
+import pytest
+from pymilvus import DataType, MilvusException
+
+import elanus
+from tests.model.deployment import wait_until
+from tests.model.filters import EVERY_ROW
+from tests.model.reads import check_export, check_reads, check_rows, drain
+from tests.model.session import NAME, Past, Session, is_refused
+from tests.model.state import FIELDS, Row, State, newest_by_key
+
+Operation = Callable[[Session], None]
+WEIGHTS: dict[Operation, float] = {}
+
+
+def operation(weight: float) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    def register(function: Callable[..., None]) -> Callable[..., None]:
+        WEIGHTS[function] = weight
+        return function
+
+    return register
+
+
+# --- rows -----------------------------------------------------------------------------------------------------------
+@operation(10)
+def insert(session: Session, count: int = 0) -> None:
+    state, partition = session.state, session.choose_partition()
+    rows = [session.new_row() for _ in range(count or session.rng.choice((1, 20, session.config.row_count // 2)))]
+    if session.config.keys in ("repeated", "unique"):
+        for row, stored in zip(rows, session.sample(newest_by_key(state.rows)), strict=False):
+            row["id"] = stored["id"]
+    keys = session.client.insert(NAME, rows, partition_name=partition, **session.acting_as())["ids"]
+    if session.config.keys == "unique":
+        state = state.delete(rows)
+    session.state = state.insert(
+        row | {"id": key, "partition": partition or "_default"} for row, key in zip(rows, keys, strict=True)
+    )
+
+
+@operation(12)
+def upsert(session: Session) -> None:
+    state, config, partition = session.state, session.config, session.choose_partition()
+    scope = "" if config.keys == "unique" else partition or "_default"
+    stored = session.sample(newest_by_key(state.select(EVERY_ROW.matches, partition=scope)))
+    if not stored:
+        return
+    kind = session.rng.choice(("whole", "partial", "conditional"))
+    sent = [session.new_row() | {"id": row["id"]} for row in stored]
+    options = {"partition_name": partition, **session.acting_as()}
+    if kind != "whole":
+        names = ["id", *session.rng.sample(FIELDS[1:], 2)] if kind == "partial" else ["id", "version", "text"]
+        sent = [{name: row[name] for name in names} for row in sent]
+        options["partial_update"] = True
+    pairs = list(zip(stored, sent, strict=True))
+    if kind == "conditional":
+        options["write_condition"] = {"field": "version", "op": "gt"}
+        pairs = [(old, new) for old, new in pairs if new["version"] > old["version"]]
+    call = partial(session.client.upsert, NAME, sent, **options)
+    if (kind != "whole" or config.keys == "stable") and is_refused(call, state.unloaded(scope)):
+        return
+    written = []
+    for (old, new), key in zip(pairs, call()["ids"], strict=True):
+        assert (key != old["id"]) == (config.keys == "automatic" and kind != "conditional")
+        retained = {"partition": "_default"} if kind == "whole" else old
+        written.append(retained | new | {"id": key, "partition": partition or retained["partition"]})
+    session.state = state.delete([old for old, _ in pairs], scope).insert(written)
+
+
+@operation(5)
+def delete_keys(session: Session) -> None:
+    partition = session.choose_partition()
+    if rows := session.sample(list(session.state.rows)):
+        session.client.delete(NAME, [row["id"] for row in rows], partition_name=partition or None, **session.acting_as())
+        session.state = session.state.delete(rows, partition)
+
+
+def _choose_writer(session: Session) -> str:
+    """Under row policies, whether a write needs the other partitions depends on whether it finds a row."""
+    return "" if session.state.released else session.choose_principal()
+
+
+@operation(4)
+def delete_by_filter(session: Session) -> None:
+    state, condition = session.state, session.choose_filter()
+    principal, partition = _choose_writer(session), session.choose_partition()
+    options = {"partition_name": partition or None, **session.acting_as(principal)}
+    call = partial(session.client.delete, NAME, filter=condition.text, **options)
+    if not is_refused(call, state.unloaded(partition)):
+        call()
+        session.state = state.delete(state.select(condition.matches, principal, partition), partition)
+
+
+@operation(8)
+def update(session: Session) -> None:
+    state, condition = session.state, session.choose_filter()
+    principal, partition = _choose_writer(session), session.choose_partition()
+    source = session.new_row() | ({"owner": principal} if principal else {})
+    values = {name: source[name] for name in session.rng.sample(FIELDS[1:], 2)}
+    text, matches = condition
+    if session.config.keys == "repeated":  # An update is refused if only some rows of a key match.
+        keys = [row["id"] for row in session.sample(state.select(matches))]
+        text, matches = f"id in {json.dumps(keys, ensure_ascii=False)}", lambda row: row["id"] in keys
+    options = {"partition_name": partition, **session.acting_as(principal)}
+    call = partial(session.deployment.client.update, NAME, text, values, **options)
+    if is_refused(call, state.unloaded(partition)):
+        return
+    count = 0
+    for name in [partition] if partition else state.partitions:
+        rows = newest_by_key(state.select(matches, principal, name))
+        session.state = session.state.delete(rows, name).insert(row | values for row in rows)
+        count += len(rows)
+    assert call() == {"matched": count, "written": count}, text
+
+
+@operation(7)
+def undelete(session: Session) -> None:
+    if not session.readable:
+        return
+    time, past = session.rng.choice(session.readable)
+    condition, principal = session.choose_filter(), session.choose_principal()
+    call = partial(session.deployment.client.undelete, NAME, condition.text, as_of=time, **session.acting_as(principal))
+    if is_refused(call, session.state.released):
+        return
+    count_before = len(session.state.rows)
+    for partition in past.partitions:
+        present = {row["id"] for row in session.state.rows}
+        rows = newest_by_key(past.select(condition.matches, principal, partition))
+        session.state = session.state.insert(row for row in rows if row["id"] not in present)
+    assert call()["written"] == len(session.state.rows) - count_before, condition.text
+    assert call()["written"] == 0
+
+
+@operation(2)
+def bulk_import(session: Session) -> None:
+    config, post = session.config, session.deployment.post
+    if config.keys not in ("distinct", "repeated") or config.deployment == "cluster":
+        return
+    rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
+    name = f"import/{session.next_serial()}.json"
+    path = session.deployment.home / "data" / "objects" / name
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(rows), encoding="utf-8")
+    options = {"skip_rls": "true"} if config.has_policies else {}
+    job = post(
+        "/v2/vectordb/jobs/import/create", collectionName=NAME, partitionName=partition, files=[[name]], options=options
+    )
+
+    def is_done() -> bool:
+        status = post("/v2/vectordb/jobs/import/describe", jobId=job["jobId"])
+        assert status["state"] != "Failed", status
+        return status["state"] == "Completed"
+
+    wait_until(is_done)
+    session.state = session.state.insert(row | {"partition": partition or "_default"} for row in rows)
+
+
+# --- segments and definitions ---------------------------------------------------------------------------------------
+@operation(8)
+def flush(session: Session) -> None:
+    session.client.flush(NAME)
+
+
+@operation(3)
+def compact(session: Session) -> None:
+    session.client.compact(NAME)
+
+
+@operation(3)
+def toggle_index(session: Session) -> None:
+    client, name = session.client, session.rng.choice(("number", "owner", "text", "list"))
+    if name in session.state.indexed:
+        client.drop_index(NAME, name)
+    else:
+        client.create_index(NAME, client.prepare_index_params(name, index_type="INVERTED"), sync=False)
+    session.state = replace(session.state, indexed=session.state.indexed ^ {name})
+
+
+@operation(2)
+def toggle_field(session: Session) -> None:
+    state = session.state
+    if state.added:
+        session.archive_history()
+        session.client.drop_collection_field(NAME, field_name="extra")
+        rows = tuple({name: value for name, value in row.items() if name != "extra"} for row in state.rows)
+        session.state = replace(state, added={}, rows=rows)
+    else:
+        default = session.next_serial()
+        session.client.add_collection_field(NAME, "extra", DataType.INT64, nullable=True, default_value=default)
+        session.state = replace(state, added={"extra": default}).with_rows(state.rows)
+
+
+@operation(2)
+def create_partition(session: Session) -> None:
+    if not session.config.has_partition_key:
+        name = f"part{session.next_serial()}"
+        session.client.create_partition(NAME, name)
+        session.client.load_partitions(NAME, [name])  # After a release, new partitions are not loaded by themselves.
+        session.state = replace(session.state, partitions=(*session.state.partitions, name))
+
+
+@operation(4)
+def release_partition(session: Session) -> None:
+    if names := session.state.partitions[1:]:
+        name = session.rng.choice(names)
+        session.client.release_partitions(NAME, [name])
+        session.state = replace(session.state, released=session.state.released | {name})
+
+
+@operation(7)
+def load(session: Session) -> None:
+    session.client.load_collection(NAME)
+    session.state = replace(session.state, released=frozenset())
+
+
+@operation(2)
+def drop_partition(session: Session) -> None:
+    state = session.state
+    if state.released:
+        dropped = min(state.released)
+        session.archive_history()
+        session.client.drop_partition(NAME, dropped)
+        partitions = tuple(name for name in state.partitions if name != dropped)
+        session.state = replace(
+            state.delete(state.rows, dropped), partitions=partitions, released=state.released - {dropped}
+        )
+
+
+@operation(0.5)
+def truncate(session: Session) -> None:
+    session.archive_history()
+    session.client.truncate_collection(NAME)
+    session.state = session.state.with_rows(())
+    insert(session, session.config.row_count)
+
+
+@operation(4)
+def iterate_across_change(session: Session) -> None:
+    """An iterator returns the rows of its start, or fails if a change takes some away."""
+    state = session.state
+    iterator = session.client.query_iterator(NAME, 150, output_fields=state.field_names, **session.acting_as())
+    first: list[Row] = list(iterator.next())
+    change = session.rng.choice((upsert, update, delete_by_filter, flush, release_partition, truncate))
+    change(session)
+    if change is truncate or session.state.released != state.released:
+        with pytest.raises(MilvusException, match="rows of this iterator"):
+            drain(iterator)
+    else:
+        check_rows(state, first + drain(iterator), newest_by_key(state.loaded().rows))
+
+
+# --- the past -------------------------------------------------------------------------------------------------------
+@operation(4)
+def export(session: Session) -> None:
+    check_export(session, session.state)
+    if session.readable:
+        time, state = session.rewind(session.rng.choice(session.readable))
+        check_export(session, state, as_of=time)
+
+
+@operation(1)
+def snapshot(session: Session) -> None:
+    name = f"snapshot{session.next_serial()}"
+    session.client.create_snapshot(name, NAME)
+    session.archived.append(Past(name, session.state))
+
+
+@operation(3)
+def restore(session: Session) -> None:
+    if choices := [*session.archived, *map(session.rewind, session.readable)]:
+        client, (name, state) = session.client, session.rng.choice(choices)
+        job_id = client.restore_snapshot(name, target_collection_name="restored", source_collection_name=NAME)
+        wait_until(lambda: "Executing" not in client.get_restore_snapshot_state(job_id).state)
+        _check_restored(session, state)
+
+
+@operation(0.7)
+def back_up(session: Session) -> None:
+    deployment, state = session.deployment, session.state
+    backups = str(deployment.home / "backups")
+    deployment.run_command("backup", backups, "--from", deployment.location, "--keep", "1")
+    delete_keys(session)
+    deployment.run_command("restore", backups, "--to", deployment.location, "--collection", f"{NAME}=restored")
+    _check_restored(session, state)
+
+
+def _check_restored(session: Session, state: State) -> None:
+    session.client.load_collection("restored")
+    check_export(session, replace(state, released=frozenset()), "restored")
+    assert set(session.client.list_indexes("restored")) == state.indexed
+    session.client.drop_collection("restored")
+
+
+@operation(0.7)
+def erase(session: Session) -> None:
+    post = partial(session.deployment.post, collectionName=NAME)
+    post("/elanus/erase")
+    wait_until(lambda: post("/elanus/erase/describe")["stage"] == "done")
+    for time, _ in session.readable[-1:]:
+        with pytest.raises(MilvusException, match="not available"):
+            elanus.read(session.client, NAME, as_of=time, **session.acting_as())
+    session.readable = []
+
+
+# --- restarts -------------------------------------------------------------------------------------------------------
+@operation(2)
+def restart(session: Session) -> None:
+    deployment = session.deployment
+    session.rng.choice((compact, insert, delete_keys))(session)
+    deployment.stop()
+    if session.config.deployment != "cluster" and session.rng.random() < 0.3:
+        deployment.start(read_only=True)
+        check_reads(session)
+        deployment.stop()
+    deployment.start()

@@ -1,0 +1,102 @@
+"""Compares the server's reads with the model's."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+from pymilvus import AnnSearchRequest, RRFRanker
+
+import elanus
+from tests.model.filters import EVERY_ROW, Filter
+from tests.model.session import NAME, Session, is_refused
+from tests.model.state import Row, State, newest_by_key, random_values
+
+REPEATED = Filter("note < 3", lambda row: row["note"] < 3)
+"""It is read after every operation, so its cached plans and masks must follow every change."""
+
+
+def check_reads(session: Session) -> None:
+    state = session.state.loaded()
+    _check_query(session, EVERY_ROW, "")
+    for condition in (REPEATED, session.choose_filter()):
+        _check_query(session, condition, session.choose_principal())
+        _check_search(session, condition, session.choose_principal())
+    earlier = session.rng.choice([state, *(past.state for past in session.readable)])
+    if keys := {row["id"] for row in session.sample(list(earlier.rows))}:
+        rows = session.client.get(NAME, sorted(keys), state.field_names, **session.acting_as())
+        check_rows(state, rows, newest_by_key(state.select(lambda row: row["id"] in keys)))
+
+
+def _check_query(session: Session, condition: Filter, principal: str) -> None:
+    state, partition = session.state.loaded(), session.choose_partition()
+    names = [partition] if partition else None
+    query = partial(session.client.query, NAME, condition.text, partition_names=names, **session.acting_as(principal))
+    if is_refused(partial(query, limit=1), state.released & {partition}):
+        return
+    matching = state.select(condition.matches, principal, partition)
+    assert query(["count(*)"])[0]["count(*)"] == len(matching), condition.text
+    limit = session.rng.choice((3, 300))
+    check_rows(state, query(state.field_names, limit=limit), newest_by_key(matching)[:limit])
+
+
+def _check_search(session: Session, condition: Filter, principal: str) -> None:
+    state, client, limit = session.state.loaded(), session.client, 12
+    vector = random_values(session.rng, 0)["vector"]
+    options = {"limit": limit, "output_fields": state.field_names, **session.acting_as(principal)}
+    kind = session.rng.choice(("plain", "plain", "iterator", "hybrid"))
+    if kind == "plain":
+        (hits,) = client.search(NAME, [vector], condition.text, **options)
+    elif kind == "iterator":
+        hits = drain(client.search_iterator(NAME, [vector], batch_size=5, filter=condition.text, **options))
+    else:
+        request = AnnSearchRequest([vector], "vector", {}, limit, condition.text)
+        (hits,) = client.hybrid_search(NAME, [request], RRFRanker(), **options)
+
+    def distance(row: Row) -> float:
+        return sum((left - right) ** 2 for left, right in zip(row["vector"], vector, strict=True))
+
+    matching = state.select(condition.matches, principal)
+    rows = [_project(state, {**hit["entity"], "id": hit["id"]}) for hit in hits]
+    assert len({row["id"] for row in rows}) == len(rows) and bool(rows) == bool(matching), (kind, condition.text)
+    for hit, row in zip(hits, rows, strict=True):
+        assert row in [_project(state, stored) for stored in matching if stored["id"] == row["id"]], (kind, row)
+        assert kind == "hybrid" or abs(hit["distance"] - distance(row)) < 0.01, (kind, hit)
+    if session.config.index_type == "FLAT" or kind == "iterator":
+        nearest = newest_by_key(sorted(matching, key=distance, reverse=True))
+        # Rows that share a key may use up a segment's hits, so only the first hit is certain.
+        certain = limit if len(nearest) == len(matching) else 1
+        assert list(map(distance, rows))[:certain] == sorted(map(distance, nearest))[:certain], (kind, condition.text)
+
+
+def check_export(session: Session, state: State, name: str = NAME, as_of: str | None = None) -> None:
+    """Compare all rows of each partition, and of the whole collection."""
+    principal = session.choose_principal()
+    for partition in ("",) if session.config.has_partition_key else ("", *state.partitions):
+        names = [partition] if partition else []
+        read = partial(elanus.read, session.client, name, partitions=names, as_of=as_of, **session.acting_as(principal))
+        if not is_refused(read, state.unloaded(partition)):
+            rows = read().read_all().to_pylist()
+            decoded = [row | json.loads(row["$meta"]) | {"document": json.loads(row["document"])} for row in rows]
+            check_rows(state, decoded, newest_by_key(state.select(EVERY_ROW.matches, principal, partition)))
+
+
+def check_rows(state: State, rows: Iterable[Row], expected: list[Row]) -> None:
+    returned = [_project(state, row) for row in rows]
+    for row, modelled in zip(returned, expected, strict=False):
+        assert row == _project(state, modelled), f"the server has {row}, and the model {modelled}"
+    assert len(returned) == len(expected), f"the server has {len(returned)} rows, and the model {len(expected)}"
+
+
+def _project(state: State, row: Row) -> Row:
+    return {name: list(row[name]) if name in ("vector", "list") else row[name] for name in state.field_names}
+
+
+def drain(iterator: Any) -> list[Any]:
+    rows = []
+    while batch := iterator.next():
+        rows += list(batch)
+    iterator.close()
+    return rows

@@ -1,0 +1,23 @@
+"""Real servers and clients agree with the model, with features in random combination."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.model.config import choose_config
+from tests.model.run import run_model
+from tests.model.state import State
+
+pytest.importorskip("pymilvus", minversion="3")
+pytestmark = [pytest.mark.extended, pytest.mark.apart]
+
+
+@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(5, 100))])
+def test_the_server_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
+    run_model(tmp_path, seed, 40, choose_config(seed))
+
+
+def test_a_difference_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(State, "delete", lambda state, *_: state)
+    with pytest.raises(AssertionError):
+        run_model(tmp_path, 0, 40, choose_config(0))

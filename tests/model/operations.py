@@ -78,7 +78,9 @@ def upsert(session: Session) -> None:
 def delete_keys(session: Session) -> None:
     partition = session.choose_partition()
     if rows := session.sample(list(session.state.rows)):
-        session.client.delete(NAME, [row["id"] for row in rows], partition_name=partition or None, **session.acting_as())
+        session.client.delete(
+            NAME, [row["id"] for row in rows], partition_name=partition or None, **session.acting_as()
+        )
         session.state = session.state.delete(rows, partition)
 
 

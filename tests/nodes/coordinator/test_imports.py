@@ -14,7 +14,8 @@ import pytest
 
 from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError
-from elanus.base.limits import META_VALUE_BYTES_MAX, REASON_LENGTH_MAX
+from elanus.base.limits import META_VALUE_BYTES_MAX, MIB, REASON_LENGTH_MAX
+from elanus.base.process.memory_budget import Consumer
 from elanus.meta.catalog import fetch_all
 from elanus.meta.records import SHARDS, ShardPointer, decode
 from elanus.model.errors import BadParameterError, ImportFailedError, PartitionNotFoundError, UnsupportedError
@@ -26,12 +27,13 @@ from elanus.model.imports import (
     ImportState,
     timeout_s_of,
 )
-from elanus.model.requests import CollectionRequest
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest
 from elanus.model.types import DataType
 from elanus.nodes.coordinator.jobs import imports as import_jobs
 from elanus.nodes.data import imports
+from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask
 from elanus.objects import paths
@@ -492,3 +494,46 @@ def test_commit_abort_and_crash_race_to_all_rows_or_none(seed: int) -> None:
         await _check_no_leftovers(world)
 
     _play(scenario, seed)
+
+
+def test_keys_cannot_be_made_unique_during_an_import() -> None:
+    async def scenario(world: World) -> None:
+        await Client(world).create()
+        await _put(world, "a.json", rows([1, 1]))
+        await _begin(world, "a.json", options={"auto_commit": "false"})
+        request = AlterPropertiesRequest(collection="c", properties={"primary_key.unique": "true"})
+        with pytest.raises(BadParameterError, match="import job"):
+            await world.proxy.alter_collection(request)
+
+    play(scenario)
+
+
+def test_a_small_file_reserves_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    reserve, reserved_bytes = TaskMemory.reserve, {}
+
+    def record(memory: TaskMemory, consumer: Consumer, size_bytes: int, scratch_bytes: int = 0) -> Any:
+        reserved_bytes[consumer] = size_bytes
+        return reserve(memory, consumer, size_bytes, scratch_bytes)
+
+    async def scenario(world: World) -> None:
+        await Client(world).create()
+        await _put(world, "a.json", rows(range(1000)))
+        await _ended(world, await _begin(world, "a.json"))
+        assert 0 < reserved_bytes[Consumer.IMPORTS] < 8 * MIB
+
+    monkeypatch.setattr(TaskMemory, "reserve", record)
+    play(scenario)
+
+
+def test_a_job_with_an_idempotency_key_outlasts_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(import_jobs, "JOB_RETENTION_MS", 1000)
+
+    async def scenario(world: World) -> None:
+        await Client(world).create()
+        await _put(world, "a.json", rows([1]))
+        keyed = await _ended(world, await _begin(world, "a.json", idempotency_key="nightly"))
+        await world.sleep(2)
+        await _ended(world, await _begin(world, "a.json"))  # A new job makes the coordinator forget old ones.
+        assert await _begin(world, "a.json", idempotency_key="nightly") == keyed.job_id
+
+    play(scenario)

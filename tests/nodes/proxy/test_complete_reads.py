@@ -4,7 +4,15 @@ import pytest
 
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.model.errors import PartitionNotLoadedError
-from elanus.model.requests import CollectionRequest, Comparison, Consistency, MissingRow, QueryRequest, WriteCondition
+from elanus.model.requests import (
+    CollectionRequest,
+    Comparison,
+    Consistency,
+    LoadRequest,
+    MissingRow,
+    QueryRequest,
+    WriteCondition,
+)
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.testing.client import Client, row, rows
 from elanus.testing.harness.standalone import World, play
@@ -74,6 +82,19 @@ def test_an_iterator_fails_if_it_loses_rows_and_a_new_one_does_not(change: str, 
         assert await client.ids(iterator=True, consistency=await start_iterator(client)) == remaining
         if remaining:
             assert await client.ids(iterator=True, consistency=pinned, partitions=("_default",)) == remaining
+
+    play(scenario)
+
+
+def test_a_partial_upsert_keeps_the_fields_that_are_not_loaded() -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world)
+        await client.flush()
+        await client.release()
+        await world.proxy.load(LoadRequest(collection="c", load_fields=("id", "vector")))
+        await client.upsert([{"id": 1, "value": 2}], partial_update=True)
+        await client.load()
+        assert await client.rows("id == 1") == [row(1, 2)]
 
     play(scenario)
 

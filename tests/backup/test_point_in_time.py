@@ -48,6 +48,8 @@ def test_restore_is_complete_and_leaves_later_writes_alone() -> None:
         await restore_into_world(world, target, {"c": "d"})
         restored = Client(world, "d", FIELDS)
         assert await restored.rows() == whole
+        keys = await world.process.objects.list(paths.collection_prefix(max(world.process.leader.catalog.collections)))
+        assert any("/deletes/segment-" in key for key in keys), "deletes need no rewrite of the scalar files"
         assert await restored.values() == expected
         assert sorted(await client.ids()) == list(range(100, 120))
         await restored.delete_ids([1])

@@ -2,7 +2,8 @@
 
 Data and index files are copied unchanged under new keys. Only `$deleted_at` may change, so that the segment shows what
 a read at the restore timestamp would have seen: deletion vectors and delete files are applied, later deletes are
-undone, and rows written later are hidden permanently.
+undone, and rows written later are hidden permanently. If that only adds deletes, they may go to a new deletion vector
+instead, so that the scalar file is copied unchanged too.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ import numpy as np
 
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
-from elanus.model.segment import FileRef, IndexFile, SegmentEntry, TextFile
+from elanus.model.segment import DeletionVector, FileRef, IndexFile, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.objects import paths
 from elanus.objects.block_checksums import add_block_checksums
 from elanus.objects.checksums import WHOLE_BYTES_MAX
 from elanus.objects.store import Content, size_of
 from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, hide, never_deleted
-from elanus.segment.formats.deletion_vectors import decode_deletion_vector
+from elanus.segment.formats.deletion_vectors import decode_deletion_vector, encode_deletion_vector
 from elanus.segment.formats.files import ScalarFile, replace_deleted_at
 from elanus.segment.formats.key_index import STORED_BYTES_MIN, add_key_index
 from elanus.segment.formats.storage import SegmentDestination
@@ -83,6 +84,8 @@ async def restore_segment(
     origin: SourceShard,
     destination: SegmentDestination,
     index_ids: Mapping[int, int],
+    *,
+    may_write_vector: bool = False,
 ) -> SegmentEntry | None:
     """Copy a segment to `destination` and return its new entry, or None if it has no visible row.
 
@@ -90,8 +93,10 @@ async def restore_segment(
     """
     data = await carrier.read(entry.scalars)
     vector_files = [await carrier.read(one.file) for one in entry.deletion_vectors]
-    deleted, changed = await runtime.compute.run_io(_mark_deleted, data, vector_files, entry, origin)
-    if len(deleted.rows) == entry.row_count:
+    deleted, added, changed = await runtime.compute.run_io(
+        _mark_deleted, data, vector_files, entry, origin, may_write_vector
+    )
+    if len(deleted.rows) + len(added.rows) == entry.row_count:
         return None
     directory = paths.segment_directory(
         destination.collection_id, destination.vchannel, destination.segment_id, destination.token
@@ -113,6 +118,7 @@ async def restore_segment(
         for index in entry.indexes
         if index.index_id in index_ids
     ]
+    deletion_vectors = (await _write_vector(runtime, carrier, added, destination),) if len(added.rows) else ()
     return msgspec.structs.replace(
         entry,
         segment_id=destination.segment_id,
@@ -125,7 +131,7 @@ async def restore_segment(
         deleted_count=len(deleted.rows),
         deleted_until=int(deleted.timestamps.max(initial=0)),
         deleted_since=_deleted_since(deleted, origin),
-        deletion_vectors=(),
+        deletion_vectors=deletion_vectors,
         staged={},
     )
 
@@ -137,24 +143,46 @@ def _deleted_since(deleted: RowDeletes, origin: SourceShard) -> int:
     return int(deleted.timestamps[deleted.timestamps != HIDDEN].min(initial=origin.timestamp))
 
 
+async def _write_vector(
+    runtime: Runtime, carrier: FileCopier, deletes: RowDeletes, destination: SegmentDestination
+) -> DeletionVector:
+    key = paths.deletion_vector(
+        destination.collection_id, destination.vchannel, destination.segment_id, destination.token
+    )
+    return DeletionVector(
+        through=destination.deletes_through,
+        row_count=len(deletes.rows),
+        timestamp_max=int(deletes.timestamps.max()),
+        timestamp_min=int(deletes.timestamps.min()),
+        file=await carrier.write(key, await runtime.compute.run_io(encode_deletion_vector, [deletes])),
+    )
+
+
 def _mark_deleted(
-    data: bytes | memoryview, vector_files: Sequence[bytes | memoryview], entry: SegmentEntry, origin: SourceShard
-) -> tuple[RowDeletes, Content | None]:
-    """Return the deleted rows and the rewritten scalar file, or None for the file if it is unchanged."""
+    data: bytes | memoryview,
+    vector_files: Sequence[bytes | memoryview],
+    entry: SegmentEntry,
+    origin: SourceShard,
+    may_write_vector: bool,
+) -> tuple[RowDeletes, RowDeletes, Content | None]:
+    """Return the deletes in the scalar file, those for a deletion vector, and the file or None if it is unchanged."""
     scalars = ScalarFile(data, entry.scalars.key)
     files = zip(vector_files, entry.deletion_vectors, strict=True)
     vectors = [decode_deletion_vector(content, vector, entry.row_count) for content, vector in files]
     marks, before = origin.marks(scalars, entry, vectors), scalars.deleted_at()
     deleted = RowDeletes.of_marks(marks)
-    if np.array_equal(marks, never_deleted(len(marks)) if before is None else before):
-        return deleted, None
+    folded, no_deletes = RowDeletes.of_marks(before), RowDeletes.of_marks(None)
+    added = deleted.without([folded])
+    fits_vector = may_write_vector and HIDDEN not in added.timestamps
+    if np.array_equal(marks[folded.rows], folded.timestamps) and (fits_vector or not len(added.rows)):
+        return folded, added, None
     file: Content = memoryview(replace_deleted_at(data, marks if len(deleted.rows) else None))
     keys = scalars.column(origin.primary_id)
     if keys.nbytes >= STORED_BYTES_MIN or scalars.included:
         file = add_key_index(file, keys.values, scalars.included)
     elif size_of(file) <= WHOLE_BYTES_MAX:
-        return deleted, file
-    return deleted, add_block_checksums(file)[0]
+        return deleted, no_deletes, file
+    return deleted, no_deletes, add_block_checksums(file)[0]
 
 
 async def _texts(carrier: FileCopier, texts: TextFile, key: str) -> TextFile:

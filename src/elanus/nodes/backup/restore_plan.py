@@ -124,7 +124,15 @@ class CollectionRelocator:
                 ORIGIN,
                 self._draft.token,
             )
-            moved = await restore_segment(self._runtime, self._copier, entry, origin, destination, index_ids)
+            moved = await restore_segment(
+                self._runtime,
+                self._copier,
+                entry,
+                origin,
+                destination,
+                index_ids,
+                may_write_vector=self._draft.accepts_deletion_vectors,
+            )
             self.moved_segments += 1
             if moved is not None:
                 segments[number] = moved

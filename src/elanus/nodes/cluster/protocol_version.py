@@ -69,6 +69,8 @@ VERIFIES_TERMS: Final = 3
 """From this version, every data node can compare stored terms with their texts, and replaces stale ones."""
 KEEPS_ROW_IDENTITY: Final = 3
 """From this version, every proxy obeys `primary_key.stable`, and a query can return the partitions of its rows."""
+RESTORES_DELETION_VECTORS: Final = 3
+"""A restore may bring deletion vectors, which an older coordinator would commit without their WAL position."""
 BUILDS_FMINDEX: Final = 3
 """From this version, every node knows the index type FMINDEX."""
 LOADS_CUSTOM_MODELS: Final = 3

@@ -88,6 +88,7 @@ class RestoreDraft(msgspec.Struct, frozen=True, kw_only=True):
     places: tuple[RestoreDestination, ...]
     first_id: int
     token: str
+    accepts_deletion_vectors: bool = False
 
 
 class NewPart(msgspec.Struct, frozen=True, kw_only=True):

@@ -72,7 +72,7 @@ from elanus.meta.store import TRANSACTION_BYTES_MAX, Compare, Transaction
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import BadParameterError, ChannelNotAvailableError, RequestError
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import Manifest
+from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.wal_records import ChangeKind, ShardChange
 from elanus.nodes.coordinator.backup.file_pins import ended
 from elanus.nodes.coordinator.balance.placement import Owners
@@ -562,8 +562,13 @@ def _restored(manifest: Manifest, position: Position, timestamp: int, intent_id:
         timestamp_max=timestamp,
         readable_from=timestamp,
         intent_id=intent_id,
-        segments=tuple(msgspec.structs.replace(entry, deletes_through=position) for entry in manifest.segments),
+        segments=tuple(_with_deletes_through(entry, position) for entry in manifest.segments),
     )
+
+
+def _with_deletes_through(entry: SegmentEntry, position: Position) -> SegmentEntry:
+    vectors = tuple(msgspec.structs.replace(vector, through=position) for vector in entry.deletion_vectors)
+    return msgspec.structs.replace(entry, deletes_through=position, deletion_vectors=vectors)
 
 
 async def _end_leadership() -> None:

@@ -244,3 +244,25 @@ def test_rows_that_an_earlier_release_deleted_are_erased(tmp_path: Path, example
         assert stored_keys() == set(range(90)) - test_stored.DELETED
     finally:
         server.kill()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("position", [-1, 15_000, 0])
+@pytest.mark.sampled(1)
+def test_a_segment_of_many_blocks_with_wide_values(tmp_path: Path, position: int) -> None:
+    rng = np.random.default_rng(0)
+    rows = [{"id": key, "vector": [key, 1], "body": rng.bytes(400).hex()} for key in range(30_000)]
+    rows[position] |= {"vector": MARKED_NUMBERS, "body": 80 * MARKER}
+    server = servers.LocalServer(tmp_path)
+    try:
+        with closing(MilvusClient(server.wait_ready().uri)) as client:
+            client.create_collection("people", dimension=2, metric_type="L2", consistency_level="Strong")
+            client.insert("people", rows)
+            client.flush("people")
+            client.delete("people", ids=[rows.pop(position)["id"]])
+            assert sum(holds_marker(content) for _, content in files_in(tmp_path / "objects")) >= 2
+            erase(server.uri)
+            assert [path for path, content in files_in(tmp_path) if holds_marker(content)] == []
+            assert list(client.get("people", [rows[position]["id"]])) == [rows[position]]
+    finally:
+        server.kill()

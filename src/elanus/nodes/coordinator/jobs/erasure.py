@@ -38,7 +38,7 @@ Step = Callable[[], Awaitable[str]]
 
 
 class ErasureJob(ABC):
-    """One collection's erasure under one leader. `error` is set if it has failed for good."""
+    """An erasure under one leader. `error` is set if it has failed for good."""
 
     def __init__(self, leader: Leader, collection_id: int, point: ErasurePoint) -> None:
         self.leader = leader

@@ -53,6 +53,8 @@ class CompileListener(metaclass=AssignableAliases):
     """Receives a kernel's name when its compilation starts."""
     fail: Callable[[str, str], None] = staticmethod(lambda name, reason: None)
     """Receives the name of a kernel that this process has to do without, and the reason."""
+    loaded: Callable[[], None] = staticmethod(lambda: None)
+    """Is called after a compiled kernel has been loaded."""
 
 
 @cache
@@ -209,6 +211,7 @@ class Kernel(KernelHelper[P, R]):
         if mark is None or not mark.exists():
             return self.reference
         loop.compile(types)
+        CompileListener.loaded()
         return loop  # type: ignore[no-any-return]
 
 

@@ -20,12 +20,14 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, NoReturn, Protocol, TextIO, runtime_checkable
 
 from elanus.app.config.settings import ServerSettings, Settings
 from elanus.app.server.health import STARTING, HealthServer, Probes, bind
 from elanus.base.addresses import is_loopback as is_loopback  # re-exported
 from elanus.base.errors import Action, ElanusError, InUseError, ReplacedError
+from elanus.base.jit import CompileListener
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.event_loop import new_event_loop
 from elanus.objects.remote import StoreRefusesError
@@ -183,8 +185,19 @@ def run(start: Start, settings: Settings, hooks: ServerHooks) -> None:
     allow_descriptors()
     # Exempt long-lived imports from garbage collection; each full pass over them would stall all calls for 60 ms.
     gc.freeze()
+    CompileListener.loaded = _freeze_numba
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(serve(start, settings, hooks))
+
+
+@cache
+def _freeze_numba() -> None:
+    """Exempt the objects that numba creates with its first kernel from garbage collection.
+
+    This runs only once, since a frozen object that later becomes cyclic garbage is never freed.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 def allow_descriptors() -> None:

@@ -14,9 +14,11 @@ from elanus.meta.records import encode
 from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest
+from elanus.model.snapshots import CreateSnapshotRequest, RestoreSnapshotRequest
 from elanus.model.types import DataType
 from elanus.nodes.cluster.protocol_version import ROW_ADDRESSED_COLUMNS
-from elanus.testing.harness.standalone import Options, World
+from elanus.testing.harness.standalone import Options, World, play
+from tests.backup.backup_worlds import finished
 from tests.expr.mixed_documents import draw_case, draw_documents
 from tests.nodes.node_calls import FIELDS, Client, row, rows, run
 
@@ -66,6 +68,19 @@ def test_format_4_waits_for_the_protocol_and_comes_with_a_compaction() -> None:
             protocol.active = ROW_ADDRESSED_COLUMNS
 
     run(scenario, Options(codec=True))
+
+
+def test_a_restore_that_applies_deletes_keeps_the_row_addressed_columns() -> None:
+    async def scenario(world: World) -> None:
+        client = await fill(world)
+        await client.delete("id < 5")
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="saved"))
+        request = RestoreSnapshotRequest(collection="c", name="saved", new_name="copy")
+        copy = await finished(world, await world.proxy.restore_snapshot(request), "copy")
+        await copy.load()
+        assert await copy.rows() == await client.rows() and await copy.count() == ROWS - 5
+
+    play(scenario)
 
 
 def test_default_indexes_spare_the_parsing_until_they_are_turned_off(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bisect
+from collections.abc import Callable
 from typing import Final, Literal
 
 import numpy as np
@@ -30,3 +31,15 @@ def search_sorted(
         tried = np.minimum(counts + (1 << bit), len(values))
         counts = np.where(np.asarray(precedes(values.take(tried - 1), needles)), tried, counts)
     return counts
+
+
+def make_string_reader(values: pa.Array) -> Callable[[int], bytes]:
+    """Return a function that reads a large_string without Arrow, and stays within the buffer whatever the offsets are.
+
+    As the key of `bisect`, it finds a few strings faster than one call of an Arrow kernel starts.
+    """
+    _, offset_buffer, text_buffer = values.buffers()
+    start = 8 * values.offset
+    offsets = memoryview(offset_buffer or b"")[start : start + 8 * len(values) + 8].cast("q")
+    text = memoryview(text_buffer or b"")
+    return lambda position: text[offsets[position] : offsets[position + 1]].tobytes()

@@ -17,6 +17,7 @@ import numpy as np
 from elanus.base.runtime.offload import HIT_US
 from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
+from elanus.expr.column_source import PlannedLookups
 from elanus.expr.evaluate import LISTED_ROWS_MIN
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
@@ -34,6 +35,8 @@ PROBED_ROWS_PER_MATCH: Final = 128
 """Without a cursor, the scan gives up if the filter passes fewer rows than one in this many."""
 GATHER_COST: Final = 4
 """How much more a row costs in a window, where it is gathered, than in a whole column."""
+REPLANNING_COST: Final = 400_000
+"""Cost of planning a filter's index lookups again for the first windows, in numeric comparisons."""
 
 
 def scans_in_key_order(read: ShardRead, filter_: Filter) -> bool:
@@ -64,7 +67,11 @@ def scan_in_key_order(
 
     Rows whose key is above `key_max` may be missing. Returns None if masking the whole segment is cheaper."""
     row_cost = 1 if filter_.root is None else cost(filter_.root)
-    budget = (reader.row_count + effort(filter_, reader)) / (GATHER_COST * row_cost)
+    lookups: PlannedLookups = {}
+    mask_cost = reader.row_count + effort(filter_, reader, lookups=lookups)
+    if any(lookups.values()):
+        mask_cost -= REPLANNING_COST
+    budget = mask_cost / (GATHER_COST * row_cost)
     cursor = lowest_key(filter_)
     start = None if cursor is None else KeyBound(*cursor)
     count = limit if key_max is None else min(limit, FIRST_WINDOW_ROWS)

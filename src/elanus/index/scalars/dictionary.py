@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from bisect import bisect_left
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -10,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeat_in_chunks
-from elanus.base.sorted_search import search_sorted
+from elanus.base.sorted_search import make_string_reader, search_sorted
 from elanus.expr.operators.arrays import compare_values, sorted_span, take_values
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
 from elanus.index.scalars.contract import KeyOrdinals
@@ -18,6 +19,8 @@ from elanus.model.columns import Rows, Values
 
 EXACT_MAX = 1 << 53
 """An integer of smaller magnitude is exact as a double, and no other integer rounds to it."""
+_BISECTED_STRINGS_MAX: Final = 16
+"""Up to this many strings, searching for each is cheaper than calling Arrow."""
 
 
 class Distinct(NamedTuple):
@@ -56,7 +59,20 @@ def _distinct_numbers(values: npt.NDArray[Any]) -> Distinct:
 
 def in_relation(keys: Values, symbol: str, value: Any) -> range:
     """Return the keys that satisfy `key <symbol> value`, for any comparison except `!=`."""
+    if symbol == "==" and isinstance(value, str):
+        ordinals = _find_strings(keys, [value])
+        return range(ordinals[0], ordinals[0] + 1) if ordinals else range(0)
     return range(*sorted_span(keys, symbol, value))
+
+
+def _find_strings(keys: pa.Array, strings: list[str]) -> list[int]:
+    """Return the ordinals of those of a few strings that are keys."""
+    read_key, all_ordinals, ordinals = make_string_reader(keys), range(len(keys)), []
+    for needle in map(str.encode, strings):
+        ordinal = bisect_left(all_ordinals, needle, key=read_key)
+        if ordinal in all_ordinals and read_key(ordinal) == needle:
+            ordinals.append(ordinal)
+    return ordinals
 
 
 def within(first: range, second: range) -> range:
@@ -76,6 +92,8 @@ def with_prefix(keys: pa.Array, prefix: str) -> range:
 def members(keys: Values, probes: ValueSet) -> KeyOrdinals:
     """Return the keys that are in `probes`, whose members must have the keys' type."""
     if isinstance(probes, StringSet):
+        if len(probes.values) <= _BISECTED_STRINGS_MAX:
+            return np.array(_find_strings(keys, probes.values.to_pylist()), np.int64)
         return _found(keys, probes.values)
     if isinstance(probes, BoolSet):
         return _found(keys, np.array([0] * probes.has_false + [1] * probes.has_true, np.uint8))

@@ -277,10 +277,11 @@ class DocumentIndex(MappedIndex):
     def _lookups(self, operand: Operand, *, is_list: bool) -> Iterator[KeyLookups]:
         """Yield an evaluator per value type. Numbers are skipped if numeric strings must count as numbers."""
         spans = self._spans_at(operand)
-        for number, section in enumerate(SECTIONS if spans is not None else ()):
+        if spans is None:
+            return
+        for number, section in reversed(list(enumerate(SECTIONS))):  # Most constants are strings.
             casts = operand.numeric_texts and section.value_type is DataType.DOUBLE and not is_list
             if section.is_list is is_list and not casts:
-                assert spans is not None
                 first, last = spans[number]
                 postings = Postings(
                     self._starts[number][first : last + 1], self._rows[number], self.row_count, is_partition=False

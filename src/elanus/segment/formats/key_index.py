@@ -12,7 +12,7 @@ it are intact, since it has compared those, so only they are verified.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -20,6 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.limits import KIB
+from elanus.base.sorted_search import make_string_reader
 from elanus.index.file import ALIGNMENT, Section, read_array, read_trailer_as, write_arrays
 from elanus.index.scalars.extract import pack_bits, unpack_bits
 from elanus.model.columns import BINARY, STRING, Column, Rows, Values
@@ -139,7 +140,7 @@ class KeyIndex:
         self._mapped = column if isinstance(column, MappedColumn) else None
         self._keys = column.values if self._mapped is None else self._mapped.unverified.values
         self._positions = range(len(column))
-        self._text_at = None if isinstance(self._keys, np.ndarray) else _text_reader(self._keys)
+        self._text_at = None if isinstance(self._keys, np.ndarray) else make_string_reader(self._keys)
 
     def filter(self) -> Words:
         """Return the Bloom filter, which is built now unless it is stored."""
@@ -205,10 +206,3 @@ class KeyIndex:
 def _string_buffers(keys: pa.Array) -> tuple[Rows, memoryview]:
     _, offsets, text = keys.buffers()
     return np.frombuffer(offsets, np.int64, len(keys) + 1, 8 * keys.offset), memoryview(text or b"")
-
-
-def _text_reader(keys: pa.Array) -> Callable[[int], bytes]:
-    """Return a function that reads a string without Arrow, and stays within the buffer whatever the offsets are."""
-    offset_array, text = _string_buffers(keys)
-    offsets = offset_array.data.cast("B").cast("q")
-    return lambda position: text[offsets[position] : offsets[position + 1]].tobytes()

@@ -50,11 +50,11 @@ def index(client: MilvusClient, name: str) -> None:
 
 
 def fill(uri: str) -> None:
-    with closing(MilvusClient(uri)) as client:
+    with closing(MilvusClient(uri, token="root:Milvus")) as client:  # Milvus records who grants.
         client.create_database("empty")
         client.create_database("shop")
         create(client, "cold")
-        create(client, "released")
+        create(client, "released", properties={"collection.ttl.seconds": "9000"})
         index(client, "released")
         client.create_role("reader")
         client.grant_privilege("reader", "Collection", "Search", "items", "shop")

@@ -348,6 +348,22 @@ def test_a_recall_from_few_searches_is_not_shown(uri: str, open_tab: OpenTab) ->
     expect(tab.page.locator("main")).not_to_contain_text("%")
 
 
+def test_failed_report_is_not_shown_as_an_empty_store(uri: str, open_tab: OpenTab) -> None:
+    def fail_report(route: Any) -> None:
+        reply = route.fetch().json()
+        warning = {"severity": "critical", "kind": "coordinator_silent", "message": "no answer in 5 s", "advice": ""}
+        reply["data"] |= {"health": "unavailable", "collections": [], "warnings": [warning]}
+        reply["data"]["totals"]["collections"] = 0
+        route.fulfill(json=reply)
+
+    tab = open_tab(uri)
+    tab.page.route("**/elanus/status", fail_report)
+    for path, text in (("/", "answer in 5 s"), ("/collections", "The collections cannot be listed")):
+        tab.open(path)
+        tab.shows(text)
+        expect(tab.page.get_by_text("This store has no collections yet")).to_be_hidden()
+
+
 def test_rows_are_inserted_and_deleted_and_requests_are_sent(uri: str, open_tab: OpenTab) -> None:
     fields = {
         "title": {"dataType": "VarChar", "elementTypeParams": {"max_length": 99}},

@@ -15,7 +15,7 @@ DEFERRED: Final = {
     "pyarrow.csv": (),
     "urllib.request": ("getproxies", "proxy_bypass"),
     "importlib.metadata": ("EntryPoint", "entry_points", "version"),
-    "difflib": (),
+    "difflib": ("get_close_matches",),
     "elanus.wire.rest.dispatch": ("RestDispatcher",),
     "elanus.link.transport": ("Link", "StreamTransport"),
 }

@@ -85,7 +85,9 @@ def test_unused_security_setting_is_refused_unless_off(name: str) -> None:
 
 def test_mounted_files_are_read_in_order(tmp_path: Path) -> None:
     (tmp_path / "milvus.yaml").write_text("common:\n security:\n  authorizationEnabled: false\n  superUsers:\n")
-    (tmp_path / "user.yaml").write_text("common.security.authorizationEnabled: true")
+    (tmp_path / "user.yaml").write_text(
+        "common.security.authorizationEnabled: true\ncommon.security.defaultRootPassword: Milvus"
+    )
     assert translate({"MILVUSCONF": str(tmp_path)}) == (
         {"ELANUS_ACCESS_ENABLED": "true"},
         ["common.security.superUsers"],

@@ -23,10 +23,11 @@ _SECTIONS: Final = re.compile(
     re.IGNORECASE,
 )
 _AUTHORIZATION: Final = "commonsecurityauthorizationenabled"
+_ROOT_PASSWORD: Final = "commonsecuritydefaultrootpassword"
 _TRANSLATED: Final = {
     "proxyport": "ELANUS_SERVER_PORT",
     "metricsport": "ELANUS_SERVER_METRICS_PORT",
-    "commonsecuritydefaultrootpassword": ROOT_PASSWORD_VARIABLE,
+    _ROOT_PASSWORD: ROOT_PASSWORD_VARIABLE,
 }
 _SECURITY_ADVICE: Final = {
     "commonsecuritytlsmode": "set ELANUS_SERVER_TLS_CERTIFICATE and ELANUS_SERVER_TLS_KEY, and for mutual TLS also "
@@ -57,6 +58,8 @@ def translate(environment: Mapping[str, str]) -> MilvusSettings:
     pairs = [*_read_file(Path(directory, "milvus.yaml")), *_read_file(Path(directory, "user.yaml"))]
     pairs += [(name, value) for name, value in environment.items() if _is_setting(name)]
     latest = {_normalize(name): (name, value) for name, value in pairs}
+    if latest.get(_ROOT_PASSWORD, ("", ""))[1] == "Milvus":
+        del latest[_ROOT_PASSWORD]  # It is the default here too, and must not count as root's chosen password.
     translated = MilvusSettings({}, [])
     for key, (name, value) in latest.items():
         if key == _AUTHORIZATION:
@@ -64,7 +67,7 @@ def translate(environment: Mapping[str, str]) -> MilvusSettings:
                 translated.variables["ELANUS_ACCESS_ENABLED"] = "true"
             elif value.lower() not in _OFF:
                 raise SettingsError(f"{name} must be true or false")
-        elif key in _TRANSLATED and "://" not in value[:6]:  # Kubernetes sets PROXY_PORT=tcp://… for a service.
+        elif key in _TRANSLATED and not value.startswith("tcp://"):  # Kubernetes sets such a variable per service.
             translated.variables[_TRANSLATED[key]] = environment.get(_TRANSLATED[key], value)
         else:
             _check_harmless(key, name, value)

@@ -18,7 +18,7 @@ from typing import NamedTuple, NoReturn
 from elanus.app.server.data_directory import META_NAME
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import LOCK_FILE_NAME
-from elanus.base.runtime.interfaces import AppendFile, Files, ReadFile
+from elanus.base.runtime.interfaces import AppendFile, Files, PreallocatingFile, ReadFile
 
 
 class FileIdentity(NamedTuple):
@@ -81,7 +81,7 @@ class StoreBinding:
 class _BoundLogFile:
     """An open WAL file, whose sync returns only if the store still has it."""
 
-    def __init__(self, file: AppendFile, path: str, binding: StoreBinding) -> None:
+    def __init__(self, file: PreallocatingFile, path: str, binding: StoreBinding) -> None:
         self._file = file
         self._path = path
         self._binding = binding
@@ -126,6 +126,7 @@ class BoundFiles:
         self._binding.check_fixed()
         file = self._files.create(path)
         if path.startswith(f"{self._binding.directory}/wal/"):
+            assert isinstance(file, PreallocatingFile)
             return _BoundLogFile(file, path, self._binding)
         return file
 

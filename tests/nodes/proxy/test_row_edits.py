@@ -229,7 +229,9 @@ def test_a_million_rows_are_updated_within_a_gibibyte(serve: Callable[..., Local
         schema.add_field("vector", pymilvus.DataType.FLOAT_VECTOR, dim=dimension)
         schema.add_field("price", pymilvus.DataType.INT64)
         client.create_collection(
-            "big", schema=schema, index_params=client.prepare_index_params("vector", index_type="FLAT")
+            "big",
+            schema=schema,
+            index_params=client.prepare_index_params("vector", index_type="FLAT", metric_type="L2"),
         )
         values = np.random.default_rng(0).random(count * dimension, np.float32)
         vectors = pa.FixedSizeListArray.from_arrays(values, dimension)

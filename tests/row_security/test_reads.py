@@ -150,9 +150,9 @@ SERVED_READS: Final = "elanus/map elanus/files/export v1/search"
 """They need worker processes, or a collection with one vector field, so `test_served` compares them."""
 WRITES_OF_ROWS: Final = """
     Insert Upsert Delete Import entities/insert entities/upsert entities/delete jobs/import/create v1/insert v1/upsert
-    v1/delete elanus/files/import elanus/demo/load
+    v1/delete elanus/files/import elanus/demo/load elanus/update elanus/undelete
 """
-"""See `test_writes` and `test_served`."""
+"""See `test_writes`, `test_served` and `tests/nodes/proxy/test_row_edits.py`."""
 WHOLE_COLLECTION: Final = """
     GetCollectionStatistics GetPartitionStatistics GetPersistentSegmentInfo GetQuerySegmentInfo GetMetrics DescribeIndex
     GetIndexStatistics GetIndexBuildProgress GetImportState ListImportTasks collections/get_stats partitions/get_stats

@@ -15,13 +15,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
-from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError
+from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError, suppress_transient
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.meta.catalog import replace, run
@@ -39,6 +39,8 @@ Q = TypeVar("Q")
 A = TypeVar("A")
 R = TypeVar("R")
 Call = Callable[[S, Q], Coroutine[Any, Any, None]]
+
+OWNER_WAIT_S: Final = 1.0
 
 
 class DdlRunner:
@@ -93,10 +95,16 @@ class DdlRunner:
     async def timestamp_after_reads(self, record: Collection) -> int:
         """Return a timestamp above that of every read of the collection so far.
 
-        Shards count on their own within the oracle's window, so the oracle alone could be behind them.
+        Shards count on their own within the oracle's window, so the oracle alone could be behind them. It stands in
+        for a shard that is failing over, which is exact unless that node's clock was ahead.
         """
-        statuses = [await self.leader.placement.owner_status(vchannel) for vchannel in record.vchannels]
-        return max(await self.leader.oracle.next(), *(status.last_timestamp + 1 for status in statuses))
+        leader = self.leader
+        timestamps = []
+        for vchannel in record.vchannels:
+            with suppress(TimeoutError), suppress_transient():
+                status = await leader.tasks.timeout(OWNER_WAIT_S, leader.placement.owner_status(vchannel))
+                timestamps.append(status.last_timestamp + 1)
+        return max([await leader.oracle.next(), *timestamps])
 
     async def commit(self, transaction: Transaction, collection_id: int | None = None) -> None:
         """Log a transaction in the WAL of the collection that it concerns, commit it, and read its records back.

@@ -35,6 +35,8 @@ LISTED_SHARE: Final = 64
 """A list is used if it has at most one row in this many."""
 _LISTED_COST: Final = 16
 """Cost of sorting or fetching one listed row, in numeric comparisons."""
+_SHREDDED_SHARE: Final = 0.2
+"""The share of a JSON predicate's cost that remains once its path is cached: that of a string column."""
 
 DecodeCost = Callable[[int, int], float]
 """Returns the cost of decoding a field (by id) for a number of rows, in numeric comparisons."""
@@ -89,7 +91,8 @@ def _effort(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> float:
     if lookup is not None:
         return lookup.cost
     read_count = count_unparsed_rows(tree.leaf if isinstance(tree, Not) else tree, scope)
-    return cost(tree) * scope.count + (_decoding(tree, read_count, decode_cost) if read_count else 0.0)
+    scan_cost = cost(tree) * (read_count + _SHREDDED_SHARE * max(0, scope.count - read_count))
+    return scan_cost + (_decoding(tree, read_count, decode_cost) if read_count else 0.0)
 
 
 def _decoding(tree: Tree, row_count: int, decode_cost: DecodeCost) -> float:

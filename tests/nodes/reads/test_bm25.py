@@ -10,6 +10,7 @@ import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
+from unittest import mock
 
 import msgspec
 import numpy as np
@@ -254,5 +255,23 @@ def test_analyzer_is_selected_by_language_field() -> None:
         assert await found("foxes", analyzer_name="english") == await found("fox") == {0, 1}
         await client.upsert([{"id": 2, "language": "en"}], partial_update=True)
         assert await found("fox") == {0, 1, 2}
+
+    run(scenario)
+
+
+def test_writes_extend_the_postings_of_searched_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sparse_interim, "SCAN_US_MIN", 0.0)
+    monkeypatch.setattr(sparse_interim, "build_postings", build := mock.Mock(wraps=sparse_interim.build_postings))
+
+    async def scenario(world: World) -> None:
+        client, texts = TextClient(world), dict[int, str]()
+        await client.create_texts()
+        await step(world, client, texts, "insert", list(range(100)), 1)
+        await client.ask("a")
+        for keys in (range(100, 120), range(115, 119), range(120, 122)):
+            await step(world, client, texts, "upsert", list(keys), keys.start)
+            await world.sleep(0.1)
+        assert [len(call.args[0]) for call in build.call_args_list] == [100, 20, 4, 4 + 2]
+        check_reply(await client.ask("a b", "c"), texts, ["a b", "c"], 5)
 
     run(scenario)

@@ -1,22 +1,27 @@
 """Builds interim indexes on growing segments, for the fields and metrics that are searched.
 
 Searches trigger the builds, so a segment that is never searched gets no index. If a segment is sealed and dropped
-during a build, the index is discarded with it.
+during a build, the index is discarded with it. Once a field has postings, writes extend them, since scanning sparse
+rows is slow.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from weakref import WeakKeyDictionary
+
+from msgspec.structs import replace
 
 from elanus.base.errors import OverloadedError, UnforeseenError
 from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.telemetry.events import Events
+from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.vectors import Vectors
 from elanus.model.reads import VectorQuery
 from elanus.model.types import Metric
-from elanus.segment.growing import GrowingReader
+from elanus.segment.growing import GrowingReader, GrowingSegment
 from elanus.segment.interim_index import InterimHeads, build_interim_head
 
 
@@ -27,6 +32,8 @@ class InterimBuilds:
         self._runtime = runtime
         self._events = events
         self._enabled = enabled
+        self._sparse_searches = WeakKeyDictionary[GrowingSegment, dict[int, VectorQuery]]()
+        """By field id, the last search that had a segment's postings built, without its queries."""
 
     async def consider(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> None:
         """Start the builds that are worthwhile for this search. Called on every search of growing segments.
@@ -41,10 +48,21 @@ class InterimBuilds:
             vectors, heads = reader.vectors(vector.field_id), reader.segment.interim
             if heads.begin(vector.field_id, vectors, metric):
                 is_first = heads.index(vector.field_id, vectors) is None
-                build = self._build(heads, vectors, vector)
-                job = self._runtime.tasks.spawn(build, name=f"interim index of field {vector.field_id}")
+                if isinstance(vectors, SparseVectors):
+                    searches = self._sparse_searches.setdefault(reader.segment, {})
+                    searches[vector.field_id] = replace(vector, queries=vector.queries[:0].copy())
+                job = self._start_build(heads, vectors, vector)
                 if is_first:
                     await job.wait()
+
+    def extend_postings(self, segment: GrowingSegment) -> None:
+        """Start to invert the rows that the segment's postings lack, if they are enough. Called after every write."""
+        for field_id, search in self._sparse_searches.get(segment, {}).items():
+            if segment.schema.field_by_id(field_id) is None:
+                continue
+            vectors = segment.vectors(field_id, segment.row_count)
+            if segment.interim.begin(field_id, vectors, Metric(search.metric)):
+                self._start_build(segment.interim, vectors, search)
 
     def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> bool:
         """Return whether `consider` would start a build."""
@@ -55,6 +73,10 @@ class InterimBuilds:
             reader.segment.interim.wants(field_id, reader.vectors(field_id), metric)
             for reader in _with_vectors(readers, vector)
         )
+
+    def _start_build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> Job:
+        build = self._build(heads, vectors, vector)
+        return self._runtime.tasks.spawn(build, name=f"interim index of field {vector.field_id}")
 
     async def _build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> None:
         """Build an interim index. If the thread pool is full, a later search tries again."""

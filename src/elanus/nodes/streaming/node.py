@@ -226,10 +226,13 @@ class StreamingNode:
             await self._prepare_shard(write.vchannel, write.schema_version)
             channel = self._channels.of_shard(write.vchannel).channel
         try:
-            return await channel.write(write)
+            reply = await channel.write(write)
         except PartitionNotFoundError:
             await self._adopt_partitions(write.vchannel)
-        return await self._channels.of_shard(write.vchannel).channel.write(write)
+            reply = await self._channels.of_shard(write.vchannel).channel.write(write)
+        if shard is not None:
+            self._interims.extend_postings(shard.active)
+        return reply
 
     async def _adopt_partitions(self, vchannel: str) -> None:
         """Add the catalog's partitions that the shard lacks.

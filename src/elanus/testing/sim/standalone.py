@@ -22,6 +22,7 @@ from elanus.base.telemetry.events import Events, Level, discard
 from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Coordinator, Frontend
 from elanus.nodes.proxy.backups import StoredFiles
+from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.protocol import Primary
 from elanus.nodes.read_workers.worker import PrimaryLog, PrimaryMeta
 from elanus.objects.posix import open_posix
@@ -123,7 +124,9 @@ class Standalone:
         files = StoredFiles(
             world.process.runtime, cast("Coordinator", world.process.coordinator), world.process.objects
         )
-        self.network.serve(host, {Frontend: entry_of(world.process.proxy, self._plan), Backups: files}, ADDRESS)
+        self.network.serve(
+            host, {Frontend: entry_of(cast("Proxy", world.process.proxy), self._plan), Backups: files}, ADDRESS
+        )
         self.trace.note(host.name, "serves", "")
         for worker in self._read_workers:
             self._start_read_worker(worker)

@@ -150,6 +150,21 @@ def test_second_server_takes_over(serve: Serve) -> None:
     assert second.process.wait(WAIT_S_MAX) == EXIT_REPLACED  # while idle
 
 
+def test_erased_rows_leave_the_cache_and_that_of_an_exited_server(serve: Serve, tmp_path: Path) -> None:
+    leftover = tmp_path / "cache/server-1/objects/old.copy"
+    leftover.parent.mkdir(parents=True)
+    leftover.touch()
+    fill(server := serve())
+    succeed("backup", str(tmp_path / "backups"), "--from", server.uri)
+    assert read_keys(server.uri) == set(range(100))
+    copies = set(tmp_path.glob("cache/server-0/objects/*.copy"))
+    with closing(MilvusClient(server.uri)) as client:
+        client.delete("docs", list(range(1, 100)))
+    succeed("erase", "docs", "--from", server.uri, "--yes")
+    assert copies and not any(path.exists() for path in (*copies, leftover))
+    assert read_keys(serve().uri) == {0}
+
+
 def test_check_and_backup_never_take_over(serve: Serve, url: str, tmp_path: Path, minio: services.Service) -> None:
     assert "holds no store" in elanus("check", url).stderr
     fill(server := serve())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Final
 
@@ -24,12 +24,14 @@ from elanus.base.errors import InUseError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
+from elanus.base.runtime.interfaces import Files
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
+from elanus.objects.store import ObjectStore
 
 SERVERS_PER_CACHE_MAX: Final = 64
-SPILL_CLEANUP_S: Final = 3600.0
+CLEANUP_S: Final = 3600.0
 
 
 class BucketServer(SingleServer):
@@ -86,9 +88,13 @@ class BucketServer(SingleServer):
         self._store = StandaloneRoles(Roles(context))
         self.roles = self._store.roles
         self._leadership = await self._store.start()
-        delete_expired = partial(collect_expired, runtime, stores.objects)
-        Loop(runtime, "expired uploads", delete_expired, LoopSchedule(SPILL_CLEANUP_S), self.events).start(at_once=True)
+        clean_up = partial(self._clean_up, stores.objects)
+        Loop(runtime, "leftovers", clean_up, LoopSchedule(CLEANUP_S), self.events).start(at_once=True)
         self._wire, self.address = await open_listener(self.roles.proxy, host, settings, node_id=NODE_ID)
+
+    async def _clean_up(self, objects: ObjectStore) -> None:
+        await self.runtime.compute.run_io(_empty_unused_caches, self.runtime.files, self._directory)
+        await collect_expired(self.runtime, objects)
 
     def _identify(self) -> ProcessIdentity:
         is_open = bool(self.address) and is_unauthenticated(self._settings)
@@ -138,3 +144,14 @@ def _lock_cache(configured: str) -> tuple[str, DirectoryLock]:
         with suppress(InUseError):
             return directory, DirectoryLock.acquire(directory, make=True)
     raise InUseError(f"{SERVERS_PER_CACHE_MAX} servers use {root}: choose another cluster.cache (--cache)")
+
+
+def _empty_unused_caches(files: Files, own_directory: str) -> None:
+    """Remove the copies of servers that have exited, which take space and may hold erased rows. Blocking."""
+    root = own_directory.rpartition("/")[0]
+    for directory in (f"{root}/server-{number}" for number in range(SERVERS_PER_CACHE_MAX)):
+        if directory != own_directory and files.exists(f"{directory}/objects"):
+            with suppress(InUseError), ExitStack() as stack:
+                stack.callback(DirectoryLock.acquire(directory).release)
+                for name in files.list(f"{directory}/objects"):
+                    files.remove(f"{directory}/objects/{name}")

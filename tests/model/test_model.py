@@ -11,8 +11,13 @@ from tests.model.state import State
 pytest.importorskip("pymilvus", minversion="3")
 pytestmark = [pytest.mark.extended, pytest.mark.apart]
 
+CI_SEEDS = (0, 1, 2, 3, 19)
+"""They have each kind of key, an embedded store, row policies and a partition key."""
 
-@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(5, 100))])
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=() if seed in CI_SEEDS else pytest.mark.soak) for seed in range(100)]
+)
 def test_the_server_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 40, choose_config(seed))
 

@@ -218,6 +218,21 @@ def test_the_client_needs_query_and_upsert_and_rejects_as_of_elsewhere(serve: Ca
                 method("notes", as_of="10m")
 
 
+@pytest.mark.slow
+def test_the_asynchronous_client_edits_rows(serve: Callable[..., LocalServer]) -> None:
+    async def scenario(uri: str) -> None:
+        client = await elanus.connect_async(uri)
+        await client.create_collection("notes", dimension=2)
+        await client.insert("notes", [{"id": 1, "vector": [1, 2]}])
+        assert await client.update("notes", "id == 1", {"vector": np.ones(2)}) == {"matched": 1, "written": 1}
+        assert await client.undelete("notes", as_of="0s") == {"matched": 1, "written": 0}
+        with pytest.raises(MilvusException, match="does not take as_of"):
+            await client.hybrid_search("notes", as_of="10m")
+        await client.close()
+
+    asyncio.run(scenario(serve().uri))
+
+
 @pytest.mark.extended
 @pytest.mark.soak
 def test_a_million_rows_are_updated_within_a_gibibyte(serve: Callable[..., LocalServer]) -> None:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from elanus.app.admin import store_migration
 from elanus.app.admin.store_migration import Stores, TransferError, transfer
 from elanus.app.server.cluster_id import MovedError, settle_log
 from elanus.base.runtime.interfaces import Runtime
@@ -26,6 +27,8 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import Put
 from elanus.model.channel import ORIGIN, Position, pchannel_name, vchannel_name
+from elanus.model.requests import CollectionRequest
+from elanus.model.snapshots import CreateSnapshotRequest
 from elanus.model.wal_records import WriteRecord
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
@@ -33,11 +36,13 @@ from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import ObjectStore
 from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
 from elanus.testing.fakes.virtual_time import run
+from elanus.testing.harness.standalone import World, play
 from elanus.wal.local.log import FileLog
 from elanus.wal.log import Log, SharedLog
 from elanus.wal.mq.log import BrokerLog
 from elanus.wal.object_store.log import ObjectLog
 from elanus.wal.records import encode_record
+from tests.nodes.node_calls import Client, rows
 
 PCHANNEL = pchannel_name(0)
 SHARD = vchannel_name(PCHANNEL, 7, 0)
@@ -146,3 +151,21 @@ def test_cluster_rejects_a_different_wal_url() -> None:
                 await settle_log(meta, other)
 
     run(main)
+
+
+def test_files_that_only_a_snapshot_names_are_moved() -> None:
+    async def scenario(world: World) -> None:
+        client, process = Client(world), world.process
+        await client.create()
+        await client.insert(rows(range(10)))
+        await client.flush()
+        segment_keys = {key for key in await process.objects.list(paths.COLLECTIONS_PREFIX) if "/segments/" in key}
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="before"))
+        await world.proxy.truncate_collection(CollectionRequest(collection="c"))
+        await world.sleep(100)
+        (snapshot,) = await process.leader.pins.snapshots()
+        source = replace(empty(process.runtime, ""), meta=world.meta, objects=process.objects)
+        moved_keys = {file.key for file in await store_migration._named_files(process.runtime, source)}
+        assert segment_keys and {snapshot.record.file.key, *segment_keys} <= moved_keys
+
+    play(scenario)

@@ -26,8 +26,10 @@ import msgspec
 from elanus.base.crc32 import crc32
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.meta.backup_manifest import decode_backup_manifest
 from elanus.meta.catalog import ChannelRecords, assign, fetch, fetch_all, fetch_channel, owns, run
 from elanus.meta.records import (
+    BACKUP_POINTS,
     CLUSTER,
     ELECTION,
     ID_BOUND,
@@ -39,6 +41,7 @@ from elanus.meta.records import (
     SAVED_DEFINITION,
     SHARDS,
     TIMESTAMP_BOUND,
+    BackupPointRecord,
     CatalogRecord,
     Cluster,
     IdBound,
@@ -121,6 +124,8 @@ async def transfer(runtime: Runtime, source: Stores, target: Stores, print_line:
     mark = await _begin(runtime, source, target, cluster.record.cluster_id, list(terms))
     files = await _named_files(runtime, source)
     print_line(f"{len(files)} files, {sum(file.size_bytes for file in files)} bytes")
+    if await source.objects.list(paths.FILE_RESOURCES_PREFIX):
+        print_line("File resources are not moved. Existing fields have their copies; add them again for new ones.")
     copied = await _copy_all(runtime, source, target, files, print_line)
     for name, term in terms.items():
         await target.log.open(name, term + TERMS_AHEAD, ORIGIN, _confirm_term)
@@ -200,7 +205,7 @@ async def _take_over(source: Stores, name: str, covered: Mapping[str, Position])
 
 
 async def _named_files(runtime: Runtime, source: Stores) -> list[FileRef]:
-    """Return the committed manifests, their predecessors, and every file that they reference."""
+    """Return the committed manifests, their predecessors, those of snapshots, and every file that they reference."""
     found: dict[str, FileRef] = {}
     for stored in await fetch_all(source.meta, ShardPointer, SHARDS):
         for file in (stored.record.file, stored.record.previous):
@@ -208,6 +213,18 @@ async def _named_files(runtime: Runtime, source: Stores) -> list[FileRef]:
                 continue
             manifest = decode(Manifest, await read_verified(runtime, source.objects, file), file.key)
             found.update((one.key, one) for one in (file, *manifest.files))
+    for point in await fetch_all(source.meta, BackupPointRecord, BACKUP_POINTS):
+        if (snapshot := point.record.snapshot) is None:
+            continue
+        file = point.record.file
+        try:
+            data = await read_verified(runtime, source.objects, file)
+        except ObjectNotFoundError:
+            raise TransferError(
+                f"the snapshot {snapshot.name} lacks {file.key}: put it back, or start {source.name} once to drop it"
+            ) from None
+        found[file.key] = file
+        found.update(decode_backup_manifest(data, file.key).files)
     return [found[key] for key in sorted(found)]
 
 

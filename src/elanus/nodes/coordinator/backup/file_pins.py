@@ -77,7 +77,11 @@ class FilePins:
             self._schedule_expiry(stored.record.snapshot)
             try:
                 data = await read_verified(self._context.runtime, self._context.objects, file)
-            except ObjectNotFoundError:  # Its writer crashed before storing the file.
+            except ObjectNotFoundError:  # Its writer crashed before storing the file, or the file is lost.
+                if stored.record.snapshot is not None:
+                    self._context.events.warning(
+                        "snapshot.dropped", snapshot=stored.record.snapshot.name, missing=file.key
+                    )
                 await run(self._meta, remove(stored), (self._guard,))
                 continue
             except CorruptedError as error:

@@ -195,12 +195,13 @@ def test_security_page_examples_are_valid(tmp_path: Path) -> None:
     yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
     page = (ROOT / "docs/guides/security.md").read_text()
     (values,) = re.findall(r"^```yaml\n(.*?)^```", page, re.S | re.M)
-    (config,) = re.findall(r"^```toml\n(.*?)^```", page, re.S | re.M)
+    oidc, cluster = re.findall(r"^```toml\n(.*?)^```", page, re.S | re.M)
     for document in render({**SHARED, **yaml.safe_load(values)}):
         if document["kind"] == "Deployment":
             check_pod(document["spec"]["template"]["spec"])
-    (tmp_path / "secure.toml").write_text(config)
-    assert settings.load(str(tmp_path / "secure.toml")).access.enabled
+    for config in (oidc, cluster):
+        (tmp_path / "secure.toml").write_text(config)
+        assert settings.load(str(tmp_path / "secure.toml")).access.enabled
 
 
 def check_pod(pod: dict[str, Any]) -> tuple[str, dict[str, str]]:

@@ -160,7 +160,7 @@ WHOLE_COLLECTION: Final = """
     jobs/import/get_progress elanus/status elanus/segments elanus/slow_queries elanus/recall
     DropCollection TruncateCollection DropPartition CreateSnapshot RestoreSnapshot ExportSnapshot
     RestoreExternalSnapshot collections/drop collections/truncate partitions/drop snapshots/create snapshots/restore
-    jobs/snapshot/export jobs/snapshot/restore_external v1/collections/drop
+    jobs/snapshot/export jobs/snapshot/restore_external v1/collections/drop jobs/import/commit jobs/import/abort
 """
 """They count, copy or remove all rows, under privileges of their own. The guide to multitenancy lists them."""
 NO_ROWS: Final = """
@@ -199,7 +199,7 @@ NO_ROWS: Final = """
     common/run_analyzer v1/collections v1/collections/describe v1/collections/create elanus/settings elanus/log_level
     elanus/row_policies/create elanus/row_policies/update elanus/row_policies/drop elanus/row_policies/list
     elanus/principals/set_tags elanus/principals/get_tags elanus/principals/delete_tags elanus/principals/list
-    elanus/erase elanus/erase/describe
+    elanus/erase elanus/erase/describe elanus/keys/create elanus/keys/list elanus/keys/revoke
     elanus/history elanus/session elanus/files/propose elanus/demo/embed elanus/demo/queries
 """
 

@@ -61,8 +61,8 @@ class AddKey(msgspec.Struct, frozen=True, kw_only=True):
             raise UserNotFoundError
         if self.key in owner.keys:
             return policy
-        if len(self.key.description.encode()) > DESCRIPTION_BYTES_MAX:
-            raise BadParameterError(f"an API key's description may have at most {DESCRIPTION_BYTES_MAX} bytes")
+        if len(self.key.description.encode()) > DESCRIPTION_BYTES_MAX or not self.key.description.isprintable():
+            raise BadParameterError(f"an API key's description is one line of at most {DESCRIPTION_BYTES_MAX} bytes")
         if len(owner.keys) >= KEYS_PER_USER_MAX or sum(len(user.keys) for user in policy.users) >= KEYS_MAX:
             raise BadParameterError(
                 f"a user may have {KEYS_PER_USER_MAX} API keys, and a store {KEYS_MAX}: revoke unused or expired ones"

@@ -24,6 +24,7 @@ from elanus.app.commands import (
     flags,
     fork_args,
     history_args,
+    keys_args,
     migrate_args,
     table_args,
     tune_args,
@@ -127,6 +128,7 @@ def parser() -> argparse.ArgumentParser:
     backup_args.add(commands)
     fork_args.add(commands)
     history_args.add(commands)
+    keys_args.add(commands)
     erase_args.add(commands)
     check_args.add(commands)
     table_args.add(commands)

@@ -67,7 +67,11 @@ def test_malformed_target_is_a_bad_request() -> None:
 def test_queued_login_is_bounded_by_request_timeout() -> None:
     async def main() -> int:
         calls: Any = SimpleNamespace(
-            gate=None, identify=lambda sender: asyncio.sleep(60), handle=print, handle_message=print, handle_call=print
+            gate=None,
+            identify=lambda sender, route: asyncio.sleep(60),
+            handle=print,
+            handle_message=print,
+            handle_call=print,
         )
         front = RestDispatcher(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
         headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))

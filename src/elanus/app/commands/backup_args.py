@@ -39,14 +39,14 @@ def add(commands: Any) -> None:
     command.add_argument(
         "--keep-for",
         metavar="DURATION",
-        type=_duration_ms,
+        type=parse_positive_duration_ms,
         dest="keep_for_ms",
         help="keep what is needed to restore this period, such as 7d, and always the newest backup",
     )
     command.add_argument(
         "--every",
         metavar="DURATION",
-        type=_duration_ms,
+        type=parse_positive_duration_ms,
         dest="every_ms",
         help="keep running, and back up at this interval, such as 30s",
     )
@@ -107,7 +107,7 @@ def _count(text: str) -> int:
     return int(text)
 
 
-def _duration_ms(text: str) -> int:
+def parse_positive_duration_ms(text: str) -> int:
     duration_ms = parse_duration_ms(text)
     if not duration_ms:
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive duration, such as 30s, 10m, 12h or 7d")

@@ -1,0 +1,48 @@
+"""The implementation of `elanus keys`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from typing import Any
+
+from elanus.app.commands.explain import connected
+from elanus.app.commands.status_text import table
+from elanus.base.errors import ElanusError
+
+
+def run(args: argparse.Namespace) -> None:
+    """Run `elanus keys`. A new key is alone on standard output, for scripts."""
+    body = _build_body(args)
+    with connected(args) as client:
+        reply = client._post(f"/elanus/keys/{args.operation}", body)
+    if args.json:
+        sys.stdout.write(json.dumps(reply, indent=2) + "\n")
+    elif args.operation == "create":
+        sys.stderr.write(f"Created the key {reply['keyId']}. Copy it now: it is not shown again.\n")
+        sys.stdout.write(reply["token"] + "\n")
+    elif args.operation == "revoke":
+        sys.stdout.write("The key is revoked.\n")
+    else:
+        sys.stdout.write(_format_keys(reply))
+
+
+def _build_body(args: argparse.Namespace) -> dict[str, Any]:
+    if not args.name and args.operation != "list":
+        raise ElanusError("write `elanus keys create USER` or `elanus keys revoke ID`")
+    if args.operation == "create":
+        lifetime_s = None if args.expires is None else args.expires / 1000
+        return {"userName": args.name, "description": args.description, "expiresInSeconds": lifetime_s}
+    if args.expires or args.description:
+        raise ElanusError("--expires and --description are for `elanus keys create`")
+    return {"keyId" if args.operation == "revoke" else "userName": args.name}
+
+
+def _format_keys(keys: list[dict[str, str]]) -> str:
+    if not keys:
+        return "There are no keys.\n"
+    rows = [
+        (key["keyId"], key["userName"], key["created"], key["expires"] or "never", key["description"]) for key in keys
+    ]
+    return table(("id", "user", "created", "expires", "description"), rows)

@@ -59,7 +59,7 @@ def test_every_command_works_on_the_secured_server(
     root, app, operator = (
         run(f"keys create {user} --expires 1d --from", password) for user in ("root", "app", "operator")
     )
-    Path("notes.csv").write_text("id,vector\n" + "".join(f'{key},"[1, {key / 7}]"\n' for key in range(300)))
+    Path("notes.csv").write_text("id,vector\n" + "".join(f'{key},"[1, {key / 7}]"\n' for key in range(3000)))
     run("import notes.csv --into notes --yes --to", root)
     run("export notes out.csv --from", app)
     run("explain notes --filter 'id > 0' --from", app)
@@ -67,7 +67,7 @@ def test_every_command_works_on_the_secured_server(
     for command in ("status", "check", "backup backups --from"):
         run(command, operator)
     for command in (
-        "tune notes --index FLAT --from",
+        "tune notes --index IVF_FLAT --from",
         "history --from",
         "fork notes copy --from",
         "erase copy --yes --from",

@@ -108,7 +108,7 @@ def test_without_home_directory_kernels_are_cached_in_the_temporary_one(
 @pytest.mark.slow
 def test_fallback_stays_if_the_compiler_fails(tmp_path: Path, summing: dict[str, str]) -> None:
     """The kernel is not compiled in this process instead."""
-    code = "import sys; sys.executable = 'no-such-python'" + CALL.format(way="__call__")
+    code = "import sys; sys.frozen = True" + CALL.format(way="__call__")
     assert answer(code, summing | {"TMPDIR": str(tmp_path)}) == "-3.0 -3.0 ['total'] 0"
 
 

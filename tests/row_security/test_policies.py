@@ -137,7 +137,7 @@ def test_policies_and_tags_survive_a_crash_and_follow_a_snapshot() -> None:
         while "Completed" not in str(await server.post("jobs/snapshot/describe", **job)):
             await world.sleep(0.5)
         await Client(world, "r").load()
-        assert await server.ids("ada", collectionName="r") == [1, 4]
+        assert await server.ids("ada", collectionName="r") == [2, 5], "a restore has its source's current tags"
         with pytest.raises(RefusedError, match="rls_principal is required"):
             await server.post("entities/get", id=[1], collectionName="r")
         await server.post("collections/drop", collectionName="r")

@@ -14,9 +14,9 @@ from typing import Final, NewType
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 
 from elanus.base.errors import InvariantError
-from elanus.model.columns import Column
 from elanus.model.reads import ShardRead
 from elanus.model.requests import QueryRequest, SearchRequest
 
@@ -47,7 +47,8 @@ _SHAPE_FIELDS: Final = {
 
 
 def _count_values(values: object) -> int:
-    if not isinstance(values, (np.ndarray, Column)):
+    # msgspec unpacks a Column itself, as it does every dataclass, so only its arrays get here.
+    if not isinstance(values, (np.ndarray, pa.Array, pa.ChunkedArray)):
         raise TypeError(f"a {type(values).__name__} cannot be part of a read's shape")
     return len(values)
 

@@ -46,8 +46,9 @@ def test_cell(kind: str, damage: str, tmp_path: Path) -> None:
         client, other = await fill(cast("Any", world))
         key = (await keys_of(cast("Any", world)))[kind]
         await stop(world)
-        backup, data = MemoryObjectStore(), await objects.get(key)
-        if kind in KINDS[:3]:
+        data = await objects.get(key)
+        backups = [MemoryObjectStore()] if kind in KINDS[:3] else []
+        for backup in backups:
             await backup.put(key, data)
         middle = len(data) // 2
         replacement = {
@@ -73,7 +74,7 @@ def test_cell(kind: str, damage: str, tmp_path: Path) -> None:
             online = await check_server(cast("Any", world.members[world.active].process.coordinator), no_progress)
             assert [problem.path for problem in online.problems] == [key]
             await stop(world)
-            (step,) = await plan_repair(store, (await check_store(store, no_progress)).problems, [backup])
+            (step,) = await plan_repair(store, (await check_store(store, no_progress)).problems, backups)
             assert not step.loss
             await step.run(Workspace(runtime, objects, tmp_path, print, shared_meta=world.meta))
             await world.start()

@@ -9,6 +9,7 @@ AZURE_STORAGE_* for az, and GOOGLE_* for gs.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
@@ -107,8 +108,8 @@ async def remote_location(runtime: Runtime, url: str, environment: Mapping[str, 
 
 
 async def _text(runtime: Runtime, path: str) -> str:
-    """Return a file's text, or an empty string if it does not exist."""
-    if not await runtime.compute.run_io(runtime.files.exists, path):
+    """Return a file's text, or an empty string if the path is no file, as in the AWS SDKs."""
+    if not await runtime.compute.run_io(os.path.isfile, path):
         return ""
     return (await runtime.compute.run_io(runtime.files.read, path)).decode(errors="replace")
 

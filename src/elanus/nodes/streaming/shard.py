@@ -442,6 +442,9 @@ class Shard:
             raise UnavailableError(f"{self.vchannel}: a newer manifest is needed to serve all rows")
         if manifest.version > self.manifest.version:
             self.install(manifest)
+        # The owner may have advanced without a record before it flushed. A follower that stayed below that timestamp
+        # would give reads whose guarded writes always conflict (`written_since`).
+        self.advance_to(manifest.timestamp_max)
         self.dropped_partitions.update(manifest.dropped_partitions)
         growing = self._growing_above(manifest.flushed_through)
         self._swap(View(manifest, dict(target.locations), growing, target.partition_ids))

@@ -24,7 +24,7 @@ from elanus.model.reads import Hits, ShardRead
 from elanus.model.requests import QueryRequest, SearchRequest
 from elanus.model.types import DataType
 from elanus.nodes.protocols.reads import DECLINED, SegmentRead
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.filters import checked_filter
 from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
@@ -135,7 +135,9 @@ def short_search_read(self: Reader, entry: CollectionEntry, request: SearchReque
     if request.filter:
         bound = checked_filter(entry, request.filter, request.templates, zone=plan.read.timezone)
     partition_ids, fresh = searched_partitions(entry, plan, bound), freshness(request.consistency, entry)
-    return self._complete_search(entry, request, plan, fresh, partition_ids, checked_queries(plan, request))
+    return self._complete_search(
+        AdmittedEntry(entry), request, plan, fresh, partition_ids, checked_queries(plan, request)
+    )
 
 
 def short_query_read(

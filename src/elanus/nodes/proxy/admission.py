@@ -1,4 +1,7 @@
-"""Admission control: rejects calls that an administrator has denied or that exceed a rate limit.
+"""Admission control: rejects calls that are denied or exceed a rate limit, and restricts the others to their rows.
+
+`admit` runs once for a call, after its privileges are checked. `admit_rows` then applies the row policies, and runs
+again whenever the call is retried on a newer entry of its collection, which may have become protected.
 
 Limits come from the settings and, for a collection's writes and reads, from its properties. Each proxy enforces its
 share of them.
@@ -19,12 +22,15 @@ from elanus.model.requests import (
     FlushRequest,
     HybridSearchRequest,
     InsertRequest,
+    RowRequest,
     SearchRequest,
 )
+from elanus.model.row_policies import RowAction
 from elanus.model.schema import DEFAULT_DATABASE, DEFAULT_PARTITION
 from elanus.nodes.protocols.contracts import WHOLE_LIMIT, Restriction
 from elanus.nodes.proxy.cache import CollectionCache
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
+from elanus.nodes.proxy.row_security import RowSecurity
 from elanus.quotas.errors import DiskQuotaError, RateLimitError
 from elanus.quotas.limiter import Limiter, RateLimit
 from elanus.quotas.rates import LevelRates, Quota, QuotaLevel, QuotaLimits, rate_of_property
@@ -104,6 +110,22 @@ class CallAdmission:
         if refusal := _refusal(quota, target, known):
             raise refusal
         return known
+
+
+async def admit_rows(
+    row_security: RowSecurity | None, entry: CollectionEntry, request: CollectionRequest, action: RowAction | None
+) -> AdmittedEntry:
+    """Return the entry under the row policies of the request's principal. Raises as `RowSecurity.restrict` does."""
+    if entry.is_protected and isinstance(request, RowRequest) and row_security is not None:
+        entry = await row_security.restrict(entry, request, action)
+    return AdmittedEntry(entry)
+
+
+def keep_admission(admitted: AdmittedEntry, fresh: CollectionEntry) -> AdmittedEntry:
+    """Return a newer entry of the same collection for a write in progress, which keeps the policies it began with."""
+    if admitted.guard is not None:
+        fresh = fresh.guarded(admitted.guard)
+    return AdmittedEntry(fresh)
 
 
 def _refusal(quota: Quota, request: CollectionRequest, entry: CollectionEntry) -> ElanusError | None:

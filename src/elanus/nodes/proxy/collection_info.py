@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from typing import Any, Final
+from typing import Any, Final, NewType
 
 from elanus.base.limits import LARGE_TOP_K_MAX, RESULT_WINDOW_MAX
 from elanus.base.lru import LruCache
@@ -178,6 +178,10 @@ class CollectionEntry(RowRules):
             missing = next(name for name in names if self.partitions[name] not in readable)
             raise PartitionNotLoadedError(missing, prefix=f"failed to {action}")
         return ids
+
+
+AdmittedEntry = NewType("AdmittedEntry", CollectionEntry)
+"""A collection as one request may use it. It comes from admission, and whatever reads rows accepts nothing else."""
 
 
 class UnknownPartitionNameError(RequestError):

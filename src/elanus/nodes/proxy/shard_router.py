@@ -53,13 +53,14 @@ from elanus.model.errors import (
     WriteConflictError,
     WriteIdExpiredError,
 )
-from elanus.model.requests import CollectionRequest, RowRequest
+from elanus.model.requests import CollectionRequest
 from elanus.model.row_policies import RowAction
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
+from elanus.nodes.proxy.admission import admit_rows, keep_admission
 from elanus.nodes.proxy.cache import CollectionCache
-from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry, UnknownPartitionNameError
 from elanus.nodes.proxy.row_security import RowSecurity
 from elanus.nodes.proxy.write_ids import WriteIdSource
 
@@ -175,7 +176,7 @@ class ShardRouter:
     async def with_entry(
         self,
         request: CollectionRequest,
-        action: Callable[[CollectionEntry], Awaitable[T]],
+        action: Callable[[AdmittedEntry], Awaitable[T]],
         *,
         repeats: bool = True,
         row_action: RowAction | None = None,
@@ -183,7 +184,6 @@ class ShardRouter:
         """Run `action` on the request's collection.
 
         It is rerun once on a fresh entry if the entry seems stale, and, if `repeats` is set, retried while shards move.
-        The entry of a protected collection is restricted to the request's principal; see `RowSecurity.restrict`.
         """
         entry = self._cache.peek(request)
         fresh = entry is None
@@ -192,9 +192,7 @@ class ShardRouter:
         retries: Retries | None = None
         while True:
             try:
-                if entry.is_protected and isinstance(request, RowRequest) and self._row_security is not None:
-                    return await action(await self._row_security.restrict(entry, request, row_action))
-                return await action(entry)
+                return await action(await admit_rows(self._row_security, entry, request, row_action))
             except SchemaChangedError:
                 # The catalog gets the new schema only after all shards have it.
                 retries = retries or self.retries()
@@ -223,7 +221,7 @@ class ShardRouter:
         return await self._cache.try_fetch(request) or entry
 
     async def write_all(
-        self, request: CollectionRequest, entry: CollectionEntry, writes: Sequence[ShardWrite]
+        self, request: CollectionRequest, entry: AdmittedEntry, writes: Sequence[ShardWrite]
     ) -> list[WriteReply]:
         """Send every record and return once all are durable. Failures follow the module's retry rules."""
         replies: list[WriteReply | None] = [None] * len(writes)
@@ -255,15 +253,15 @@ class ShardRouter:
             if any(replies):
                 writes = [msgspec.structs.replace(one, confirmed_version=entry.schema.version) for one in writes]
 
-    async def refresh(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
+    async def refresh(self, request: CollectionRequest, entry: AdmittedEntry) -> AdmittedEntry:
         """Fetch a fresh entry. Raises CollectionNotFoundError if the name now refers to another collection."""
         fresh = await self._newest(request, entry)
         if fresh.collection_id != entry.collection_id:
             raise CollectionNotFoundError(entry.view.description.database, entry.name)
-        return fresh if entry.guard is None else fresh.guarded(entry.guard)
+        return keep_admission(entry, fresh)
 
     async def send(
-        self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite
+        self, request: CollectionRequest, entry: AdmittedEntry, write: ShardWrite
     ) -> WriteReply | ElanusError:
         """Send one record to its shard's owner, and return the reply or the error. Resends it as rule 2 allows."""
         try:
@@ -276,7 +274,7 @@ class ShardRouter:
         except ElanusError as error:
             return error
 
-    async def _send_with_id(self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite) -> WriteReply:
+    async def _send_with_id(self, request: CollectionRequest, entry: AdmittedEntry, write: ShardWrite) -> WriteReply:
         try:
             return await self._call_owner(request, entry, write)
         except OutcomeUnknownError as error:
@@ -291,7 +289,7 @@ class ShardRouter:
                 raise OutcomeUnknownError(f"{unknown.message}; resending failed: {error.message}") from error
         raise unknown
 
-    async def _call_owner(self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite) -> WriteReply:
+    async def _call_owner(self, request: CollectionRequest, entry: AdmittedEntry, write: ShardWrite) -> WriteReply:
         """Send a write. Raises ReplyLostError once the shard has another owner, since a paused one never replies."""
         assert self._tasks is not None
         shard = route_of(entry, write)

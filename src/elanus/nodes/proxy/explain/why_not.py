@@ -23,7 +23,7 @@ from elanus.model.explain import Cause, Clause, WhyNot
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import SearchRequest
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.explain.clauses import evaluate_clauses
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.exact import exact, listed, with_params
@@ -40,7 +40,7 @@ QUOTED_CHARACTERS_MAX: Final = 120
 """Longer clauses and values are cut in the message, but not in `WhyNot.clauses`."""
 
 
-async def diagnose(reader: Reader, entry: CollectionEntry, request: SearchRequest, key: str) -> WhyNot:
+async def diagnose(reader: Reader, entry: AdmittedEntry, request: SearchRequest, key: str) -> WhyNot:
     """Run the search and return why it does not return the row.
 
     Raises BadParameterError unless there is one query and a valid key, and UnsupportedError for a search whose hits
@@ -61,7 +61,7 @@ async def diagnose(reader: Reader, entry: CollectionEntry, request: SearchReques
     return await _Diagnosis(reader, entry, plan, read, hits, typed_key).run()
 
 
-def _check_supported(entry: CollectionEntry, request: SearchRequest, plan: SearchPlan) -> None:
+def _check_supported(entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan) -> None:
     if query_count_of(request) != 1:
         raise BadParameterError("why_not explains one query: pass a single vector, text or id")
     if iterates(request.params) or request.aggregation or request.chains or plan.finds_elements:
@@ -81,7 +81,7 @@ class _Diagnosis:
     """The checks for one row. `hits` are the result of `read`, including those before the offset."""
 
     def __init__(
-        self, reader: Reader, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, hits: Hits, key: int | str
+        self, reader: Reader, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, hits: Hits, key: int | str
     ) -> None:
         assert read.vector is not None
         self._reader = reader

@@ -28,7 +28,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.grouping import GROUPED_TYPES, grouping_by
 from elanus.nodes.proxy.reads.ordering import ORDERED_TYPES
 from elanus.nodes.proxy.reads.outputs import empty_column
@@ -61,7 +61,7 @@ class FacetReader:
         """Return the buckets of each query."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
-    async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
+    async def _search(self, entry: AdmittedEntry, request: SearchRequest) -> SearchReply:
         facets = facets_of(entry, request, query_count_of(request))
         request = msgspec.structs.replace(request, params={**request.params, "topk": str(facets.k)})
         plan = search_plan(entry, request)

@@ -23,7 +23,7 @@ from elanus.model.errors import BadParameterError, RequestError, UnsupportedErro
 from elanus.model.reads import Grouping, Hits, ShardRead
 from elanus.model.requests import HybridSearchRequest, SearchReply, SearchRequest
 from elanus.model.types import Metric
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
 from elanus.nodes.proxy.reads.function_chains import chained_hits, check_rerank_models
 from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
@@ -96,7 +96,7 @@ class HybridReader:
         """Return the best rows across all sub-searches."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
-    async def _search(self, entry: CollectionEntry, request: HybridSearchRequest) -> SearchReply:
+    async def _search(self, entry: AdmittedEntry, request: HybridSearchRequest) -> SearchReply:
         entry.require_loaded("search")
         query_count = _query_count(request)
         ranking = _ranking(entry, request, query_count)
@@ -130,7 +130,7 @@ class HybridReader:
 
     async def _single(
         self,
-        entry: CollectionEntry,
+        entry: AdmittedEntry,
         whole: HybridSearchRequest,
         one: SearchRequest,
         ranking: _Ranking,
@@ -149,7 +149,7 @@ class HybridReader:
         read = await self._reader.search_read(entry, request, plan, fresh)
         return _SubSearch(plan, with_fields(entry, read, ranking.read_ids), positions)
 
-    async def _hits(self, entry: CollectionEntry, singles: Sequence[_SubSearch], query_count: int) -> list[Hits]:
+    async def _hits(self, entry: AdmittedEntry, singles: Sequence[_SubSearch], query_count: int) -> list[Hits]:
         """Return the hits of each sub-search."""
         reads = [single.read for single in singles if single.read is not None]
         responses = iter(await self._reader.search_shards(entry, reads) if reads else ())

@@ -21,7 +21,7 @@ import msgspec
 from elanus.base.lru import LruCache
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.model.requests import SearchReply, SearchRequest
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_plan import iterates, query_bytes, search_plan
@@ -44,7 +44,7 @@ class LegacyIteratorReader:
         """Return the iterator's next batch."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
-    async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
+    async def _search(self, entry: AdmittedEntry, request: SearchRequest) -> SearchReply:
         plan = search_plan(entry, request)
         timestamp = freshness(request.consistency, entry, is_iterator=True).at_timestamp
         if timestamp:

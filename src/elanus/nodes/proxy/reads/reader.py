@@ -35,7 +35,7 @@ from elanus.model.recall import TARGET_RECALL
 from elanus.model.requests import FunctionScore, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import DataType, Metric
 from elanus.nodes.protocols.contracts import ShardRoute
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_pinned
 from elanus.nodes.proxy.reads.completeness import check_pinned_partitions
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
@@ -95,7 +95,7 @@ class Reader:
         """Return the rows that match the filter, in primary key order, or their count."""
         return self._routes.with_entry(request, partial(self._query, request))
 
-    async def _search(self, request: SearchRequest, entry: CollectionEntry) -> SearchReply:
+    async def _search(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
         plan = search_plan(entry, request)
         if is_plain_search(plan, request):
             read = await self.search_read(entry, request, plan, freshness(request.consistency, entry))
@@ -115,7 +115,7 @@ class Reader:
         return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
 
     async def _search_and_rerank(
-        self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan
+        self, entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan
     ) -> tuple[Hits, np.ndarray | None]:
         ranker = None
         if request.function_score is not None:
@@ -142,14 +142,14 @@ class Reader:
         return hits, recalls
 
     async def search_hits(
-        self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
+        self, entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
     ) -> Hits:
         """Return each query's hits, including the fields in `further_ids`."""
         return (await self._search_hits(entry, request, plan, further_ids, with_recalls=False))[0]
 
     async def _search_hits(
         self,
-        entry: CollectionEntry,
+        entry: AdmittedEntry,
         request: SearchRequest,
         plan: SearchPlan,
         further_ids: Sequence[int],
@@ -175,7 +175,7 @@ class Reader:
         return hits if positions is None else spread(hits, positions, query_count), recalls
 
     async def search_read(
-        self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness
+        self, entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness
     ) -> ShardRead:
         """Build the shard read from the cached plan and this request's vectors, filter and consistency."""
         bound = None
@@ -194,7 +194,7 @@ class Reader:
 
     def _complete_search(
         self,
-        entry: CollectionEntry,
+        entry: AdmittedEntry,
         request: SearchRequest,
         plan: SearchPlan,
         fresh: Freshness,
@@ -268,7 +268,7 @@ class Reader:
         return boosting
 
     async def with_stored_vectors(
-        self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness, begun_ms: int = 0
+        self, entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness, begun_ms: int = 0
     ) -> tuple[SearchRequest, Rows]:
         """Turn a search by primary keys into one by those rows' vectors or texts.
 
@@ -284,7 +284,7 @@ class Reader:
         return with_vectors(request, field, merge_parts(parts, read))
 
     async def search_shards(
-        self, entry: CollectionEntry, reads: Sequence[ShardRead], *, one_timestamp: bool = False
+        self, entry: AdmittedEntry, reads: Sequence[ShardRead], *, one_timestamp: bool = False
     ) -> list[Hits]:
         """Return the hits of each read.
 
@@ -315,9 +315,7 @@ class Reader:
             )
         return depth * SORTING_BYTES if depth > TOP_K_MAX else 0
 
-    async def _search_shards(
-        self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool
-    ) -> list[Hits]:
+    async def _search_shards(self, entry: AdmittedEntry, reads: Sequence[ShardRead], one_timestamp: bool) -> list[Hits]:
         timestamps: Sequence[int] = ()
         pinned = reads
         if entry.schema.functions and any(map(is_bm25_search, reads)):
@@ -331,7 +329,7 @@ class Reader:
         ]
 
     async def _with_bm25_stats(
-        self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool
+        self, entry: AdmittedEntry, reads: Sequence[ShardRead], one_timestamp: bool
     ) -> tuple[Sequence[ShardRead], Sequence[int]]:
         """Add collection-wide BM25 statistics to the full-text reads.
 
@@ -350,7 +348,7 @@ class Reader:
             )
         return reads, [responses[0].read_timestamp for responses in counted]
 
-    async def _reduce(self, entry: CollectionEntry, read: ShardRead, parts: Sequence[Hits]) -> Hits:
+    async def _reduce(self, entry: AdmittedEntry, read: ShardRead, parts: Sequence[Hits]) -> Hits:
         """Merge the shards' hits, filling strict groups with further searches (`strict_groups`)."""
         assert read.vector is not None
         with stage("reduce", parts=len(parts)):
@@ -366,7 +364,7 @@ class Reader:
             responses.append((one, [own for (own,) in found]))
         return fill_groups(read, hits, responses)
 
-    async def _query(self, request: QueryRequest, entry: CollectionEntry) -> QueryReply:
+    async def _query(self, request: QueryRequest, entry: AdmittedEntry) -> QueryReply:
         plan = query_plan(entry, request)
         read, bound = await self.query_read(entry, request, plan)
         is_few = bound.keys is not None and len(bound.keys) <= SMALL_ROWS
@@ -378,14 +376,14 @@ class Reader:
             return await self._query_and_reply(entry, plan, read, shards)
 
     async def _query_and_reply(
-        self, entry: CollectionEntry, plan: QueryPlan, read: ShardRead, shards: Sequence[ShardRoute]
+        self, entry: AdmittedEntry, plan: QueryPlan, read: ShardRead, shards: Sequence[ShardRoute]
     ) -> QueryReply:
         parts = await self.query_shards(shards, read, one_timestamp=plan.is_iterator)
         with stage("reply", parts=len(parts)):
             return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
     async def query_read(
-        self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
+        self, entry: AdmittedEntry, request: QueryRequest, plan: QueryPlan
     ) -> tuple[ShardRead, Filter]:
         """Build the shard read from the cached plan and this request's filter, which is also returned."""
         check_loaded(entry, request)

@@ -36,7 +36,7 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import SearchReply, SearchRequest
 from elanus.model.timestamp import physical_ms
 from elanus.model.types import ConsistencyLevel, Metric
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, search_reply, with_fields, with_ttl_at
 from elanus.nodes.proxy.reads.reduce import merge_parts
@@ -112,7 +112,7 @@ class IteratorReader:
         """Return the next batch and the position at which the following one starts."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
-    async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
+    async def _search(self, entry: AdmittedEntry, request: SearchRequest) -> SearchReply:
         plan = search_plan(entry, request)
         if query_count_of(request) != 1:
             raise RequestError("search_iterator_v2 does not support processing multiple vectors simultaneously")
@@ -148,7 +148,7 @@ class IteratorReader:
         return f"{self._runtime.random.token()}-{self._runtime.clock.now_ms():x}"
 
     async def _ranking_window(
-        self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, identity: bytes, begin: int, end: int
+        self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, identity: bytes, begin: int, end: int
     ) -> RankingWindow:
         """Return positions [begin, end) of the ranking, or fewer at its end."""
         known = self._stretches.before(_at(identity, read.at_timestamp), begin)
@@ -162,7 +162,7 @@ class IteratorReader:
         return known.cut(begin, end)
 
     async def _following(
-        self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, bound: float | None
+        self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, bound: float | None
     ) -> RankingWindow:
         """Fetch the rows strictly worse than `bound`, best first, without splitting a tie."""
         assert read.vector is not None
@@ -181,9 +181,7 @@ class IteratorReader:
             count *= WINDOW_GROWTH
             read = _pin(read, hits.read_timestamp)
 
-    async def _with_fields(
-        self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, found: RankingWindow
-    ) -> Hits:
+    async def _with_fields(self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, found: RankingWindow) -> Hits:
         """Return the rows as hits with their output fields, which stretches do not store."""
         hits = Hits(
             counts=np.array([len(found.scores)]),
@@ -224,7 +222,7 @@ class IteratorReader:
         )
 
     async def _search_keys(
-        self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, query: ShardRead, row_count: int, best: float
+        self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, query: ShardRead, row_count: int, best: float
     ) -> Hits:
         """Repeat the search among a query's rows, which share keys. The query would return the newest, not the ranked.
 

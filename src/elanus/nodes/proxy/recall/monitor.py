@@ -31,7 +31,7 @@ from elanus.index.planner import EXACT
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.recall import TARGET_RECALL, IndexRecall, RecallSums
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.exact import exact, with_params
 from elanus.nodes.proxy.recall.curve import SAMPLES_MAX, SAMPLES_MIN, RecallCurve, calibrated_effort, trace
 from elanus.search.recall import recalls_of
@@ -67,7 +67,7 @@ class RecallSampling(NamedTuple):
     time_share: float = 1.0
 
 
-Searcher: TypeAlias = Callable[[CollectionEntry, Sequence[ShardRead], bool], Awaitable[list[Hits]]]
+Searcher: TypeAlias = Callable[[AdmittedEntry, Sequence[ShardRead], bool], Awaitable[list[Hits]]]
 """Like `Reader.search_shards`, but offers no search for sampling. The last argument pins all to one timestamp."""
 
 
@@ -80,7 +80,7 @@ class _Workload(NamedTuple):
     is_filtered: bool
 
     @classmethod
-    def of(cls, entry: CollectionEntry, read: ShardRead) -> _Workload:
+    def of(cls, entry: AdmittedEntry, read: ShardRead) -> _Workload:
         assert read.vector is not None
         index_id = entry.indexes[read.vector.field_id].index_id
         return cls(entry.collection_id, index_id, read.vector.k.bit_length(), _is_filtered(entry, read))
@@ -104,7 +104,7 @@ class RecallMonitor:
         self._paused_until_s = -math.inf
         """Infinite while a sample runs."""
 
-    def with_effort(self, entry: CollectionEntry, read: ShardRead) -> ShardRead:
+    def with_effort(self, entry: AdmittedEntry, read: ShardRead) -> ShardRead:
         """Return the search with the effort that its `target_recall` needs, or that the calibration failed to give."""
         vector = read.vector
         assert vector is not None
@@ -118,11 +118,11 @@ class RecallMonitor:
             chosen |= {EXACT: True} if effort == math.inf else {EFFORT: effort}
         return replace(read, vector=replace(vector, params=vector.params | chosen))
 
-    def _falls_short(self, entry: CollectionEntry, read: ShardRead) -> bool:
+    def _falls_short(self, entry: AdmittedEntry, read: ShardRead) -> bool:
         sums = self._calibrated.peek(_Workload.of(entry, read))
         return sums is not None and _is_short(sums) and _relies_on_calibration(entry, read)
 
-    def offer(self, entry: CollectionEntry, read: ShardRead, queries: np.ndarray) -> None:
+    def offer(self, entry: AdmittedEntry, read: ShardRead, queries: np.ndarray) -> None:
         """Consider sampling a search that was just served with these queries. Most calls only count."""
         self._countdown -= 1
         assert read.vector is not None
@@ -141,7 +141,7 @@ class RecallMonitor:
             if periods
         )
 
-    def _consider(self, entry: CollectionEntry, read: ShardRead, queries: np.ndarray) -> None:
+    def _consider(self, entry: AdmittedEntry, read: ShardRead, queries: np.ndarray) -> None:
         ratio, time_share = self.sampling
         if not ratio:
             return
@@ -163,7 +163,7 @@ class RecallMonitor:
             sample = replace(read, vector=replace(read.vector, queries=query))
             self._runtime.tasks.spawn(self._sample(entry, sample, time_share), name="recall sample")
 
-    async def _sample(self, entry: CollectionEntry, read: ShardRead, time_share: float) -> None:
+    async def _sample(self, entry: AdmittedEntry, read: ShardRead, time_share: float) -> None:
         leave_profile()
         clock, tasks = self._runtime.clock, self._runtime.tasks
         started_s, outcome = clock.monotonic_s(), _SKIPPED
@@ -175,7 +175,7 @@ class RecallMonitor:
         pause_s = (clock.monotonic_s() - started_s) * (1 / time_share - 1)
         self._paused_until_s = clock.monotonic_s() + max(pause_s, FAILURE_PAUSE_S * (outcome is _SKIPPED))
 
-    async def _measure(self, entry: CollectionEntry, read: ShardRead) -> bool:
+    async def _measure(self, entry: AdmittedEntry, read: ShardRead) -> bool:
         """Record the recall of a search of one query, and its curve if it has a target. Return False without hits."""
         read = with_params(
             replace(read, level=ConsistencyLevel.EVENTUALLY, guarantee_timestamp=0), **{BACKGROUND: True}
@@ -220,11 +220,11 @@ def _is_short(sums: RecallSums) -> bool:
     return sums.count >= SHORTFALL_SAMPLES_MIN and sums.interval()[1] < RECALL - SHORTFALL
 
 
-def _is_filtered(entry: CollectionEntry, read: ShardRead) -> bool:
+def _is_filtered(entry: AdmittedEntry, read: ShardRead) -> bool:
     return bool(read.filter) or (entry.guard is not None and entry.guard.restricts)
 
 
-def _relies_on_calibration(entry: CollectionEntry, read: ShardRead) -> bool:
+def _relies_on_calibration(entry: AdmittedEntry, read: ShardRead) -> bool:
     """Return whether a search leaves its parameters to the index, and should then reach `RECALL`."""
     vector = read.vector
     assert vector is not None
@@ -233,7 +233,7 @@ def _relies_on_calibration(entry: CollectionEntry, read: ShardRead) -> bool:
     return _is_filtered(entry, read) or entry.indexes[vector.field_id].index_type in CALIBRATED_TYPES
 
 
-def _is_measurable(entry: CollectionEntry, read: ShardRead) -> bool:
+def _is_measurable(entry: AdmittedEntry, read: ShardRead) -> bool:
     """Return whether a client's search may be approximate, and gives the same hits when it is repeated."""
     vector = read.vector
     assert vector is not None

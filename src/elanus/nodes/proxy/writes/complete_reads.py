@@ -11,7 +11,7 @@ from elanus.model.errors import PartitionNotFoundError
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import CollectionRequest
 from elanus.nodes.protocols.contracts import ShardRoute
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import MOVED, ShardRouter
 
@@ -27,10 +27,10 @@ class CompleteReader:
     async def query(
         self,
         request: CollectionRequest,
-        entry: CollectionEntry,
+        entry: AdmittedEntry,
         read: ShardRead,
         action: str,
-        shards_of: Callable[[CollectionEntry], Sequence[ShardRoute]] = lambda entry: entry.shards,
+        shards_of: Callable[[AdmittedEntry], Sequence[ShardRoute]] = lambda entry: entry.shards,
     ) -> Sequence[QueryResult]:
         """Return each shard's result, retrying while shards move. Raises PartitionNotLoadedError for `action`."""
         now_ms = self._clock.now_ms()

@@ -44,7 +44,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.protocol_version import KEEPS_ROW_IDENTITY
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
 from elanus.nodes.proxy.writes.complete_reads import CompleteReader
@@ -104,7 +104,7 @@ class PartialUpserter:
             timestamp=max(one.timestamp for one in done),
         )
 
-    async def _draft_rows(self, request: InsertRequest, entry: CollectionEntry, shard: int, patch: Patch) -> _Draft:
+    async def _draft_rows(self, request: InsertRequest, entry: AdmittedEntry, shard: int, patch: Patch) -> _Draft:
         """Read the current rows and build the record to write."""
         read = patch.stored_rows_read()
         if self._keeps_partitions(request, patch):
@@ -134,7 +134,7 @@ class PartialUpserter:
         return _Draft(record, patch.rows, keys, found.read_timestamp)
 
     async def _write(
-        self, request: InsertRequest, entry: CollectionEntry, draft: _Draft, shard: int, patch: Patch
+        self, request: InsertRequest, entry: AdmittedEntry, draft: _Draft, shard: int, patch: Patch
     ) -> _Draft:
         """Write the record, rebuilding it after conflicts and shard moves. Return what was written, and when."""
         retries = self._routes.retries()
@@ -177,7 +177,7 @@ class Patch:
     `rows` are their positions in the request. `fresh_keys` are the rows' new keys if the collection has automatic ids.
     """
 
-    entry: CollectionEntry
+    entry: AdmittedEntry
     partition_id: int
     sent: Mapping[str, Column]
     rows: Rows
@@ -218,7 +218,7 @@ class Patch:
             output_field_ids=tuple(field.field_id for field in entry.schema.fields),
         )
 
-    def route(self, entry: CollectionEntry, shard: int) -> ShardRoute:
+    def route(self, entry: AdmittedEntry, shard: int) -> ShardRoute:
         """Return the route for that read, which decides the row policies that it obeys."""
         return entry.shards[shard]
 
@@ -307,7 +307,7 @@ class Replacement(Patch):
         return Batch(len(keys), columns | {self.entry.primary.field_id: keys})
 
 
-def name_columns(entry: CollectionEntry, columns: Mapping[int, Column]) -> dict[str, Column]:
+def name_columns(entry: AdmittedEntry, columns: Mapping[int, Column]) -> dict[str, Column]:
     """Return the columns by field name instead of by id."""
     return {field.name: columns[field.field_id] for field in entry.schema.fields if field.field_id in columns}
 

@@ -30,7 +30,7 @@ from elanus.model.requests import CollectionRequest
 from elanus.model.row_policies import RowAccessDeniedError
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.row_guard import RowGuard, guarded_routes
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, route_of, write_error
@@ -50,7 +50,7 @@ class ProtectedWriter:
     async def write_all(
         self,
         request: CollectionRequest,
-        entry: CollectionEntry,
+        entry: AdmittedEntry,
         writes: Sequence[ShardWrite],
         *,
         has_new_keys: bool = False,
@@ -80,7 +80,7 @@ class ProtectedWriter:
         return [reply for reply, _ in done], sum(count for _, count in done)
 
     async def _write(
-        self, request: CollectionRequest, entry: CollectionEntry, record: ShardWrite | None
+        self, request: CollectionRequest, entry: AdmittedEntry, record: ShardWrite | None
     ) -> tuple[WriteReply, int] | None:
         """Send an authorized record, checking it again after conflicts and shard moves."""
         retries = self._routes.retries()
@@ -95,9 +95,7 @@ class ProtectedWriter:
             record = await self.authorize(request, entry, replace(record, guard_timestamp=None))
         return None
 
-    async def authorize(
-        self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite
-    ) -> ShardWrite | None:
+    async def authorize(self, request: CollectionRequest, entry: AdmittedEntry, write: ShardWrite) -> ShardWrite | None:
         """Return the record to send, or None for a delete of only foreign keys. Raises RowAccessDeniedError.
 
         A record that is guarded already keeps its guard, which is older.
@@ -121,7 +119,7 @@ class ProtectedWriter:
         return replace(write, guard_timestamp=timestamp, is_authorized=True)
 
     async def _foreign_rows(
-        self, request: CollectionRequest, entry: CollectionEntry, guard: RowGuard, write: ShardWrite, keys: Column
+        self, request: CollectionRequest, entry: AdmittedEntry, guard: RowGuard, write: ShardWrite, keys: Column
     ) -> QueryResult:
         """Read the foreign rows with these keys in all partitions."""
 

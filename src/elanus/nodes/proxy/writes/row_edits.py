@@ -36,7 +36,7 @@ from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardRoute
 from elanus.nodes.proxy.admission import CallAdmission
 from elanus.nodes.proxy.cache import CollectionCache
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.as_of import readable_timestamp
 from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, pinned_partitions
@@ -95,7 +95,7 @@ class _Undelete(Replacement):
     def stored_rows_read(self) -> ShardRead:
         return replace(super().stored_rows_read(), partition_ids=None)
 
-    def route(self, entry: CollectionEntry, shard: int) -> ShardRoute:
+    def route(self, entry: AdmittedEntry, shard: int) -> ShardRoute:
         return _without_policies(entry).shards[shard]
 
     def select(self, positions: Rows, stored: QueryResult) -> tuple[Patch, Rows]:
@@ -174,11 +174,11 @@ class RowEditor:
         )
 
     async def _run_step(
-        self, edit: _Edit, action: RowAction, step: Callable[[_Edit, CollectionEntry], Awaitable[T]]
+        self, edit: _Edit, action: RowAction, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]
     ) -> T:
         return await self._routes.with_entry(edit.request, partial(step, edit), row_action=action)
 
-    async def _validate(self, edit: _Edit, entry: CollectionEntry) -> tuple[int, ...]:
+    async def _validate(self, edit: _Edit, entry: AdmittedEntry) -> tuple[int, ...]:
         """Check the request before anything is written, and return the ids of the partitions to edit."""
         request = edit.request
         if not request.as_of:
@@ -221,7 +221,7 @@ class RowEditor:
         edit.last_key = key_at(keys, len(keys) - 1)
         return len(keys) == limit
 
-    async def _list_keys(self, edit: _Edit, entry: CollectionEntry) -> QueryResult:
+    async def _list_keys(self, edit: _Edit, entry: AdmittedEntry) -> QueryResult:
         if edit.last_key is None:
             read = edit.matching_read("", {})
         else:
@@ -232,7 +232,7 @@ class RowEditor:
         edit.listed_at = max(part.read_timestamp for part in parts)
         return merge_parts(parts, read)
 
-    async def _write_page(self, keys: Column, edit: _Edit, entry: CollectionEntry) -> None:
+    async def _write_page(self, keys: Column, edit: _Edit, entry: AdmittedEntry) -> None:
         request = edit.request
         read = replace(
             edit.matching_read(f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}", {KEYS_TEMPLATE: keys.values.tolist()}),
@@ -276,9 +276,7 @@ class RowEditor:
         edit.written_count += reply.upsert_count
         edit.written_at = max(edit.written_at, reply.timestamp)
 
-    async def _check_repeated_keys(
-        self, edit: _Edit, entry: CollectionEntry, read: ShardRead, rows: QueryResult
-    ) -> None:
+    async def _check_repeated_keys(self, edit: _Edit, entry: AdmittedEntry, read: ShardRead, rows: QueryResult) -> None:
         """Refuse to update a row that shares its key with one that does not match, since both would be replaced."""
         assert rows.keys is not None
         if entry.has_unique_keys:
@@ -297,7 +295,7 @@ class RowEditor:
                 "both: upsert the row to keep, or filter by primary key"
             )
 
-    async def _query(self, edit: _Edit, entry: CollectionEntry, read: ShardRead) -> QueryResult:
+    async def _query(self, edit: _Edit, entry: AdmittedEntry, read: ShardRead) -> QueryResult:
         return merge_parts(await self._reader.query(edit.request, entry, read, edit.action), read)
 
     async def _admit(self, edit: _Edit, quota: Quota, request: EditRequest | InsertRequest) -> None:
@@ -312,7 +310,7 @@ class RowEditor:
             await clock.sleep(QUOTA_PAUSE_S)
 
 
-def _validate_values(entry: CollectionEntry, request: EditRequest) -> dict[str, Column]:
+def _validate_values(entry: AdmittedEntry, request: EditRequest) -> dict[str, Column]:
     """Return an update's values as one row with a placeholder key. Raises RequestError if they are invalid."""
     primary = entry.primary
     if not request.values:
@@ -324,5 +322,5 @@ def _validate_values(entry: CollectionEntry, request: EditRequest) -> dict[str, 
     return validate_request_columns(entry, InsertRequest(fields=(key, *request.values), row_count=1), is_upsert=True)
 
 
-def _without_policies(entry: CollectionEntry) -> CollectionEntry:
+def _without_policies(entry: AdmittedEntry) -> AdmittedEntry:
     return entry if entry.guard is None else entry.guarded(_UNRESTRICTED)

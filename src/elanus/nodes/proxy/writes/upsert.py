@@ -25,7 +25,7 @@ from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import InsertRequest, MutationReply
 from elanus.model.row_policies import RowAction
-from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
@@ -64,7 +64,7 @@ class Upserter:
             request, lambda entry: self._upsert(entry, request), repeats=False, row_action=RowAction.UPSERT
         )
 
-    async def _upsert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
+    async def _upsert(self, entry: AdmittedEntry, request: InsertRequest) -> MutationReply:
         check_schema_timestamp(entry, request)
         check_filled_size(entry, request, self._memory)
         partition_id = partition_to_write(entry, request.partition)
@@ -83,7 +83,7 @@ class Upserter:
         entry.require_loaded("query")
         return await self._partial.upsert(request, replace(patch, fresh_keys=await self._fresh(entry, shards)), shards)
 
-    async def _fresh(self, entry: CollectionEntry, shards: Shards) -> Column | None:
+    async def _fresh(self, entry: AdmittedEntry, shards: Shards) -> Column | None:
         """Allocate new keys for rows of these shards, or return None unless the collection has automatic ids."""
         if not entry.primary.auto_id:
             return None
@@ -92,7 +92,7 @@ class Upserter:
     async def _upsert_whole(
         self,
         request: InsertRequest,
-        entry: CollectionEntry,
+        entry: AdmittedEntry,
         partition_id: int,
         sent: Mapping[str, Column],
         shards: Shards,

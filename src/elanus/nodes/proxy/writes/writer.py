@@ -29,7 +29,7 @@ from elanus.model.requests import Consistency, DeleteRequest, IncomingField, Ins
 from elanus.model.row_policies import RowAction
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
-from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, CollectionEntry
+from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, is_always_true, listed_keys
@@ -70,7 +70,7 @@ class Writer:
             request, lambda entry: self._insert(entry, request), repeats=False, row_action=RowAction.INSERT
         )
 
-    async def _insert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
+    async def _insert(self, entry: AdmittedEntry, request: InsertRequest) -> MutationReply:
         check_schema_timestamp(entry, request)
         check_filled_size(entry, request, self._runtime.memory)
         partition_id = partition_to_write(entry, request.partition)
@@ -97,7 +97,7 @@ class Writer:
         check_collection(request)
         return await self._routes.with_entry(request, lambda entry: self._delete(entry, request), repeats=False)
 
-    async def _delete(self, entry: CollectionEntry, request: DeleteRequest) -> MutationReply:
+    async def _delete(self, entry: AdmittedEntry, request: DeleteRequest) -> MutationReply:
         if not request.filter.strip():
             raise BadParameterError(f"delete plan can't be empty or always true : {request.filter}")
         bound = await checked_filter_offloaded(
@@ -122,7 +122,7 @@ class Writer:
             replies, count = await self._protected.write_all(request, entry, writes)
         return MutationReply(keys=None, delete_count=count, timestamp=newest(replies) if replies else 0)
 
-    async def _matching_keys(self, entry: CollectionEntry, request: DeleteRequest, scope: int) -> Column:
+    async def _matching_keys(self, entry: AdmittedEntry, request: DeleteRequest, scope: int) -> Column:
         """Return the keys that match the filter, at the request's consistency level."""
         fresh = freshness(Consistency(level=request.consistency_level), entry)
         read = ShardRead(

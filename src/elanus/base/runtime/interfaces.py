@@ -62,6 +62,10 @@ class Job(Protocol):
         """Return whether the task has finished, failed or been cancelled."""
         ...
 
+    def call_when_done(self, callback: Callable[[], object]) -> None:
+        """Call `callback` once the task has ended, even if it was cancelled before it started."""
+        ...
+
     async def wait(self) -> None:
         """Wait for the task to end. Re-raises its exception, except its own cancellation."""
         ...

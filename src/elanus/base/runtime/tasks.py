@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import FencedError, UnavailableError
@@ -33,6 +34,9 @@ class LoopJob:
 
     def done(self) -> bool:
         return self._task.done()
+
+    def call_when_done(self, callback: Callable[[], object]) -> None:
+        self._task.add_done_callback(lambda _: callback())
 
     async def wait(self) -> None:
         await asyncio.wait((self._task,))
@@ -80,9 +84,6 @@ class LoopTasks:
             self._on_failure(task.get_name(), error)
 
 
-_JOBS_BEFORE_SWEEP: Final = 64
-
-
 class TaskScope:
     """An `interfaces.Tasks` that wraps another and tracks the tasks it spawns.
 
@@ -93,8 +94,7 @@ class TaskScope:
     def __init__(self, tasks: Tasks, lost: Callable[[], None]) -> None:
         self._tasks = tasks
         self._lost = lost
-        self._jobs: list[tuple[Job, Coroutine[Any, Any, Any]]] = []
-        self._sweep_at = _JOBS_BEFORE_SWEEP
+        self._jobs: dict[Job, None] = {}  # in start order
         self._ended = False
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Job:
@@ -102,14 +102,9 @@ class TaskScope:
         if self._ended:
             coroutine.close()
             raise UnavailableError(f"{name}: this node no longer runs this work; retry the request")
-        if len(self._jobs) >= self._sweep_at:
-            for job, ended in self._jobs:
-                if job.done():
-                    ended.close()  # as in `end`
-            self._jobs = [one for one in self._jobs if not one[0].done()]
-            self._sweep_at = 2 * len(self._jobs) + _JOBS_BEFORE_SWEEP
-        job = self._tasks.spawn(self._run(coroutine), name=name)
-        self._jobs.append((job, coroutine))
+        job = spawn_awaiting(self._tasks, self._run(coroutine), coroutine, name=name)
+        self._jobs[job] = None
+        job.call_when_done(partial(self._jobs.pop, job))
         return job
 
     async def _run(self, coroutine: Coroutine[Any, Any, Any]) -> None:
@@ -128,12 +123,26 @@ class TaskScope:
         """Cancel every task and wait until all have ended."""
         self._ended = True
         jobs = tuple(self._jobs)
-        for job, _ in jobs:
+        for job in jobs:
             job.cancel()
-        for job, coroutine in jobs:
+        for job in jobs:
             await job.wait()
-            # A task cancelled before it started never awaited its coroutine, which Python would warn about.
-            coroutine.close()
+
+
+def spawn_awaiting(
+    tasks: Tasks, wrapper: Coroutine[Any, Any, Any], awaited: Coroutine[Any, Any, Any], *, name: str
+) -> Job:
+    """Spawn a `wrapper` around the coroutine `awaited`.
+
+    A task that is refused, or cancelled before it starts, never awaits that. It is closed then, or Python would warn.
+    """
+    try:
+        job = tasks.spawn(wrapper, name=name)
+    except UnavailableError:
+        awaited.close()
+        raise
+    job.call_when_done(awaited.close)
+    return job
 
 
 def create_detached_future() -> asyncio.Future[Any]:

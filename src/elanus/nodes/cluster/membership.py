@@ -23,7 +23,7 @@ import msgspec
 from elanus.base.errors import Action, ElanusError, FencedError, ReplyLostError, UnavailableError, suppress_transient
 from elanus.base.runtime.interfaces import Runtime, Tasks
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.base.runtime.tasks import create_detached_future, settle, settle_by
+from elanus.base.runtime.tasks import create_detached_future, settle, settle_by, spawn_awaiting
 from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.follow import follow
@@ -101,7 +101,7 @@ class Peers:
             if not there:
                 settle(outcome, ReplyLostError(f"node {node_id} has left"))
 
-        job = tasks.spawn(settle_by(outcome, call), name=f"call to node {node_id}")
+        job = spawn_awaiting(tasks, settle_by(outcome, call), call, name=f"call to node {node_id}")
         leave = self.changes.subscribe(look)
         try:
             return await outcome

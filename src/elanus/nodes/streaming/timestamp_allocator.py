@@ -17,7 +17,7 @@ from typing import Final
 
 from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, UnavailableError, check
 from elanus.base.runtime.interfaces import Clock, Tasks
-from elanus.base.runtime.tasks import create_detached_future, settle_by
+from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting
 from elanus.model.timestamp import compose
 from elanus.nodes.protocols.contracts import Coordinator, Range
 
@@ -89,7 +89,8 @@ class TimestampAllocator:
             self._wait_until_s = now_s + RENEWAL_WAIT_S
         if self._renewal is None or self._renewal.done():
             self._renewal = create_detached_future()
-            tasks.spawn(settle_by(self._renewal, self._renew()), name="renew timestamps")
+            renew = self._renew()
+            spawn_awaiting(tasks, settle_by(self._renewal, renew), renew, name="renew timestamps")
         if now_s < self._wait_until_s:
             try:
                 await tasks.timeout(self._wait_until_s - now_s, _shielded(self._renewal))

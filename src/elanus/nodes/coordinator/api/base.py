@@ -23,7 +23,7 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError, suppress_transient
 from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import create_detached_future, settle, spawn_awaiting
 from elanus.meta.catalog import replace, run
 from elanus.meta.records import Collection
 from elanus.meta.store import Transaction
@@ -173,7 +173,7 @@ async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, R], name: str)
                 leader.step_down()
             settle(outcome, error)
 
-    job = leader.tasks.spawn(take(), name=name)
+    job = spawn_awaiting(leader.tasks, take(), steps, name=name)
     await job.wait()
     if not outcome.done():
         raise OutcomeUnknownError(f"{name}: the coordinator stopped")

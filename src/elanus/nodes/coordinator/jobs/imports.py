@@ -33,7 +33,7 @@ from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, OutcomeUn
 from elanus.base.limits import GIB, REASON_LENGTH_MAX
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job
-from elanus.base.runtime.tasks import create_detached_future, gather_all, settle_by
+from elanus.base.runtime.tasks import create_detached_future, gather_all, settle_by, spawn_awaiting
 from elanus.index.errors import IndexBuildError
 from elanus.index.scalars.default_indexes import is_default_index
 from elanus.meta.catalog import StoredRecord, create, elected, fetch, fetch_all, remove, replace, run
@@ -289,12 +289,11 @@ class ImportJobRunner:
         """Await a data node task, or its wait for a slot. Raises ImportFailedError if an abort cancels it."""
         tasks = self._controls[job.job_id].tasks
         outcome: asyncio.Future[T] = create_detached_future()
-        task = self._runtime.tasks.spawn(settle_by(outcome, call), name=f"task of import {job.job_id}")
+        task = spawn_awaiting(self._runtime.tasks, settle_by(outcome, call), call, name=f"task of import {job.job_id}")
         tasks.append(task)
         await task.wait()
         tasks.remove(task)
         if not outcome.done():
-            call.close()  # It may never have started.
             raise ImportFailedError(ABORTED)
         return outcome.result()
 

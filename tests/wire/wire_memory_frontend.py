@@ -387,6 +387,9 @@ class MemoryFrontend:
             ),
         )
 
+    async def allocate_client_id(self) -> int:
+        return await self.allocate_timestamp()
+
     async def allocate_timestamp(self) -> int:
         self.clock += 1
         return self.clock

@@ -27,6 +27,8 @@ _ENTRY_BYTES: Final = 32
 _INTEGER_SHIFT_MAX: Final = 28
 _CACHED_BLOCKS_MAX: Final = 64
 _CACHED_BLOCK_BYTES_MAX: Final = 1024
+_PREFIX_BYTES: Final = 4
+"""Enough for the indexed pseudo-headers, which tell apart the methods that a client calls in turn."""
 _ONE_BYTES_MAX: Final = HEADER_TABLE_BYTES + 2 * _CACHED_BLOCK_BYTES_MAX
 """An upper bound on one decoded header of a cached block: its name may be in the table, and Huffman codes expand."""
 _CACHED_TEXTS_MAX: Final = 4096
@@ -62,8 +64,8 @@ class HeaderReader:
         self._table_bytes = 0
         self._table_bytes_max = HEADER_TABLE_BYTES
         self._blocks: dict[bytes, Headers] = {}
-        self._last: _Last | None = None
-        """The last small block that was fully decoded, until the table changes."""
+        self._last: dict[bytes, _Last] = {}
+        """The last small block of each prefix that was fully decoded, until the table changes."""
 
     def read(self, block: bytes) -> Headers:
         """Decode a block into its headers, in order. Raises HeaderError if it is malformed."""
@@ -86,7 +88,7 @@ class HeaderReader:
 
         Returns None for any other block.
         """
-        last = self._last
+        last = self._last.get(block[:_PREFIX_BYTES])
         if last is None or len(block) != last.begins[-1]:
             return None
         differs = int.from_bytes(block, "big") ^ last.block
@@ -135,7 +137,9 @@ class HeaderReader:
             begins.append(begin)
         headers = tuple(found)
         if not changed and found and len(block) <= _CACHED_BLOCK_BYTES_MAX and size <= self._bytes_max - _ONE_BYTES_MAX:
-            self._last = _Last(int.from_bytes(block, "big"), headers, [*begins, len(block)])
+            if len(self._last) == _CACHED_BLOCKS_MAX:
+                self._last.clear()
+            self._last[block[:_PREFIX_BYTES]] = _Last(int.from_bytes(block, "big"), headers, [*begins, len(block)])
         return headers, changed
 
     def _entry(self, index: int) -> tuple[bytes, bytes]:
@@ -145,7 +149,7 @@ class HeaderReader:
 
     def _add(self, header: tuple[bytes, bytes]) -> None:
         self._blocks.clear()
-        self._last = None
+        self._last.clear()
         self._table.insert(0, header)
         self._table_bytes += len(header[0]) + len(header[1]) + _ENTRY_BYTES
         self._evict()
@@ -154,7 +158,7 @@ class HeaderReader:
         if limit > HEADER_TABLE_BYTES:
             raise HeaderError("the header table is to be larger than was offered")
         self._blocks.clear()
-        self._last = None
+        self._last.clear()
         self._table_bytes_max = limit
         self._evict()
 

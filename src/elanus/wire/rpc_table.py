@@ -444,7 +444,7 @@ _MAINTENANCE: Final = (
     ),
     Call(
         "Connect", ANYBODY, Quota.NONE, decode.connect,
-        lambda frontend, request: frontend.allocate_timestamp(), _of_reply(encode.connected),
+        lambda frontend, request: frontend.allocate_client_id(), _of_reply(encode.connected),
     ),
     Call(
         "AllocTimestamp", ANYBODY, Quota.NONE, decode.nothing,

@@ -20,6 +20,7 @@ from elanus.base.errors import (
     ElanusError,
     FencedError,
 )
+from elanus.base.lru import LruCache
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Tasks
@@ -79,6 +80,7 @@ RESCAN_S: Final = 3600.0
 """Interval between directory rescans, which find files from writers that were paused."""
 LISTED_COLLECTIONS_MAX: Final = 1000
 """A standalone server with more collections does not list all files before it serves; see `garbage_collector`."""
+ANNOUNCED_LOADS_MAX: Final = 16_384
 DEFAULT_DATABASE_ID: Final = 1
 
 
@@ -141,6 +143,9 @@ class Leader:
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.caches.announce)
         self.pins = FilePins(context, self.guard, self.collector, self.ddl_lock, self.mark)
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
+        self.announced_loads: LruCache[int, int] = LruCache(ANNOUNCED_LOADS_MAX)
+        """By collection, the revision of the load record that this leader has announced to the proxies. An earlier
+        leader may have failed between storing a load and announcing it."""
         self._marked: OrderedDict[int, None] = OrderedDict()
         """The queue of collections to reconcile."""
         self._placing: set[int] = set()

@@ -54,6 +54,9 @@ class CollectionCache:
         """Fetch a fresh entry from the coordinator and cache it. Waits for a coordinator's failover."""
         generation = self.generation
         view = await self._coordinator.describe(resolve_database(request.about_same(CollectionRequest)))
+        cached = self.peek(request)
+        if cached is not None and cached.view == view:
+            return cached  # Applications describe a collection before each read, which must not cost it its plans.
         entry = CollectionEntry(view, self._services, checks_plans=self._checks_plans)
         if generation == self.generation:
             self._keep(key_of(request), entry)

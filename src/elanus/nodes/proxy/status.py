@@ -6,6 +6,7 @@ from elanus.base.errors import ElanusError
 from elanus.nodes.protocols.contracts import Coordinator, Restriction
 from elanus.nodes.proxy.admission import CallAdmission
 from elanus.nodes.proxy.shard_router import ShardRouter
+from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.quotas.errors import DiskQuotaError
 
 
@@ -16,6 +17,11 @@ class ServerStatus:
         self._coordinator = coordinator
         self._routes = routes
         self._admission = admission
+        self._client_ids = IdSource(coordinator)
+
+    async def allocate_client_id(self) -> int:
+        """Return an id for a new connection. A timestamp, as in Milvus, would cost a write to the meta store."""
+        return int((await self._client_ids.draw(1)).values[0])
 
     async def allocate_timestamp(self) -> int:
         return (await self._coordinator.allocate_timestamps()).first

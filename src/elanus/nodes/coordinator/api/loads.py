@@ -26,7 +26,7 @@ from elanus.model.requests import CollectionRequest, LoadRequest, LoadState, Par
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ReplicaReply, ShardReplica
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import LoadStatus
-from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
+from elanus.nodes.coordinator.api.base import Service, confirm_on_rejection, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.describe import loaded_partition_ids
 from elanus.nodes.coordinator.leader import Leader
 from elanus.objects.store import ObjectNotFoundError
@@ -40,8 +40,17 @@ GROUPS_PROPERTY: Final = "resource_groups"
 class QueryViews(Service):
     """Records which collections, partitions and replicas are loaded; `balance/placement.py` loads them."""
 
-    @uninterrupted
     async def load(self, request: LoadRequest) -> None:
+        leader = self.leader
+        async with confirm_on_rejection(leader):
+            is_repeated = _is_repeated_load(leader, request)
+        if is_repeated:
+            await leader.confirm()
+        else:
+            await self._load(request)
+
+    @uninterrupted
+    async def _load(self, request: LoadRequest) -> None:
         leader = self.leader
         async with self.ddl.exclusive():
             record = leader.catalog.collection(request).record
@@ -55,6 +64,7 @@ class QueryViews(Service):
                 check_nodes(leader, groups)
             new = load_record(record, request, known, groups)
             await self.serve(await self._with_release_times(record, known, new))
+            leader.announced_loads.put(record.collection_id, leader.catalog.loads[record.collection_id].mod_revision)
         await self._soon(record.collection_id)
 
     async def serve(self, *loads: LoadRecord) -> None:
@@ -244,6 +254,20 @@ def _partition_ids(record: Collection, names: tuple[str, ...]) -> tuple[int, ...
         if name not in by_name:
             raise PartitionNotFoundError(name)
     return tuple(by_name[name] for name in names)
+
+
+def _is_repeated_load(leader: Leader, request: LoadRequest) -> bool:
+    """Return whether the request asks for what is already served, as many applications do before each read."""
+    record = leader.catalog.collection(request).record
+    stored = leader.catalog.loads.get(record.collection_id)
+    if stored is None or request.refresh or leader.announced_loads.get(record.collection_id) != stored.mod_revision:
+        return False
+    if leader.placement.percentage(record) < 100 or leader.quarantine.reason(record.collection_id):
+        return False
+    current = stored.record
+    groups = replica_groups(leader, record, request, current)
+    check_loadable(record, request, current, groups)
+    return load_record(record, request, current, groups) == msgspec.structs.replace(current, released_at={})
 
 
 def check_loadable(record: Collection, request: LoadRequest, old: LoadRecord | None, groups: tuple[str, ...]) -> None:

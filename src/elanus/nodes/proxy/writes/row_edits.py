@@ -323,4 +323,4 @@ def _validate_values(entry: AdmittedEntry, request: EditRequest) -> dict[str, Co
 
 
 def _without_policies(entry: AdmittedEntry) -> AdmittedEntry:
-    return entry if entry.guard is None else entry.guarded(_UNRESTRICTED)
+    return entry if entry.guard is None else AdmittedEntry(entry.guarded(_UNRESTRICTED))

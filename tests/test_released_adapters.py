@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from elanus.base.errors import DiskFullError, TooLargeError
+from elanus.http.application import Method
 from elanus.index.compiled.beam import Records
 from elanus.model.errors import CallerError
 from elanus.model.requests import (
@@ -40,6 +41,12 @@ from elanus.testing.harness.standalone import World, play
 from tests.nodes.node_calls import Client, rows
 
 COLLECTION = CollectionRequest(collection="c")
+
+
+def test_inline_handler_of_a_method_is_tried_first() -> None:
+    method = Method(lambda *_: asyncio.sleep(0, b"awaited"), handle_inline=lambda message, _: message or None)
+    assert asyncio.run(method.handle(b"inline", None)) == method.handle_inline(b"inline", None) == b"inline"
+    assert asyncio.run(method.handle(b"", None)) == b"awaited"
 
 
 async def fill(world: World) -> Client:

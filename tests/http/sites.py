@@ -28,10 +28,10 @@ class Served:
     def __init__(self, limits: HttpLimits) -> None:
         self.loop = asyncio.get_running_loop()
         self.gate = asyncio.Event()
-        self.begun = self.ended = self.inline_count = 0
+        self.begun = self.ended = 0
         self.reports: list[BaseException] = []
         methods = {
-            ECHO.encode(): Method(self._echo, handle_inline=self._echo_inline),
+            ECHO.encode(): Method(self._echo),
             HOLD.encode(): Method(self._hold),
             WRITE.encode(): Method(self._hold, runs_to_end=True),
             b"/test.Service/Many": Method(stream=self._many),
@@ -69,11 +69,6 @@ class Served:
 
     async def _echo(self, message: bytes, call: GrpcCall) -> bytes:
         return message
-
-    def _echo_inline(self, message: bytes, call: GrpcCall) -> bytes | None:
-        """Answer messages of an even size, so that tests take both ways."""
-        self.inline_count += not len(message) % 2
-        return None if len(message) % 2 else message
 
     async def _hold(self, message: bytes, call: GrpcCall) -> bytes:
         self.begun += 1

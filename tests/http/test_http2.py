@@ -158,11 +158,11 @@ def test_frames_may_be_split_at_any_byte() -> None:
             assert client.answer(number)[0] == packed(bytes((number,)) * 300)
 
 
-def test_only_the_first_of_pipelined_calls_runs_inline() -> None:
+def test_pipelined_calls_are_all_answered() -> None:
     with sites.serving() as served, RawClient(served.port) as client:
         client.send(b"".join(client.call(number, b"%2d" % number) for number in (1, 3, 5)))
         assert [client.answer(number)[0] for number in (1, 3, 5)] == [packed(b"%2d" % one) for one in (1, 3, 5)]
-        assert (served.inline_count, served.usage.buffered_bytes) == (1, 0)
+        assert served.usage.buffered_bytes == 0
 
 
 def test_fuzzed_frames_do_not_affect_server() -> None:

@@ -62,8 +62,6 @@ class Method:
     """Returns the response to one request message, without blocking. Any error but GrpcError ends the connection."""
     prepare: Callable[[bytes, GrpcCall], Awaitable[Method]] | None = None
     """Makes a statement of a request on a direct connection: a method whose messages are the arguments of its calls."""
-    handle_inline: Callable[[bytes, GrpcCall], bytes | None] | None = None
-    """Returns the response at once and without a task, or None to leave the call to `handle`. Does not raise."""
 
 
 @dataclass(frozen=True, slots=True)

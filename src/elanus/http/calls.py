@@ -35,8 +35,6 @@ class ConnectionCalls:
         self._host = host
         self._sender = sender
         self.responded = 0
-        self.may_run_inline = False
-        """Set for each read from the socket, and cleared by its first request, so that many do not hold the loop."""
         self._ended = ended
         self._left: set[Exchange] = set()
         """Calls that keep running after their client has gone."""
@@ -71,11 +69,6 @@ class ConnectionCalls:
             work = self._plain(exchange, b"".join(parts))
         else:
             head, content = grpc.split(parts)
-            if self.may_run_inline and (run_inline := exchange.method.handle_inline) is not None:
-                self.may_run_inline = False
-                if head == _message_head(content) and (reply := run_inline(content, exchange)) is not None:
-                    self._reply(exchange, reply)
-                    return
             work = self._grpc(exchange, exchange.method, head, content)
         if exchange.timeout:
             timeout_s = grpc.seconds_of(exchange.timeout)

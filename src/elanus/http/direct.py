@@ -168,10 +168,6 @@ class DirectConnection(asyncio.Protocol):
         if call is None:
             self.cut()
             return
-        run_inline = None if call.method is None else call.method.handle_inline
-        if run_inline is not None and (response := run_inline(message, call)) is not None:
-            self._respond(0, response)
-            return
         self._running = call
         self._next.set_result((call, message))
         if self._task is None:

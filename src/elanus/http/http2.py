@@ -87,7 +87,6 @@ class Http2Connection(asyncio.Protocol):
         if self._is_closing:
             return
         self._sender.hold()
-        self._calls.may_run_inline = True
         try:
             self._take(data)
         except ConnectionFault as fault:

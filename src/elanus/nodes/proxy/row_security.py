@@ -74,13 +74,14 @@ class _Principal:
 
 
 class RowSecurity:
-    """Restricts collection entries to a request's principal. `node_id` is this proxy's, once it has one."""
+    """Restricts collection entries to a request's principal."""
 
     def __init__(self, runtime: Runtime, coordinator: Coordinator) -> None:
         self._runtime = runtime
         self._now_s = runtime.clock.monotonic_s
         self._coordinator = coordinator
         self.node_id = 0
+        """This proxy's. A read worker learns it only when it offers its proxy to the primary."""
         self._principals = LruCache[tuple[int, str], _Principal](bytes_max=CACHED_BYTES_MAX, budget=runtime.memory)
         """By collection id and name. The empty name stands for the requests that skip the policies."""
         self._version = 0

@@ -107,7 +107,8 @@ class StreamingNode:
     ) -> None:
         """Set the node's peers. Must be called before any channel is assigned.
 
-        With `replication`, followers get records from a channel's owner instead of tailing the WAL.
+        They are no arguments of the constructor, since programs override `Roles.streaming` with its released
+        parameters. With `replication`, followers get records from a channel's owner instead of tailing the WAL.
         """
         self._replication = replication
         self._coordinator = coordinator

@@ -12,8 +12,6 @@ from __future__ import annotations
 import argparse
 import json
 import multiprocessing
-import re
-import signal
 import subprocess
 import sys
 import tempfile
@@ -27,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from tests.support.launcher import LocalCluster
 
 from bench.support.results import print_row, print_table
 
@@ -35,25 +34,16 @@ ROLES = ("proxy", "streaming", "query", "data", "coordinator")
 CLIENTS = 2
 
 
-class Shape:
+class Shape(LocalCluster):
     """A running cluster."""
 
     def __init__(self, directory: Path, query: int, streaming: int, data: int, settings: Sequence[str]) -> None:
-        self.log = directory / "up.log"
-        words = ["--folder", str(directory / "cluster"), "--port", "0", "--query", str(query)]
-        words += ["--streaming", str(streaming), "--data", str(data), "--coordinators", "1", "--processes", "1"]
+        words = ["--query", str(query), "--streaming", str(streaming), "--data", str(data), "--coordinators", "1"]
         words += ["--set", "log.pchannel_count=4"]
         words += ["--set", "compute.serving_threads=1", "--set", "segment.flush_bytes_max=33554432"]
         words += ["--set", "compaction.enabled=false", *(word for one in settings for word in ("--set", one))]
-        with self.log.open("wb") as log:
-            self.process = subprocess.Popen([sys.executable, "-m", "elanus", "up", *words], stdout=log, stderr=log)
-        roles = ("proxy 1", f"data {data}", "coordinator 1", f"query {query}", f"streaming {streaming}")
-        while not all(f"{name}: Elanus" in self.log.read_text() for name in roles):
-            assert self.process.poll() is None, self.log.read_text()
-            time.sleep(0.2)
-        text = self.log.read_text()
-        self.uri = f"http://{_found(r'proxy 1: .* on ([0-9.:]+)', text)}"
-        self.meta = _found(r"metadata on (\S+),", text)
+        super().__init__(directory / "cluster", *words)
+        self.wait_for("proxy 1", f"data {data}", "coordinator 1", f"query {query}", f"streaming {streaming}")
 
     def nodes(self) -> list[dict[str, Any]]:
         """Return each process's entry in `elanus status`."""
@@ -69,12 +59,6 @@ class Shape:
         return used
 
 
-def _found(pattern: str, text: str) -> str:
-    match = re.search(pattern, text)
-    assert match is not None, text
-    return match[1]
-
-
 @contextmanager
 def shape(query: int, streaming: int, data: int = 1, settings: Sequence[str] = ()) -> Iterator[Shape]:
     """Yield a running cluster of this shape. `settings` are arguments of `--set`."""
@@ -83,8 +67,7 @@ def shape(query: int, streaming: int, data: int = 1, settings: Sequence[str] = (
         try:
             yield made
         finally:
-            made.process.send_signal(signal.SIGTERM)
-            made.process.wait(60)
+            made.end()
 
 
 def _insert(uri: str, first: int, count: int, dim: int) -> None:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import numpy as np
 from pymilvus import DataType, MilvusClient
+from tests.support.launcher import ELANUS, serve_words
 
 from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import Server, free_ports
@@ -55,8 +56,7 @@ class Subject:
     def start(self) -> None:
         """Start the server and wait until it listens."""
         (port,) = free_ports(1)
-        command = [sys.executable, "-m", "elanus", "serve", "--data", str(self._directory / "data"), "--processes", "1"]
-        command += ["--port", str(port), "--metrics-port", "-1"]
+        command = [*ELANUS, *serve_words(self._directory / "data", "--port", str(port))]
         log = self._directory / "server.log"
         self.server = Server(command, log, os.environ, self._directory)
         deadline_s = time.monotonic() + START_S_MAX

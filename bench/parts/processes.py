@@ -10,7 +10,6 @@ shared pages counted once.
 
 from __future__ import annotations
 
-import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -22,6 +21,7 @@ from typing import Final
 
 import numpy as np
 import psutil  # type: ignore[import-untyped]
+from tests.support.launcher import ELANUS, serve_words
 
 from bench.parts.search_cpu import SUCCESS
 from bench.support.raw_calls import DIM, ROWS, Call, fill, search_call, sender
@@ -66,8 +66,8 @@ def main() -> None:
 def served(folder: Path, count: int) -> Iterator[tuple[Server, int]]:
     """Serve the store with `count` processes. Yield the server and its port."""
     (port,) = free_ports(1)
-    options = ("--data", str(folder / "data"), "--port", str(port), "--metrics-port", "-1", "--processes", str(count))
-    with Server((sys.executable, "-m", "elanus", "serve", *options), folder / "server.log", {}, folder) as server:
+    words = serve_words(folder / "data", "--port", str(port), "--processes", str(count))
+    with Server((*ELANUS, *words), folder / "server.log", {}, folder) as server:
         first_answer(Milvus(port), START_S_MAX)
         yield server, port
 

@@ -18,7 +18,6 @@ import argparse
 import json
 import shutil
 import statistics
-import sys
 import threading
 import time
 import urllib.request
@@ -34,6 +33,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pymilvus import DataType, MilvusClient
+from tests.support.launcher import ELANUS, serve_words
 
 from bench.support.memory_limit import in_cgroup
 from bench.support.results import print_row, print_table
@@ -101,8 +101,7 @@ class Run:
         (port,) = free_ports(1)
         settings = [f"memory.limit={self.options.memory}", "monitoring.recall_sample_ratio=0", *self.options.set]
         settings += ["compaction.enabled=false"] if self.options.segment_rows else []
-        command = [sys.executable, "-m", "elanus", "serve", "--data", "data", "--host", "127.0.0.1"]
-        command += ["--port", str(port), "--metrics-port", "0", "--processes", "1"]
+        command = [*ELANUS, *serve_words("data", "--port", str(port), "--metrics-port", "0")]
         command += [f"--set={one}" for one in settings]
         command = command if cgroup is None else in_cgroup(cgroup, command)
         self.server = Server(command, self.directory / "log", {}, self.directory)

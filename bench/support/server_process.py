@@ -21,9 +21,7 @@ from types import TracebackType
 from typing import Any
 
 import psutil  # type: ignore[import-untyped]
-
-STOP_S_MAX = 12.0
-"""Seconds that a server has to exit after SIGTERM before its whole session is killed."""
+from tests.support.launcher import launch, stop
 
 PORT_TRIES = 100
 PR_SET_PDEATHSIG = 1
@@ -119,16 +117,8 @@ class Server:
         self._log_file = log.open("wb")
         self.started_at_s = time.perf_counter()
         self._program = command[0]
-        self._process = subprocess.Popen(
-            list(command),
-            stdin=subprocess.DEVNULL,
-            stdout=self._log_file,
-            stderr=subprocess.STDOUT,
-            env={**os.environ, **env},
-            cwd=cwd,
-            start_new_session=True,
-            preexec_fn=die_with_parent,
-            **as_user(user),
+        self._process = launch(
+            command, self._log_file, {**os.environ, **env}, cwd=cwd, preexec_fn=die_with_parent, **as_user(user)
         )
 
     def __enter__(self) -> Server:
@@ -192,13 +182,10 @@ class Server:
 
     def stop(self) -> None:
         """Send SIGTERM, then kill what remains of the server's session. Idempotent."""
-        if self._process.poll() is None:
-            self._process.terminate()
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                self._process.wait(timeout=STOP_S_MAX)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            stop(self._process)
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
-        self._process.wait()
         self._log_file.close()
 
 

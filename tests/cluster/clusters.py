@@ -19,6 +19,7 @@ from pymilvus import MilvusClient
 from tests.cluster.balancers import nginx
 from tests.cluster.hosts import Hosts
 from tests.cluster.logs import ClusterLog, cluster_log
+from tests.support.launcher import kill, launch, stop
 from tests.support.servers import elanus
 from tests.support.services import Radosgw, Service, s3_environment, start_etcd, start_minio, start_moto
 
@@ -60,14 +61,7 @@ class RoleProcess:
     def start(self) -> None:
         """Start the process without waiting for it."""
         with self._log.open("ab") as log:
-            self.process = subprocess.Popen(
-                self._command,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                text=True,
-                start_new_session=True,
-                env=self._environment,
-            )
+            self.process = launch(self._command, log, self._environment, stdout=subprocess.PIPE)
 
     def wait_ready(self) -> None:
         """Wait until the process has printed its address and node id."""
@@ -94,16 +88,12 @@ class RoleProcess:
     def kill(self) -> None:
         """Send SIGKILL and wait."""
         if self.process is not None:
-            self.process.kill()
-            self.process.wait()
-            if self.process.stdout is not None:
-                self.process.stdout.close()
+            kill(self.process)
 
     def stop(self, timeout_s: float = STOP_S_MAX) -> int:
         """Send SIGTERM and return the exit code."""
         assert self.process is not None
-        self.process.terminate()
-        return self.process.wait(timeout_s)
+        return stop(self.process, timeout_s)
 
     def restart(self) -> None:
         """Restart the process and wait until it is ready."""

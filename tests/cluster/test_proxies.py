@@ -21,8 +21,9 @@ import psutil
 import pytest
 from pymilvus import MilvusClient
 
-from tests.cluster.local import READY_S_MAX, Up
+from tests.cluster.local import Up
 from tests.support.certificates import Authority
+from tests.support.launcher import READY_S_MAX
 
 ROOT = "a-password-of-roots-own"
 ADA = "adas-own-password"

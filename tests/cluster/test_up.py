@@ -16,7 +16,8 @@ import psutil
 import pytest
 from pymilvus import MilvusClient, MilvusException
 
-from tests.cluster.local import READY_S_MAX, Up
+from tests.cluster.local import Up
+from tests.support.launcher import READY_S_MAX
 from tests.support.servers import elanus
 from tests.support.services import find_etcd, start_etcd
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -13,14 +11,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import psutil
-
 from elanus.app import embedded_link
-from elanus.base.platform import SYSTEM
 from tests.support import forked
+from tests.support.launcher import ELANUS, LocalCluster, kill, launch, serve_words, stop
 
 ANNOUNCE_S_MAX = 60.0
-STOP_S_MAX = 12.0
 COMMAND_S_MAX = 120.0
 
 # Small sizes keep flushes, index builds and merges running continuously.
@@ -48,24 +43,13 @@ class LocalServer:
         self.folder = Path(directory)
         self.started_s = time.monotonic()
         self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
-        words = ["serve", "--data", str(directory)]
-        # Use one process regardless of the core count, because tests inspect it.
-        for flag, value in (("--port", "0"), ("--metrics-port", "-1"), ("--processes", "1")):
-            words += [] if flag in flags else [flag, value]
-        words += flags
+        words = serve_words(directory, *flags)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
         self.process: subprocess.Popen[str] | forked.Forked
         if forked.serves(environment) and not prefix and not anew:
             self.process = forked.Forked(words, self.said.fileno(), environment)
         else:
-            self.process = subprocess.Popen(
-                [*prefix, sys.executable, "-m", "elanus", *words],
-                stdout=subprocess.PIPE,
-                stderr=self.said,
-                encoding="utf-8",
-                env=environment,
-                **SYSTEM.own_process_group,
-            )
+            self.process = launch([*prefix, *ELANUS, *words], self.said, environment, stdout=subprocess.PIPE)
         self.announcement = ""
         self.address = ""
 
@@ -96,24 +80,17 @@ class LocalServer:
 
     def kill(self) -> None:
         """Send SIGKILL, if the process still runs, and wait for it to exit."""
-        self.process.kill()
-        self.process.wait()
-        if self.process.stdout is not None:
-            self.process.stdout.close()
+        kill(self.process)
 
     def stop(self) -> int:
         """Send a stop signal and return the exit code."""
-        SYSTEM.request_stop(self.process)
-        try:
-            return self.process.wait(STOP_S_MAX)
-        finally:
-            self.kill()
+        return stop(self.process)
 
 
 def elanus(*words: str) -> subprocess.CompletedProcess[str]:
     """Run an `elanus` command to completion through the fork server."""
     if not forked.serves(os.environ):
-        command = [sys.executable, "-m", "elanus", *words]
+        command = [*ELANUS, *words]
         return subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_S_MAX)
     with tempfile.TemporaryFile("w+") as errors:
         process = forked.Forked(words, errors.fileno(), os.environ)
@@ -151,32 +128,16 @@ def without_lag_warnings(said: str) -> str:
     return "".join(line for line in said.splitlines(keepends=True) if " loop.held " not in line)
 
 
-def wait_for_address(up: subprocess.Popen[str]) -> str:
-    """Return the proxy address that `elanus up` prints once it serves. The other roles must have started first."""
-    assert up.stdout is not None
-    output = ""
-    for line in up.stdout:
-        output += line
-        proxy = re.search(r"proxy 1: Elanus .* on ([\d.:]+)", output)
-        if proxy and all(f"{role} 1: Elanus" in output for role in ("coordinator", "streaming", "query", "data")):
-            return proxy[1]
-    raise AssertionError(output)
-
-
+FIRST_OF_EACH = ("coordinator 1", "streaming 1", "query 1", "data 1", "proxy 1")
 ONE_OF_EACH = ("--coordinators", "1", "--streaming", "2", "--query", "1", "--data", "1", "--proxies", "1")
 
 
 @contextmanager
 def cluster(folder: Path, *flags: str) -> Iterator[str]:
     """Run `elanus up` and yield the proxy's address; kill all its processes afterwards."""
-    command = [sys.executable, "-m", "elanus", "up", "--folder", str(folder), "--port", "0", *ONE_OF_EACH, *flags]
-    up = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    up = LocalCluster(folder, *ONE_OF_EACH, *flags)
     try:
-        yield wait_for_address(up)
+        up.wait_for(*FIRST_OF_EACH)
+        yield up.address()
     finally:
-        family = psutil.Process(up.pid).children(recursive=True)
-        for process in family:
-            process.kill()
         up.kill()
-        psutil.wait_procs(family, timeout=30)
-        up.wait(30)

@@ -12,7 +12,8 @@ import pytest
 from pymilvus import MilvusClient
 
 from tests.support.filled import create, stored_words, word_rows
-from tests.support.servers import LocalServer, elanus, wait_for_address
+from tests.support.launcher import LocalCluster
+from tests.support.servers import FIRST_OF_EACH, LocalServer, elanus
 from tests.support.services import BUCKET, Radosgw, Service, s3_environment, start_etcd
 
 pytestmark = pytest.mark.extended
@@ -79,16 +80,10 @@ def test_promote_and_demote_keep_all_rows(
     assert twice.returncode != 0 and "complete already" in twice.stderr
 
     counts = ("--coordinators", "1", "--streaming", "1", "--query", "1", "--data", "1", "--proxies", "1")
-    flags = ("--folder", str(tmp_path / "up"), "--port", "0", *counts, "--set", "cluster.reply_bytes_max=2048")
-    up = subprocess.Popen(
-        [sys.executable, "-m", "elanus", "up", *urls, *flags],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
+    up = LocalCluster(tmp_path / "up", *urls, *counts, "--set", "cluster.reply_bytes_max=2048")
     try:
-        address = wait_for_address(up)
-        client = MilvusClient(f"http://{address}")
+        up.wait_for(*FIRST_OF_EACH)
+        client = MilvusClient(up.uri)
         assert stored(client) == EXPECTED
         client.insert("things", word_rows(ROWS, ROWS + 50, DIM))
         assert len(stored(client)) == len(EXPECTED) + 50
@@ -97,8 +92,7 @@ def test_promote_and_demote_keep_all_rows(
         client.flush("things")
         client.close()
     finally:
-        up.terminate()
-        up.wait(60)
+        up.end()
     back = elanus("demote", str(tmp_path / "back"), *urls)
     assert back.returncode == 0, back.stderr
     server = serve(directory=tmp_path / "back")

@@ -58,7 +58,7 @@ def queries(texts: Sequence[str], terms: int) -> list[str]:
 
 async def elanus(texts: Sequence[str], directory: str) -> tuple[Ask, Callable[[], Awaitable[None]]]:
     """Index the texts in Elanus. Return a search function and a function that stops it."""
-    from elanus.index.compiled.postings import best_rows
+    from elanus.index.compiled.text_postings import best_documents
     from elanus.model.columns import Column
     from elanus.model.requests import CreateCollectionRequest, IncomingField, InsertRequest, SearchRequest
     from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
@@ -98,7 +98,7 @@ async def elanus(texts: Sequence[str], directory: str) -> tuple[Ask, Callable[[]
         )
         return (await world.proxy.search(request)).scores
 
-    while not best_rows.is_ready:  # The kernel is compiled once per installation.
+    while not best_documents.is_ready:  # The kernel is compiled once per installation.
         await call(texts[0])
         await world.sleep(0.1)
     return call, world.stop

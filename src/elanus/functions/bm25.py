@@ -15,7 +15,6 @@ from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from elanus.functions.contract import FieldFunction, Services
 from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, pack_sparse_queries
@@ -25,7 +24,7 @@ from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import Analyzer, as_texts
-from elanus.text.fields import analysis_blocks, field_analyzer, is_analyzed, multi_analyzer_of
+from elanus.text.fields import analysis_blocks, blank_nulls, field_analyzer, is_analyzed, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.multi_analyzer import MultiAnalyzer
 from elanus.text.tokens import Tokens
@@ -87,7 +86,7 @@ class TermCounter:
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
         """Return the term frequencies of the rows. A null counts as an empty text."""
-        return {self.output_ids[0]: Column(await self._count(_texts_of(inputs[self._text.field_id]), inputs, {}))}
+        return {self.output_ids[0]: Column(await self._count(blank_nulls(inputs[self._text.field_id]), inputs, {}))}
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
         """Return the term frequencies of each query text, in the packed format of `index.columns.sparse`."""
@@ -131,13 +130,8 @@ class MultiTermCounter(TermCounter):
 
     def _tokens(self, texts: pa.Array, inputs: Mapping[int, Column], params: Mapping[str, str]) -> Tokens:
         if self._language_id in inputs:
-            return self._analyzer.tokens(texts, _texts_of(inputs[self._language_id]))
+            return self._analyzer.tokens(texts, blank_nulls(inputs[self._language_id]))
         return super()._tokens(texts, inputs, params)
-
-
-def _texts_of(column: Column) -> pa.Array:
-    """Return a string column's values with nulls replaced by empty strings."""
-    return column.values if column.valid is None else pc.if_else(pa.array(column.valid), column.values, "")
 
 
 @lru_cache(maxsize=1 << 14)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from elanus.base.errors import Action, ElanusError
 
 
@@ -37,3 +40,14 @@ class SearchParameterError(ElanusError):
 
     code = 1100
     action = Action.FIX_REQUEST
+
+
+@contextmanager
+def as_build_error(index_type: str) -> Iterator[None]:
+    """Turn any untyped error of an index type or its library into an IndexBuildError."""
+    try:
+        yield
+    except ElanusError:
+        raise
+    except Exception as error:
+        raise IndexBuildError(f"{index_type}: {type(error).__name__}: {error}") from error

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from elanus.base.chunked_numpy import copy_to_heap
-from elanus.base.errors import ElanusError, InvariantError
+from elanus.base.errors import InvariantError
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.autoindex import Auto, auto_metric
 from elanus.index.columns.binary import BINARY_METRICS, BinFlat
@@ -28,7 +28,7 @@ from elanus.index.contract import (
     VectorIndex,
 )
 from elanus.index.declaration import DENSE_TYPES, FLOAT_METRICS, FLOAT_TYPES
-from elanus.index.errors import IndexBuildError, IndexParameterError, IndexTypeNotServedError, SearchParameterError
+from elanus.index.errors import IndexParameterError, IndexTypeNotServedError, SearchParameterError, as_build_error
 from elanus.index.extensions import find_extension
 from elanus.index.faiss_factory import FaissFactoryIndex
 from elanus.index.file import read_trailer
@@ -43,10 +43,12 @@ from elanus.index.inverted_file.list_ranges import UnverifiedLists, Verify
 from elanus.index.inverted_file.scann import Scann
 from elanus.index.inverted_index.minhash_lsh import MinHashLsh
 from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
+from elanus.index.inverted_index.text_format import COMPRESSED_VERSION
 from elanus.index.nullable import NullableIndex, build_nullable, is_nullable_index
 from elanus.index.parameters import NumberParameter
 from elanus.index.scalar_types import SCALAR_TYPES
 from elanus.index.scalars.contract import ScalarIndex
+from elanus.index.scalars.text_index import WORDS
 from elanus.index.scan.flat import Flat
 from elanus.index.scan_only import SCAN_ONLY, ScanOnlyIndex, build_scan_only, overflows
 from elanus.index.vector_array_index import VectorArrayIndex, build_vector_array_index, is_vector_array_index
@@ -224,7 +226,7 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools |
     kind = _file_type(resolved.index_type)
     if resolved.index_type not in _BY_FILE:
         kind = FramedIndexType(kind)
-    try:
+    with as_build_error(resolved.index_type):
         if isinstance(vectors, MultiVectors):
             if resolved.metric in LIST_METRICS:
                 return build_vector_array_index(kind, resolved, vectors, threads)
@@ -234,21 +236,13 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools |
         if non_null is None or kind.answers_alone:
             return kind.build(resolved, vectors, threads)
         return build_nullable(kind, resolved, vectors, non_null, threads)
-    except ElanusError:
-        raise
-    except Exception as error:
-        raise IndexBuildError(f"{resolved.index_type}: {type(error).__name__}: {error}") from error
 
 
 def build_scalar(definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
     """Build a scalar index and return its file as consecutive buffers. Raises IndexBuildError like `build`."""
     kind = _SCALARS[resolve(definition.params, field).index_type]
-    try:
+    with as_build_error(kind.name):
         return kind.build(definition, field, column)
-    except ElanusError:
-        raise
-    except Exception as error:
-        raise IndexBuildError(f"{kind.name}: {type(error).__name__}: {error}") from error
 
 
 def is_scalar(index_type: str) -> bool:
@@ -280,7 +274,12 @@ def is_readable(file: IndexFile) -> bool:
     searched without the index until it is rebuilt.
     """
     version = file_version(file.resolved_type)
-    return file.version in (version, version + NULLABLE_VERSION_OFFSET)
+    return file.version in (version, version + NULLABLE_VERSION_OFFSET) or has_compressed_postings(file)
+
+
+def has_compressed_postings(file: IndexFile) -> bool:
+    """Return whether this is a file of `inverted_index.text_format`."""
+    return file.version == COMPRESSED_VERSION and file.resolved_type in (SparseInverted.name, SparseWand.name, WORDS)
 
 
 def resident_bytes(index_type: str, file_bytes: int, params: Mapping[str, str]) -> int:

@@ -13,6 +13,8 @@ from typing import ClassVar, Final
 from elanus.index.contract import ResolvedIndex
 from elanus.index.declaration import Declaration
 from elanus.index.errors import IndexParameterError
+from elanus.index.inverted_index.text_format import is_compressed
+from elanus.index.inverted_index.text_postings import TextPostings
 from elanus.index.parameters import IntegerParameter
 from elanus.index.scalars.contract import IndexedValues, ScalarIndex
 from elanus.index.scalars.default_indexes import build_default_index, is_default_index
@@ -210,7 +212,7 @@ class TextMatchIndexType(ScalarType):
         return words_file(self.name, field, column)
 
     def load(self, data: memoryview) -> ScalarIndex:
-        return TextMatchIndex(data)
+        return TextPostings(data) if is_compressed(data) else TextMatchIndex(data)
 
 
 SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), FmIndex(), RTree(), TextMatchIndexType())

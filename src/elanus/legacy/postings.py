@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX
 from elanus.index.columns.sparse import query_terms
 from elanus.index.contract import Floats, RowMask, SearchParams
-from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseScoringParams
+from elanus.index.inverted_index.posting_search import InvertedIndex, SparseScoringParams
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, ShardRead, VectorQuery
 from elanus.search.merging.reduce import merge_hits
@@ -24,18 +24,18 @@ class SegmentPostings(NamedTuple):
     """The postings of one segment, with the mask of eligible rows (None: all)."""
 
     reader: SegmentReader
-    postings: PostingsIndex
+    postings: InvertedIndex[Any]
     mask: RowMask | None
 
 
-def postings_of(readers: Sequence[SegmentReader], vector: VectorQuery) -> list[PostingsIndex] | None:
+def postings_of(readers: Sequence[SegmentReader], vector: VectorQuery) -> list[InvertedIndex[Any]] | None:
     """Return each segment's postings index, or None if the fast path does not apply."""
     if len(vector.queries) != 1 or vector.queries.dtype != np.uint32 or not vector.is_plain:
         return None
-    found: list[PostingsIndex] = []
+    found: list[InvertedIndex[Any]] = []
     for reader in readers:
         index = None if reader.may_repeat_keys else reader.index(vector.field_id)
-        if not isinstance(index, PostingsIndex) or index.metric != vector.metric:
+        if not isinstance(index, InvertedIndex) or index.metric != vector.metric:
             return None
         found.append(index)
     return found

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-_CRC_PREFIX_BYTES: Final = 100
+HASHED_BYTES_MAX: Final = 100
 _FEW_KEYS: Final = 64
 _FEW_INTEGERS: Final = 12
 _WORD: Final = 0xFFFFFFFF
@@ -92,11 +92,11 @@ _CRC_TABLE: Final = _crc_table()
 def _crc32(keys: pa.Array) -> npt.NDArray[np.uint32]:
     """Compute CRC-32 one byte position at a time: at most 100 vectorized steps for any number of strings."""
     if len(keys) <= _FEW_KEYS:
-        return np.array([zlib.crc32(key.encode()[:_CRC_PREFIX_BYTES]) for key in keys.to_pylist()], np.uint32)
+        return np.array([zlib.crc32(key.encode()[:HASHED_BYTES_MAX]) for key in keys.to_pylist()], np.uint32)
     offsets = np.asarray(keys.cast(pa.large_binary()).view(pa.large_binary()).buffers()[1]).view("<i8")
     offsets = offsets[keys.offset : keys.offset + len(keys) + 1]
     data: npt.NDArray[Any] = np.frombuffer(keys.buffers()[2] or b"", np.uint8)
-    lengths = np.minimum(np.diff(offsets), _CRC_PREFIX_BYTES)
+    lengths = np.minimum(np.diff(offsets), HASHED_BYTES_MAX)
     state = np.full(len(keys), 0xFFFFFFFF, np.uint32)
     for column in range(int(lengths.max(initial=0))):
         rows = np.flatnonzero(lengths > column)

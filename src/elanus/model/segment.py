@@ -49,7 +49,8 @@ class TextFile(msgspec.Struct, frozen=True):
 class IndexFile(msgspec.Struct, frozen=True, omit_defaults=True):
     """A built index of one segment.
 
-    `resolved_type` is the concrete type behind AUTOINDEX, and `version` is that type's file format version.
+    `resolved_type` is the concrete type behind AUTOINDEX, and `version` is that type's file format version. A BM25
+    index may also serve as the text match index `match_index_id` of its function's input, `match_field_id`.
     """
 
     index_id: int
@@ -59,6 +60,8 @@ class IndexFile(msgspec.Struct, frozen=True, omit_defaults=True):
     file: FileRef
     params: dict[str, str] = {}
     version: int = 1
+    match_index_id: int | None = None
+    match_field_id: int | None = None
 
 
 class ValueRange(msgspec.Struct, frozen=True, array_like=True):
@@ -183,7 +186,7 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     scalar_field_ids: tuple[int, ...] = ()
     analyzers: dict[int, str] = {}
     format_version: int = 1
-    """That of the scalar file."""
+    """That of the scalar file, or 4 if the segment's full-text indexes are to have compressed postings."""
 
     def has_stale_terms(self, field_id: int) -> bool:
         """Return whether a function output field is known to hold the terms of another version of its analyzer."""

@@ -305,7 +305,9 @@ class SealedSegment:
         field_id = leaf.operand.field_id
         if field_id == self.sorted_field_id and (by_key := plan_key_lookup(self.key_index, leaf)) is not None:
             return by_key
-        indexes = [one.built.get() for one in self.scalar_indexes if one.file.field_id == field_id]
+        indexes = [
+            one.built.get() for one in self.scalar_indexes if (one.file.match_field_id or one.file.field_id) == field_id
+        ]
         found = [lookup for index in indexes if (lookup := index.lookup(leaf)) is not None]
         return min(found, key=lambda lookup: lookup.cost, default=None)
 

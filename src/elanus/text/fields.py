@@ -5,6 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import lru_cache
 
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import ANALYZER_FILES, CollectionSchema, FieldSchema
 from elanus.model.types import DataType, FunctionType
@@ -26,6 +30,11 @@ def is_analyzed(field: FieldSchema) -> bool:
 def is_matched(field: FieldSchema) -> bool:
     """Return whether text match filters are enabled on the field."""
     return _is_on(field, "enable_match")
+
+
+def blank_nulls(column: Column) -> pa.Array:
+    """Return a string column's values with nulls replaced by empty strings."""
+    return column.values if column.valid is None else pc.if_else(pa.array(column.valid), column.values, "")
 
 
 def field_analyzer(field: FieldSchema) -> Analyzer:

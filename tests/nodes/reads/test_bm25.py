@@ -19,6 +19,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from elanus.index.inverted_index import sparse_interim
+from elanus.index.inverted_index.text_format import encode_term_vectors
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import CreateCollectionRequest, SearchReply, SearchRequest
@@ -261,7 +262,7 @@ def test_analyzer_is_selected_by_language_field() -> None:
 
 def test_writes_extend_the_postings_of_searched_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sparse_interim, "SCAN_US_MIN", 0.0)
-    monkeypatch.setattr(sparse_interim, "build_postings", build := mock.Mock(wraps=sparse_interim.build_postings))
+    monkeypatch.setattr(sparse_interim, "encode_term_vectors", build := mock.Mock(wraps=encode_term_vectors))
 
     async def scenario(world: World) -> None:
         client, texts = TextClient(world), dict[int, str]()
@@ -271,7 +272,7 @@ def test_writes_extend_the_postings_of_searched_rows(monkeypatch: pytest.MonkeyP
         for keys in (range(100, 120), range(115, 119), range(120, 122)):
             await step(world, client, texts, "upsert", list(keys), keys.start)
             await world.sleep(0.1)
-        assert [len(call.args[0]) for call in build.call_args_list] == [100, 20, 4, 4 + 2]
+        assert [len(call.args[1]) for call in build.call_args_list] == [100, 20, 4, 4 + 2]
         check_reply(await client.ask("a b", "c"), texts, ["a b", "c"], 5)
 
     run(scenario)

@@ -6,7 +6,7 @@ float32, and the entries of `block_maxima` float32 from blocks[i] on. A dimensio
 `dense` int32 (d,) holds its number, or -1. It also has `codes` uint8 (dense, n), `steps` float32 (dense,) and `splits`
 int32 (dense, windows + 1), described in `compiled.postings`. For BM25, `weights` are each posting's contribution at the
 column's own average document length, `counts` float32 are the term frequencies, and `lengths` float32 (n,) are the
-document lengths.
+document lengths. Only segments of a format before 4 get such a file for BM25; the others get one of `text_format`.
 
 Every `inverted_index_algo` returns the same rows and scores as a plain dot product: TAAT_NAIVE scores all postings, and
 all others skip rows that cannot reach the top k. As in Milvus, two parameters trade recall for speed.
@@ -26,14 +26,11 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
-from elanus.base.errors import check
-from elanus.index.columns.sparse import Dimensions, SparseVectors, query_terms
+from elanus.index.columns.sparse import Dimensions, SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.compiled.postings import BLOCK, CODE_MAX, WINDOW, PostingLists, PostingSearchOptions, Terms, best_rows
 from elanus.index.contract import (
-    BestRows,
     Bools,
-    ExactIndex,
     Floats,
     ResolvedIndex,
     RowMask,
@@ -44,8 +41,20 @@ from elanus.index.contract import (
 from elanus.index.declaration import Declaration
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, SATURATION_DEFAULTS, B, Bm25Column, Saturation
+from elanus.index.inverted_index.posting_search import (
+    CALL_US,
+    CANDIDATES_FACTOR,
+    PLAIN_FACTOR,
+    InvertedIndex,
+    SparseScoringParams,
+    mark_heaviest,
+    read_number,
+    view_passing,
+)
+from elanus.index.inverted_index.text_format import is_compressed
+from elanus.index.inverted_index.text_postings import TextPostings
 from elanus.index.parameters import ChoiceParameter, NumberParameter, Setting
-from elanus.index.scan.brute_force import best_of, empty_best_rows
+from elanus.index.scan.brute_force import best_of
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -57,20 +66,15 @@ ALGORITHMS: Final = (
     "BLOCK_MAX_WAND",
     "BLOCK_MAX_MAXSCORE",
 )
-CANDIDATES_FACTOR: Final = 10
-"""Candidates per requested row when some query terms are excluded from candidate selection."""
-
 DENSE_SHARE: Final = 1 / 12
 """The fraction of rows from which a dimension is dense. Its codes are then at most 1.5 times its postings' size."""
 
-CALL_US: Final = 60.0
 WINDOW_TERM_NS: Final = 4.0
 POSTING_NS: Final = 1.5
 CODE_NS: Final = 0.12
 LOOKED_UP_NS: Final = 60.0
-PLAIN_FACTOR: Final = 8
-"""The cost model, in order: per query; per column row and 1000 terms; per posting; per column row of a dense term; per
-row and term of a direct lookup; and the slowdown of the NumPy fallback.
+"""The cost model, in order: per column row and 1000 terms; per posting; per column row of a dense term; and per row and
+term of a direct lookup.
 """
 
 
@@ -96,59 +100,11 @@ class TermLists(NamedTuple):
         return TermLists(*(column[chosen] for column in self))
 
 
-class SparseScoringParams(NamedTuple):
-    """A search's scoring parameters, parsed once for all indexes searched.
-
-    For BM25, `saturation` is derived from `shape` (`K1` and `B`) and `mean_length`. The lightest `dropped_share` of the
-    terms do not select candidates. `ratio` scales the term bounds. Only scores with `floor` < score <= `ceiling` are
-    hits.
-    """
-
-    saturation: Saturation
-    shape: tuple[object, object]
-    mean_length: float
-    dropped_share: float
-    ratio: float
-    floor: float
-    ceiling: float
-
-    @classmethod
-    def of(cls, params: SearchParams, metric: Metric) -> SparseScoringParams:
-        """Parse validated search parameters."""
-        floor, ceiling = (float(np.float32(_number(params, name, end))) for name, end in _RANGE)
-        return cls(
-            saturation=Saturation.of(params) if metric is Metric.BM25 else _UNSATURATED,
-            shape=(params.get(K1), params.get(B)),
-            mean_length=_number(params, MEAN_LENGTH, 1.0),
-            dropped_share=_number(params, "drop_ratio_search", 0.0),
-            ratio=min(1.0, _number(params, "dim_max_score_ratio", 1.0)),
-            floor=floor,
-            ceiling=ceiling,
-        )
-
-
-class HiddenRowStatistics(NamedTuple):
-    """Cached statistics of the documents that `keep` excluded when they were last counted.
-
-    These are their number, their total token count, and their document frequency for each dimension of the index.
-    """
-
-    keep: np.ndarray
-    row_count: int
-    token_count: int
-    holder_counts: np.ndarray
-
-
-class PostingsIndex(ExactIndex):
-    """A memory-mapped inverted index. `hidden` is a cache that `term_statistics` owns and replaces."""
+class PostingsIndex(InvertedIndex[TermLists]):
+    """A memory-mapped file of weighted postings."""
 
     def __init__(self, data: memoryview) -> None:
         trailer = read_trailer(data)
-        self.index_type = trailer.index_type
-        self.metric = trailer.metric
-        self.row_count = trailer.row_count
-        self.dimension = trailer.dimension
-        self.size_bytes = len(data)
         self._prunes = trailer.params["inverted_index_algo"] != "TAAT_NAIVE"
         self._is_negative = bool(trailer.params["is_negative"])
         self._dimensions, self._starts, self._blocks, rows, weights, maxima, self._dense, steps, codes, splits = (
@@ -156,19 +112,12 @@ class PostingsIndex(ExactIndex):
         )
         self._steps = np.append(steps, np.float32(0))  # the last entry serves non-dense terms (-1)
         counts, lengths = _NONE, _NONE
-        if self.metric is Metric.BM25:
+        if trailer.metric is Metric.BM25:
             counts, lengths = (read_array(data, trailer, name) for name in _TEXT_SECTIONS)
             self._shape = (trailer.params[K1], trailer.params[B])
             self._mean_length = float(trailer.params[MEAN_LENGTH])
         self._lists = PostingLists(rows, weights, maxima, codes, splits, counts, lengths, trailer.row_count)
-
-        self._last: tuple[bytes, TermLists] | None = None
-        self.hidden = HiddenRowStatistics(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(self.term_count, np.int32))
-
-    @property
-    def term_count(self) -> int:
-        """The number of distinct dimensions in the index."""
-        return len(self._dimensions)
+        super().__init__(trailer, len(data), len(self._dimensions))
 
     @property
     def mean_entries(self) -> float:
@@ -177,21 +126,28 @@ class PostingsIndex(ExactIndex):
 
     @property
     def lengths(self) -> Floats:
-        """For BM25, the token count of each row."""
         return self._lists.lengths
 
     @cached_property
     def token_count(self) -> int:
-        """The total token count of all documents."""
         return int(self._lists.lengths.sum(dtype=np.float64))
 
     def holders(self, dimensions: Dimensions) -> tuple[Rows, Rows]:
-        """Return each dimension's position in the index (-1 if absent) and its document frequency."""
         at, is_known = self._positions_of(dimensions)
         counts = self._starts.take(at + 1, mode="clip") - self._starts[at]
         if is_known.all():
             return at, counts
         return np.where(is_known, at, -1), np.where(is_known, counts, 0)
+
+    def count_among(self, positions: Rows, rows: RowMask) -> Rows:
+        counts = np.empty(len(positions), np.int64)
+        for term, position in enumerate(positions.tolist()):
+            if self._dense[position] >= 0:
+                has_term = self._lists.codes[self._dense[position]].take(rows.rows)
+            else:
+                has_term = rows.keep.take(self._lists.rows[self._starts[position] : self._starts[position + 1]])
+            counts[term] = np.count_nonzero(has_term)
+        return counts
 
     def _positions_of(self, dimensions: Dimensions) -> tuple[Rows, Bools]:
         """Return each dimension's insertion position in the index, and whether it is present."""
@@ -200,41 +156,19 @@ class PostingsIndex(ExactIndex):
             return at, np.zeros(len(at), np.bool_)
         return at, self._dimensions.take(at, mode="clip") == dimensions
 
-    def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Return the exact top k. `queries` are packed as described in `columns.sparse`."""
-        scoring = SparseScoringParams.of(params, self.metric)
-        found = [best_of(*self.best(self._terms(one), k, mask, scoring), k, self.metric) for one in queries]
-        if len(found) == 1:
-            return found[0]
-        found.append(empty_best_rows(0, k, self.metric))
-        return BestRows(*(np.concatenate(column) for column in zip(*found, strict=True)))
-
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a query of ten terms with average list length. `queries_cost_us` is more accurate."""
-        retained = 1 - _number(params, "drop_ratio_search", 0.0)
+        retained = 1 - read_number(params, "drop_ratio_search", 0.0)
         return CALL_US + retained * 10 * len(self._lists.rows) / max(1, len(self._dimensions)) * POSTING_NS / 1000
 
-    def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        return sum((CALL_US + self.lists_cost_us(self._terms(packed), mask) for packed in queries), 0.0)
-
     def lists_cost_us(self, lists: TermLists, mask: RowMask | None) -> float:
-        """Estimate the microseconds that `best` takes on one core."""
         compiled_us = min(lists.cost_ns(self.row_count), self._rows_ns(lists, mask)) / 1000
         return compiled_us if best_rows.is_ready else PLAIN_FACTOR * compiled_us
 
     def _rows_ns(self, lists: TermLists, mask: RowMask | None) -> float:
         return float("inf") if mask is None else mask.count * len(lists.weights) * LOOKED_UP_NS
 
-    def _terms(self, packed: np.ndarray) -> TermLists:
-        """Look up a query's lists. The last result is cached, because a search is costed before it runs."""
-        key = packed.tobytes()
-        last = self._last
-        if last is None or last[0] != key:
-            last = self._last = (key, self.lists(*query_terms(packed)))
-        return last[1]
-
     def lists(self, dimensions: Dimensions, weights: Floats) -> TermLists:
-        """Return the posting lists of a query's terms, whose dimensions must be ascending."""
         at, is_known = self._positions_of(dimensions)
         if not is_known.all():
             at, weights = at[is_known], weights[is_known]
@@ -249,17 +183,18 @@ class PostingsIndex(ExactIndex):
         )
 
     def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
-        """Return the scores and rows of up to k best rows within the mask, unordered."""
         if not len(lists.weights) or (mask is not None and not mask.count):
             return np.empty(0, np.float32), np.empty(0, np.int64)
         dropped = int(scoring.dropped_share * len(lists.weights))
-        heavy = lists.only(_heaviest(lists.weights, dropped)) if dropped else lists
+        heavy = lists.only(mark_heaviest(lists.weights, dropped)) if dropped else lists
         if len(heavy.weights) < len(lists.weights):
-            options = PostingSearchOptions(min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, _passing(mask))
+            options = PostingSearchOptions(
+                min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, view_passing(mask)
+            )
             return self._best_among(lists, np.sort(self._run_max_score(heavy, options, scoring)[1]), k, scoring)
         if mask is not None and self._rows_ns(lists, mask) < lists.cost_ns(self.row_count):
             return self._best_among(lists, mask.rows, k, scoring)
-        options = PostingSearchOptions(min(k, self.row_count), scoring.floor, scoring.ceiling, _passing(mask))
+        options = PostingSearchOptions(min(k, self.row_count), scoring.floor, scoring.ceiling, view_passing(mask))
         return self._run_max_score(lists, options, scoring)
 
     def _run_max_score(
@@ -316,32 +251,8 @@ _SECTIONS: Final = (
     *("dense", "steps", "codes", "splits"),
 )
 _TEXT_SECTIONS: Final = ("counts", "lengths")
-_UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
 _NONE: Final = np.empty(0, np.float32)
 _NONE.flags.writeable = False  # like the sections, so that numba compiles only one signature
-_ALL_PASS: Final = np.empty(0, np.uint8)
-_ALL_PASS.flags.writeable = False
-_RANGE: Final = (("radius", -np.inf), ("range_filter", np.inf))
-
-
-def _number(params: SearchParams, name: str, default: float) -> float:
-    value = params.get(name, default)
-    check(isinstance(value, float), f"{name} was not validated")
-    return float(value)  # type: ignore[arg-type]
-
-
-def _passing(mask: RowMask | None) -> np.ndarray:
-    if mask is None:
-        return _ALL_PASS
-    passing = mask.keep.view(np.uint8)
-    passing.flags.writeable = False
-    return passing
-
-
-def _heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
-    """Return the mask of weights left after dropping the `dropped` smallest. Ties at the cutoff are kept."""
-    sizes = np.abs(weights)
-    return np.asarray(sizes >= np.partition(sizes, dropped)[dropped])
 
 
 def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str, np.ndarray]:
@@ -441,7 +352,7 @@ class SparseInverted(Declaration):
         return write_arrays(sections, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        return PostingsIndex(data)
+        return TextPostings(data) if is_compressed(data) else PostingsIndex(data)
 
 
 class SparseWand(SparseInverted):

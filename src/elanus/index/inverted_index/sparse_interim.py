@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 
@@ -17,7 +17,10 @@ from elanus.base.errors import check
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import scored_cost_us, search_scored
 from elanus.index.contract import BestRows, ExactIndex, ResolvedIndex, RowMask, SearchParams
+from elanus.index.inverted_index.posting_search import InvertedIndex
 from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted, as_scored
+from elanus.index.inverted_index.text_format import encode_term_vectors
+from elanus.index.inverted_index.text_postings import TextPostings
 from elanus.model.types import Metric
 
 TAIL_SHARE_MIN: Final = 0.5
@@ -31,7 +34,7 @@ TAIL_SCAN_SHARE: Final = 0.2
 class PostingChunks:
     """The postings of a column's first rows. Chunk i has the rows `bounds[i]:bounds[i + 1]`."""
 
-    def __init__(self, chunks: Sequence[PostingsIndex]) -> None:
+    def __init__(self, chunks: Sequence[InvertedIndex[Any]]) -> None:
         self.chunks = tuple(chunks)
         self.bounds = [0, *accumulate(chunk.row_count for chunk in chunks)]
         self.row_count = self.bounds[-1]
@@ -40,7 +43,7 @@ class PostingChunks:
         self.size_bytes = sum(chunk.size_bytes for chunk in chunks)
 
 
-SparseHead: TypeAlias = PostingsIndex | PostingChunks
+SparseHead: TypeAlias = PostingsIndex | TextPostings | PostingChunks
 
 
 def _as_chunks(head: SparseHead) -> PostingChunks:
@@ -55,7 +58,12 @@ def extend_postings(
     start = sum(chunk.row_count for chunk in chunks)
     while chunks and len(vectors) - start >= TAIL_SHARE_MIN * chunks[-1].row_count:
         start -= chunks.pop().row_count
-    newest = build_postings(SparseVectors(vectors.values[start:]), metric, params)
+    rest = SparseVectors(vectors.values[start:])
+    newest: SparseHead
+    if metric is Metric.BM25:
+        newest = TextPostings(memoryview(b"".join(encode_term_vectors(SparseInverted.name, rest))))
+    else:
+        newest = build_postings(rest, metric, params)
     return PostingChunks([*chunks, newest]) if chunks else newest
 
 
@@ -82,7 +90,7 @@ class SparsePart(NamedTuple):
 
     start: int
     vectors: SparseVectors
-    postings: PostingsIndex | None
+    postings: InvertedIndex[Any] | None
 
 
 class SparseInterim(ExactIndex):

@@ -25,7 +25,7 @@ from elanus.model.columns import Column
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.text.errors import AnalyzerError
-from elanus.text.fields import field_analyzer, is_matched
+from elanus.text.fields import blank_nulls, field_analyzer, is_matched
 from elanus.text.matching import FuzzyMatch
 from elanus.text.positions import Occurrences
 from elanus.text.token_cache import chunk_rows
@@ -58,12 +58,17 @@ def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
     return tuple(found)
 
 
-def words_file(index_type: str, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-    """Build the text index file for a column. NULLs have no terms."""
+def invert_texts(field: FieldSchema, column: Column) -> Occurrences:
+    """Analyze a column in chunks. NULLs have no terms."""
     analyzer = field_analyzer(field)
     count, step = len(column), chunk_rows(column)
-    chunks = (column.slice(first, first + step).values for first in range(0, max(1, count), step))
-    found = Occurrences.merged([Occurrences.of(analyzer.tokens(texts)) for texts in chunks])
+    chunks = (blank_nulls(column.slice(first, first + step)) for first in range(0, max(1, count), step))
+    return Occurrences.merged([Occurrences.of(analyzer.tokens(texts)) for texts in chunks])
+
+
+def words_file(index_type: str, field: FieldSchema, column: Column) -> Sequence[memoryview]:
+    """Build the file for a segment of a format before 4. The others get one of `inverted_index.text_format`."""
+    analyzer, count, found = field_analyzer(field), len(column), invert_texts(field, column)
     indexed = IndexedValues(count, field.data_type, found.terms, np.arange(count), is_list=True, valid=column.valid)
     trailer = msgspec.structs.replace(trailer_of(index_type, indexed), analyzer=analyzer.version)
     arrays = {"starts": found.starts, "texts": found.texts, "positions": found.positions}

@@ -80,7 +80,7 @@ TWO_PHASE_IMPORTS: Final = 3
 STORES_API_KEYS: Final = 3
 """From this version, every coordinator keeps users' API keys when it rewrites the policy."""
 ROW_ADDRESSED_COLUMNS: Final = 3
-"""From this version, wide strings and JSON are written in segment format 4."""
+"""From this version, wide strings, JSON and full-text indexes are written in segment format 4."""
 
 
 class IncompatibleReleaseError(ElanusError):

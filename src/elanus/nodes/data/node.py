@@ -9,7 +9,8 @@ background pool, and only when they fit in memory (`memory.py`).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -26,6 +27,12 @@ from elanus.functions.schema_functions import SchemaFunctions
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
+from elanus.index.inverted_index.text_builds import (
+    build_compressed_postings,
+    find_shared_match_index,
+    gets_compressed_postings,
+)
+from elanus.index.inverted_index.text_format import COMPRESSED_VERSION
 from elanus.index.progress import BuildProgress
 from elanus.index.registry import (
     build,
@@ -39,7 +46,7 @@ from elanus.index.registry import (
 )
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
-from elanus.model.columns import Mask, Values
+from elanus.model.columns import Column, Mask, Values
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import DeletionVector, FileRef, IndexFile, Manifest, SegmentEntry, StagedOutputs
@@ -129,6 +136,8 @@ class DataNode:
         check(field is not None, f"no field {task.definition.field_id}")
         assert field is not None
         resolved = resolve(task.definition.params, field)
+        if gets_compressed_postings(task.entry, task.definition):
+            return await self._build_postings(task, field, resolved)
         in_place = field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
         needed_bytes = build_bytes(task.entry, field, in_place=in_place)
         needed_bytes = min(needed_bytes, streamed_build_bytes(resolved, field, task.entry.row_count) or needed_bytes)
@@ -138,7 +147,7 @@ class DataNode:
             if field.data_type.is_vector:
                 parts, has_nulls = await self._vector_parts(task, field, resolved, progress, in_place=in_place)
             else:
-                parts = await self._scalar_parts(task, field)
+                parts = await self._scalar_parts(task, field, partial(build_scalar, task.definition, field))
             directory = paths.directory_of(task.entry.scalars.key)
             key = paths.index(directory, task.definition.index_id, task.token, resolved.index_type)
             write = write_mappable if has_plain_lists(resolved.index_type) else write_file
@@ -153,6 +162,33 @@ class DataNode:
             file=ref,
             params={name: str(value) for name, value in resolved.params.items()},
             version=file_version(resolved.index_type, has_nulls=has_nulls),
+        )
+
+    async def _build_postings(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> IndexFile:
+        """Build the compressed postings of a BM25 index, of a match index, or of both."""
+        entry, definition, index_type = task.entry, task.definition, resolved.index_type
+        shared = find_shared_match_index(entry, definition, task.schema)
+        source = field if shared is None else task.schema.field_by_id(shared.field_id)
+        assert source is not None
+        encode = partial(build_compressed_postings, index_type, source)
+        needed_bytes = build_bytes(entry, source, in_place=False)
+        async with self._slot(build_s(entry, field)), self._memory.reserve(Consumer.BUILDS, needed_bytes):
+            if source.data_type.is_vector:
+                file = entry.vectors[source.field_id]
+                data = await map_verified(self._runtime, self._objects, file)
+                parts = await self._runtime.compute.run_background(lambda: encode(open_vectors(data, file.key)))
+            else:
+                parts = await self._scalar_parts(task, source, encode)
+            key = paths.index(paths.directory_of(entry.scalars.key), definition.index_id, task.token, index_type)
+            ref = await write_mappable(self._runtime, self._objects, key, list(parts))
+            del parts
+            await self._runtime.compute.run_io(release_memory)
+        params = {name: str(value) for name, value in resolved.params.items()}
+        index = IndexFile(
+            definition.index_id, field.field_id, index_type, definition.metric_type, ref, params, COMPRESSED_VERSION
+        )
+        return (
+            index if shared is None else replace(index, match_index_id=shared.index_id, match_field_id=shared.field_id)
         )
 
     async def _vector_parts(
@@ -186,12 +222,12 @@ class DataNode:
         column = open_vectors(data, file.key)
         return _indexable(column.values, field), column.valid
 
-    async def _scalar_parts(self, task: BuildTask, field: FieldSchema) -> Sequence[memoryview]:
+    async def _scalar_parts(
+        self, task: BuildTask, field: FieldSchema, encode: Callable[[Column], Sequence[memoryview]]
+    ) -> Sequence[memoryview]:
         if counting_subfield(task.schema, field) is not None:  # its values may depend on other files
             segment = await open_segment(self._runtime, self._objects, task.entry, task.schema)
-            return await self._runtime.compute.run_background(
-                lambda: build_scalar(task.definition, field, segment.column(field.field_id))
-            )
+            return await self._runtime.compute.run_background(lambda: encode(segment.column(field.field_id)))
         file = task.entry.scalars
         data = await map_verified(self._runtime, self._objects, file)
         texts = [
@@ -204,7 +240,7 @@ class DataNode:
             column = scalars.column(field.field_id) if known else missing_column(field, task.entry.row_count)
             if field.field_id in task.entry.texts:
                 column = TextLocatorColumn(texts, column)
-            return build_scalar(task.definition, field, column)
+            return encode(column)
 
         return await self._runtime.compute.run_background(made)
 

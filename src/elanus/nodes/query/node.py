@@ -34,8 +34,17 @@ from elanus.base.runtime.offload import LoopBudget
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.expr import Filter
 from elanus.index.contract import VectorIndex
+from elanus.index.inverted_index.text_postings import TextPostings
 from elanus.index.native.graph import KernelSearchable
-from elanus.index.registry import has_plain_lists, is_disk_index, is_readable, is_scalar, load_scalar, load_unverified
+from elanus.index.registry import (
+    has_compressed_postings,
+    has_plain_lists,
+    is_disk_index,
+    is_readable,
+    is_scalar,
+    load_scalar,
+    load_unverified,
+)
 from elanus.index.registry import load as load_index
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scalars.default_indexes import is_default_index
@@ -223,7 +232,9 @@ class QueryNode(LocalSegments):
         due = self._due(files, entry, load, Warmup.SYNC)
         await files.warm([near for _, near in opened if near in due])
         segment.indexes = {one.field_id: near for one, near in opened if not is_scalar(one.resolved_type)}
-        segment.scalar_indexes = tuple(BuiltScalar(one, near) for one, near in opened if is_scalar(one.resolved_type))
+        segment.scalar_indexes = tuple(
+            BuiltScalar(one, near) for one, near in opened if is_scalar(one.resolved_type) or one.match_field_id
+        )
         segment.index_ids = index_ids
         self._loaded.adopt_files(segment, entry)
         needed = {*entry.data_files, *(one.file for one in entry.indexes)}
@@ -257,9 +268,11 @@ class QueryNode(LocalSegments):
             return loaded
 
         def opened_lazily(data: memoryview, verifier: BlockVerifier) -> Awaitable[VectorIndex | ScalarIndex]:
+            if has_compressed_postings(index):
+                return run_io(TextPostings, data, verifier)
             return run_io(load_unverified, data, verifier.verify)
 
-        lazily = opened_lazily if has_plain_lists(kind) and not in_memory else None
+        lazily = opened_lazily if (has_plain_lists(kind) or has_compressed_postings(index)) and not in_memory else None
         return files.add(index.file, opened, stays=in_memory and not is_on_disk, open_lazily=lazily)
 
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:

@@ -20,7 +20,7 @@ from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, RowMask, VectorIndex
 from elanus.index.effort import BACKGROUND, plan_search
-from elanus.index.inverted_index.sparse_index import PostingsIndex
+from elanus.index.inverted_index.posting_search import InvertedIndex
 from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Rows
@@ -292,7 +292,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                 fetch = self._rank_hits if target.may_repeat_keys or self._is_rescored else self._fetch_hits
                 hits: Hits = yield cost_us, partial(fetch, reader, target, nearest)
             if not target.may_repeat_keys:
-                if isinstance(target.vector_index, PostingsIndex):
+                if isinstance(target.vector_index, InvertedIndex):
                     self._raise_floor(hits)
                 return hits
             if k >= target.passing or not _may_miss_hits(target, vector.k, nearest, hits):
@@ -350,7 +350,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     ) -> Steps[BestRows]:
         """Return each query's k nearest rows."""
         params, kernel = self.params, target.kernel
-        if self._floor > params.get("radius", -np.inf) and isinstance(target.vector_index, PostingsIndex):
+        if self._floor > params.get("radius", -np.inf) and isinstance(target.vector_index, InvertedIndex):
             params = params | {"radius": self._floor}
         with stage("vector_search", k=k) as span:
             if span is not None:

@@ -13,6 +13,7 @@ import numpy as np
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
+from elanus.index.inverted_index.text_builds import has_full_text
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -102,6 +103,7 @@ async def write_segment(
         for field_id, parts in files.vectors.items()
     }
     marks = data.timestamps[:0] if data.deleted_at is None else data.deleted_at[data.deleted_at != TIMESTAMP_MAX]
+    compresses_postings = destination.format_max >= ROW_ADDRESSED_FORMAT and has_full_text(schema)
     large_bytes = LARGE_FIELD_SHARE * data.batch.nbytes
     return SegmentEntry(
         segment_id=destination.segment_id,
@@ -112,7 +114,7 @@ async def write_segment(
         timestamp_min=int(data.timestamps.min()),
         timestamp_max=int(data.timestamps.max()),
         scalars=scalars,
-        format_version=ROW_ADDRESSED_FORMAT if row_addressed else 1,
+        format_version=ROW_ADDRESSED_FORMAT if row_addressed or compresses_postings else 1,
         vectors=vectors,
         scalar_bytes=scalar_bytes(data, schema),
         unfilled=tuple(field.field_id for field in schema.fields if _is_unfilled(data, field)),

@@ -283,6 +283,10 @@ def plan_builds(
     return sorted(missing, key=lambda pair: (-pair[0].row_count, pair[0].segment_id, pair[1].index_id))
 
 
+def _has_index(entry: SegmentEntry, index_id: int) -> bool:
+    return any(index_id in (file.index_id, file.match_index_id) and is_readable(file) for file in entry.indexes)
+
+
 def needs_index(
     entry: SegmentEntry, definition: IndexDefinition, schema: CollectionSchema, rows_min: int = INDEX_ROWS_MIN
 ) -> bool:
@@ -296,7 +300,7 @@ def needs_index(
         return False
     if field.data_type.is_vector and definition.field_id not in entry.vectors:
         return False
-    if any(file.index_id == definition.index_id and is_readable(file) for file in entry.indexes):
+    if _has_index(entry, definition.index_id):
         return False
     return not plugin_fault(definition.params, field) and resolve(definition.params, field).needs_file
 
@@ -362,7 +366,9 @@ def add_index(
             return EditRefusal(f"segment {segment_id} is gone")
         if any(known.index_id == file.index_id and is_readable(known) for known in entry.indexes):
             return manifest
-        defined = {definition.index_id for definition in definitions} - {file.index_id}
+        if _has_index(entry, file.index_id):
+            return EditRefusal(f"a BM25 index of segment {segment_id} serves its text matches")
+        defined = {definition.index_id for definition in definitions} - {file.index_id, file.match_index_id}
         indexes = (*(known for known in entry.indexes if known.index_id in defined), file)
         changed = msgspec.structs.replace(entry, indexes=indexes)
         segments = tuple(changed if one.segment_id == segment_id else one for one in manifest.segments)

@@ -35,6 +35,7 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job
 from elanus.base.runtime.tasks import create_detached_future, gather_all, settle_by, spawn_awaiting
 from elanus.index.errors import IndexBuildError
+from elanus.index.inverted_index.text_builds import without_shared
 from elanus.index.scalars.default_indexes import is_default_index
 from elanus.meta.catalog import StoredRecord, create, elected, fetch, fetch_all, remove, replace, run
 from elanus.meta.manifests import EditRefusal, ShardEdit
@@ -456,7 +457,8 @@ class ImportJobRunner:
         self, collection: Collection, entries: Sequence[SegmentEntry]
     ) -> list[tuple[SegmentEntry, IndexDefinition]]:
         awaited = [index for index in collection.built_indexes if not is_default_index(index.index_id)]
-        return plan_builds(entries, awaited, collection.schema, self._limits.index_rows_min)
+        builds = plan_builds(entries, awaited, collection.schema, self._limits.index_rows_min)
+        return without_shared(builds, collection.schema)
 
     async def _index(self, job: ImportJob) -> None:
         """Build the missing indexes. Builds that fail or lack memory are left to the background scheduler."""

@@ -11,6 +11,7 @@ from typing import Final
 from elanus.base.errors import ElanusError, TooLargeError, check
 from elanus.base.lru import LruCache
 from elanus.index.errors import IndexBuildError
+from elanus.index.inverted_index.text_builds import without_shared
 from elanus.index.scalars.default_indexes import is_default_index
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
@@ -76,9 +77,10 @@ class IndexBuilds:
         return bool(waiting)
 
     def missing_indexes(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[MissingIndex]:
-        """Return the missing indexes, except those whose build has failed."""
-        found = plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
-        return [one for one in found if not self.build_failure(one[0].segment_id, one[1].index_id)]
+        """Return the missing indexes, except those whose build has failed or that share the file of another."""
+        builds = plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
+        builds = [(entry, index) for entry, index in builds if not self.build_failure(entry.segment_id, index.index_id)]
+        return without_shared(builds, collection.schema)
 
     async def delayed_builds(
         self, collection: Collection, vchannel: str, needed: Sequence[MissingIndex]

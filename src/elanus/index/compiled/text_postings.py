@@ -1,0 +1,392 @@
+"""Kernels over the compressed postings of `inverted_index.text_format`: decoding, BM25's top k, and phrases.
+
+A term's rows are in a *packed* list, which a query decodes once, or in a *dense* one, which has a frequency byte for
+every row and is read in place. A dense term has both: its packed list holds the rows whose frequency exceeds a byte.
+
+BM25 runs term at a time over windows of rows, with MaxScore's pruning (Turtle, Flood 1995) for the dense lists: those
+that together add little to the k-th best score are read only for the candidates that the others leave. These float32
+sums only select candidates. A reported score is summed in float64 in the order of the terms and rounded once, as a scan
+does it.
+
+Indexes in the inner loops are unsigned, which spares numba its check for negative ones.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.base.array_types import Floats32, Floats64, Ints32, Ints64, Uints8, Uints32
+from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.base.jit import kernel, part
+from elanus.index.compiled.heap import order, push
+from elanus.index.compiled.postings import ROUNDING, TINY
+from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_with_phrase_numpy
+
+WINDOW: Final = 4096
+"""Rows per window; their sums fit the first-level cache."""
+DEFERRED_SHARE: Final = 0.6
+"""Dense lists are deferred while their upper bounds sum to less than this share of the k-th best score."""
+_UNLIMITED: Final = 1e300
+"""Kernels are compiled on the assumption that no value is infinite."""
+
+TermEntries: TypeAlias = npt.NDArray[Any]
+"""Records of `text_format.ENTRY`."""
+
+
+class Bm25Options(NamedTuple):
+    """The `bm25.Saturation`, the range floor < score <= ceiling, and a factor on the terms' upper bounds."""
+
+    gain: float
+    base: float
+    slope: float
+    floor: float
+    ceiling: float
+    bound_ratio: float
+
+
+# --- decoding -------------------------------------------------------------------------------------------------------
+
+
+def _read_values(words: Uints32, first_bit: int, width: int, ordinals: Ints64) -> Ints64:
+    """Return some values of a bit-packed sequence."""
+    bits = first_bit + ordinals * width
+    pairs: Ints64 = np.ndarray(len(words) - 1, "<i8", words, strides=words.strides)
+    return np.asarray((pairs[bits >> 5] >> (bits & 31)) & ((1 << width) - 1))
+
+
+@part
+def _read_value(words: Uints32, bit: int, width: int) -> int:
+    word = np.uint64(bit >> 5)
+    pair = np.int64(words[word]) | (np.int64(words[word + np.uint64(1)]) << 32)
+    return int((pair >> (bit & 31)) & ((1 << width) - 1))
+
+
+def unpack_lists_numpy(words: Uints32, entries: TermEntries) -> tuple[Ints64, Ints32, Ints32]:
+    """NumPy fallback of `unpack_lists`."""
+    bounds = np.zeros(len(entries) + 1, np.int64)
+    np.cumsum(entries["packed_count"], out=bounds[1:])
+    rows, counts = np.empty((2, bounds[-1]), np.int32)
+    layouts = entries[["first_bit", "packed_count", "gap_bits", "count_bits"]].tolist()
+    for start, (first_bit, size, gap_bits, count_bits) in zip(bounds[:-1].tolist(), layouts, strict=True):
+        ordinals = np.arange(size)
+        rows[start : start + size] = _read_values(words, first_bit, gap_bits, ordinals).cumsum()
+        counts[start : start + size] = _read_values(words, first_bit + size * gap_bits, count_bits, ordinals) + 1
+    return bounds, rows, counts
+
+
+@kernel(unpack_lists_numpy)
+def unpack_lists(words: Uints32, entries: TermEntries) -> tuple[Ints64, Ints32, Ints32]:
+    """Decode packed lists. Entry i has the ascending rows, and their frequencies, from bounds[i] to bounds[i + 1]."""
+    bounds = np.zeros(len(entries) + 1, np.int64)
+    for term in range(len(entries)):
+        bounds[term + 1] = bounds[term] + entries[term]["packed_count"]
+    rows, counts = np.empty(bounds[-1], np.int32), np.empty(bounds[-1], np.int32)
+    for term in range(len(entries)):
+        entry = entries[term]
+        gap_bits, count_bits = int(np.int64(entry["gap_bits"])), int(np.int64(entry["count_bits"]))
+        gap_bit = entry["first_bit"]
+        count_bit = gap_bit + entry["packed_count"] * gap_bits
+        row = 0
+        for at in range(bounds[term], bounds[term + 1]):
+            row += _read_value(words, gap_bit, gap_bits)
+            rows[np.uint64(at)] = row
+            counts[np.uint64(at)] = _read_value(words, count_bit, count_bits) + 1
+            gap_bit += gap_bits
+            count_bit += count_bits
+    return bounds, rows, counts
+
+
+def _decode_term(words: Uints32, dense: Uints8, entries: TermEntries, term: int) -> tuple[Ints64, Ints32]:
+    """Return all rows of one term, and its frequency in each."""
+    _, rows, counts = unpack_lists_numpy(words, entries[term : term + 1])
+    if entries[term]["dense"] < 0:
+        return rows.astype(np.int64), counts
+    by_row = dense[entries[term]["dense"]].astype(np.int32)
+    by_row[rows] = counts
+    all_rows = np.flatnonzero(by_row != 0)
+    return all_rows, by_row[all_rows]
+
+
+# --- BM25 -----------------------------------------------------------------------------------------------------------
+
+
+def best_documents_numpy(
+    words: Uints32,
+    dense: Uints8,
+    lengths: Floats32,
+    entries: TermEntries,
+    weights: Floats64,
+    options: Bm25Options,
+    keep: Uints8,
+    listed: Ints64,
+    k: int,
+) -> tuple[Floats32, Ints64]:
+    """NumPy fallback of `best_documents`: score all postings, one term at a time."""
+    sums, is_hit = np.zeros(len(lengths)), np.zeros(len(lengths), np.bool_)
+    for term, weight in enumerate(weights):
+        rows, counts = _decode_term(words, dense, entries, term)
+        norms = options.base + options.slope * lengths[rows].astype(np.float64)
+        sums[rows] += options.gain * counts / (counts + norms) * weight
+        is_hit[rows] = True
+    if len(keep):
+        is_hit &= keep.view(np.bool_)
+    rows = listed[is_hit[listed]] if len(listed) else np.flatnonzero(is_hit)
+    scores = sums[rows].astype(np.float32)
+    is_inside = (scores > options.floor) & (scores <= options.ceiling)
+    rows, scores = rows[is_inside], scores[is_inside]
+    if len(rows) > k:
+        is_near = scores >= np.partition(scores, -k)[-k]
+        rows, scores = rows[is_near], scores[is_near]
+    best = np.lexsort((rows, -scores))[:k]
+    return scores[best], rows[best]
+
+
+class _Pass(NamedTuple):
+    """One term's pass over a window, in float32: its upper bound, the saturation, and what a candidate must exceed."""
+
+    bound: np.float32
+    base: np.float32
+    slope: np.float32
+    threshold: np.float32
+
+
+@part
+def _add_dense(counts: Uints8, lengths: Floats32, pass_: _Pass, sums: Floats32, flags: Uints8) -> bool:
+    """Add a dense list's scores in one window, and flag the sums above the threshold. Return whether there is one."""
+    any_flag = False
+    for offset in range(len(counts)):
+        count = np.float32(counts[offset])
+        total = sums[offset] + pass_.bound * count / (count + pass_.base + pass_.slope * lengths[offset])
+        sums[offset], flags[offset] = total, total > pass_.threshold
+        any_flag |= total > pass_.threshold
+    return any_flag
+
+
+@part
+def _add_packed(rows: Ints32, counts: Ints32, lengths: Floats32, pass_: _Pass, sums: Floats32, flags: Uints8) -> bool:
+    """Like `_add_dense`, for the postings of one window. `lengths` are those of all rows."""
+    any_flag = False
+    for at in range(len(rows)):
+        row, count = np.uint64(rows[at]), np.float32(counts[at])
+        offset = row % np.uint64(WINDOW)
+        total = sums[offset] + pass_.bound * count / (count + pass_.base + pass_.slope * lengths[row])
+        sums[offset], flags[offset] = total, total > pass_.threshold
+        any_flag |= total > pass_.threshold
+    return any_flag
+
+
+@part
+def _collect_flagged(flags: Uints8, window: int, candidates: Ints64) -> int:
+    """Fill `candidates` with the window's flagged rows, clear the flags, and return their number."""
+    eights, size = flags.view(np.uint64), 0
+    for group in range(len(eights)):
+        if eights[group]:
+            for offset in range(8 * group, 8 * group + 8):
+                candidates[np.uint64(size)] = window + offset
+                size += flags[np.uint64(offset)]
+            eights[group] = 0
+    return size
+
+
+@part
+def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
+    """Return the first position in [begin, end) whose row is >= `row`, or `end`. It is usually near."""
+    while begin + 16 < end and rows[np.uint64(begin + 16)] < row:
+        begin += 16
+    while begin < end and rows[np.uint64(begin)] < row:
+        begin += 1
+    return begin
+
+
+@part
+def _defer_lightest(dense_numbers: Ints64, bounds: Floats64, is_deferred: Uints8, allowance: float) -> float:
+    """Defer more dense lists, lightest first, while their bounds fit the allowance. Return the sum of those."""
+    total = 0.0
+    while True:
+        lightest = -1
+        for term in range(len(bounds)):
+            if dense_numbers[term] >= 0 and not is_deferred[term] and (lightest < 0 or bounds[term] < bounds[lightest]):
+                lightest = term
+        if lightest < 0 or total + bounds[lightest] >= allowance:
+            return total
+        is_deferred[lightest] = 1
+        total += bounds[lightest]
+
+
+@kernel(best_documents_numpy)
+def best_documents(
+    words: Uints32,
+    dense: Uints8,
+    lengths: Floats32,
+    entries: TermEntries,
+    weights: Floats64,
+    options: Bm25Options,
+    keep: Uints8,
+    listed: Ints64,
+    k: int,
+) -> tuple[Floats32, Ints64]:
+    """Return the scores and rows of the top k, best first. The `weights` must be positive.
+
+    Only the rows that are 1 in `keep`, or only the ascending `listed` ones, may be hits; an empty array allows all.
+    """
+    starts, rows, counts = unpack_lists(words, entries)
+    added, probed = starts.copy(), starts.copy()  # Each list's cursors, for the sums and for the exact scores.
+    dense_numbers, bounds = np.empty(len(entries), np.int64), np.empty(len(entries))
+    for term in range(len(entries)):
+        dense_numbers[term], bounds[term] = entries[term]["dense"], options.gain * weights[term]
+    is_deferred, deferred_bound = np.zeros(len(entries), np.uint8), 0.0
+    sums, flags, candidates = np.zeros(WINDOW, np.float32), np.zeros(WINDOW, np.uint8), np.empty(WINDOW + 1, np.int64)
+    best_scores, best_rows, hit_count = np.empty(k, np.float32), np.empty(k, np.int32), 0
+    least, slack, next_listed = max(options.floor, 0.0), 1.0 + (len(entries) + 16) * ROUNDING, 0
+    base, slope = np.float32(max(options.base, float(TINY))), np.float32(options.slope)  # `TINY` avoids 0 / 0.
+    for window in range(0, len(lengths), WINDOW):
+        stop, any_flag = window + WINDOW, False
+        allowance = _UNLIMITED if len(listed) else DEFERRED_SHARE * least - deferred_bound
+        deferred_bound += _defer_lightest(dense_numbers, bounds, is_deferred, allowance)
+        rest = deferred_bound * options.bound_ratio
+        for term in range(len(entries)):
+            pass_ = _Pass(np.float32(bounds[term]), base, slope, np.float32(least / slack - rest))
+            begin = probed[term] = added[term]
+            end = added[term] = _seek(rows, begin, starts[term + 1], stop)
+            if begin < end:
+                any_flag |= _add_packed(rows[begin:end], counts[begin:end], lengths, pass_, sums, flags)
+            if dense_numbers[term] >= 0 and not is_deferred[term]:
+                any_flag |= _add_dense(
+                    dense[dense_numbers[term]][window:stop], lengths[window:stop], pass_, sums, flags
+                )
+        size = _collect_flagged(flags, window, candidates) if any_flag and not len(listed) else 0
+        while next_listed < len(listed) and listed[next_listed] < stop:
+            candidates[size] = listed[next_listed]
+            size, next_listed = size + 1, next_listed + 1
+        for at in range(size):
+            row = candidates[at]
+            estimate = np.float64(sums[row - window])
+            if (estimate + rest) * slack <= least or (len(keep) and not keep[row]):
+                continue
+            norm = options.base + options.slope * np.float64(lengths[row])
+            for term in range(len(entries)):
+                if is_deferred[term]:
+                    count = np.float64(dense[dense_numbers[term], row])
+                    estimate += bounds[term] * count / max(count + norm, np.float64(1))
+            if estimate * slack <= least:
+                continue
+            total = 0.0
+            for term in range(len(entries)):
+                cursor = probed[term] = _seek(rows, probed[term], added[term], row)
+                count = np.float64(dense[dense_numbers[term], row] if dense_numbers[term] >= 0 else 0)
+                if cursor < added[term] and rows[cursor] == row:
+                    count = np.float64(counts[cursor])
+                if count:
+                    total += options.gain * count / (count + norm) * weights[term]
+            score = float(np.float32(total))
+            if least < score <= options.ceiling:  # Rows ascend, so a later one loses a tie.
+                hit_count = push(best_scores, best_rows, hit_count, score, row)
+                if hit_count == k:
+                    least = np.float64(best_scores[0])
+        for offset in range(WINDOW):
+            sums[offset] = 0
+    order(best_scores, best_rows, hit_count)
+    return best_scores[:hit_count], best_rows[:hit_count].astype(np.int64)
+
+
+# --- phrases --------------------------------------------------------------------------------------------------------
+
+
+def mark_phrase_numpy(words: Uints32, dense: Uints8, entries: TermEntries, offsets: Ints64, slop: int) -> Uints8:
+    """NumPy fallback of `mark_phrase`: decode the positions in the rows that have all terms."""
+    row_count = dense.shape[1]
+    lists = [_decode_term(words, dense, entries, term) for term in range(len(entries))]
+    has_all = np.bincount(np.concatenate([rows for rows, _ in lists]), minlength=row_count) == len(entries)
+    texts, positions = [], []
+    for entry, (rows, counts) in zip(entries, lists, strict=True):
+        is_common = has_all[rows]
+        ends, sizes = counts.cumsum(dtype=np.int64)[is_common], counts[is_common]
+        ordinals = np.arange(sizes.sum()) + repeat_in_chunks(ends - sizes.cumsum(), sizes)
+        texts.append(repeat_in_chunks(rows[is_common], sizes))
+        positions.append(_read_values(words, int(entry["position_bit"]), int(entry["position_bits"]), ordinals))
+    bounds = np.cumsum([0, *map(len, texts)])
+    occurrences = PhraseOccurrences(np.concatenate(texts), np.concatenate(positions).astype(np.uint32))
+    return texts_with_phrase_numpy(occurrences, PhraseQuery(bounds[:-1], bounds[1:], offsets, slop), row_count)
+
+
+@part
+def _locate_in_packed(rows: Ints32, counts: Ints32, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
+    """Add to each common row's `firsts` the list's occurrences before it, and to its `sizes` those in it."""
+    cursor, total = 0, 0
+    for at in range(len(common)):
+        while cursor < len(rows) and rows[np.uint64(cursor)] < common[at]:
+            total += counts[np.uint64(cursor)]
+            cursor += 1
+        firsts[at] += total
+        if cursor < len(rows) and rows[np.uint64(cursor)] == common[at]:
+            sizes[at] += counts[np.uint64(cursor)]
+
+
+@part
+def _locate_in_dense(counts: Uints8, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
+    """Like `_locate_in_packed`, for a dense list."""
+    begin, total = 0, 0
+    for at in range(len(common)):
+        for row in range(begin, common[at]):
+            total += counts[np.uint64(row)]
+        begin = common[at]
+        firsts[at] += total
+        sizes[at] += counts[np.uint64(begin)]
+
+
+@part
+def _intersect(dense: Uints8, entries: TermEntries, starts: Ints64, rows: Ints32) -> Ints32:
+    """Return the rows that have all terms."""
+    row_count = dense.shape[1]
+    has_all, has_term = np.ones(row_count, np.uint8), np.zeros(row_count, np.uint8)
+    for term in range(len(entries)):
+        if entries[term]["dense"] >= 0:
+            counts = dense[entries[term]["dense"]]
+            for row in range(row_count):
+                has_term[row] = counts[row] != 0
+        for at in range(starts[term], starts[term + 1]):
+            has_term[np.uint64(rows[at])] = 1
+        for row in range(row_count):
+            has_all[row] &= has_term[row]
+            has_term[row] = 0
+    common, size = np.empty(entries[0]["frequency"] + 1, np.int32), 0
+    is_dense = entries[0]["dense"] >= 0
+    for at in range(row_count if is_dense else starts[1]):
+        row = at if is_dense else rows[at]
+        common[np.uint64(size)] = row
+        size += has_all[np.uint64(row)]
+    return common[:size]
+
+
+@kernel(mark_phrase_numpy)
+def mark_phrase(words: Uints32, dense: Uints8, entries: TermEntries, offsets: Ints64, slop: int) -> Uints8:
+    """Return 1 for each row with the phrase; see `text.matching.Phrase`. The rarest term should come first."""
+    starts, rows, counts = unpack_lists(words, entries)
+    common = _intersect(dense, entries, starts, rows)
+    shape = (len(entries), len(common))
+    firsts, sizes = np.zeros(shape, np.uint32), np.zeros(shape, np.uint32)
+    for term in range(len(entries)):
+        begin, end = starts[term], starts[term + 1]
+        _locate_in_packed(rows[begin:end], counts[begin:end], common, firsts[term], sizes[term])
+        if entries[term]["dense"] >= 0:
+            _locate_in_dense(dense[entries[term]["dense"]], common, firsts[term], sizes[term])
+    mask = np.zeros(dense.shape[1], np.uint8)
+    for at in range(len(common)):
+        # Each term in turn skips its occurrences left of the window, and may then push the window to the right.
+        right, term, inside_count = -(1 << 40), 0, 0
+        while inside_count < len(entries) and sizes[term, at]:
+            width = int(np.int64(entries[term]["position_bits"]))
+            bit = entries[term]["position_bit"] + firsts[term, at] * width
+            shifted = _read_value(words, bit, width) - offsets[term]
+            if shifted < right - slop:
+                firsts[term, at] += 1
+                sizes[term, at] -= 1
+                continue
+            inside_count = 1 if shifted > right else inside_count + 1
+            right = max(right, shifted)
+            term = term + 1 if term + 1 < len(entries) else 0
+        mask[common[at]] = inside_count == len(entries)
+    return mask

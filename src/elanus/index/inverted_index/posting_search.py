@@ -1,0 +1,177 @@
+"""What the searches of weighted postings (`sparse_index`) and of compressed ones (`text_postings`) have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Generic, NamedTuple, TypeVar
+
+import numpy as np
+
+from elanus.base.errors import check
+from elanus.index.columns.sparse import Dimensions, query_terms
+from elanus.index.contract import BestRows, ExactIndex, Floats, RowMask, Rows, SearchParams
+from elanus.index.file import Trailer
+from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B, Saturation
+from elanus.index.scan.brute_force import best_of, empty_best_rows
+from elanus.model.types import Metric
+
+L = TypeVar("L")
+
+CANDIDATES_FACTOR: Final = 10
+"""Candidates per requested row when some query terms are excluded from candidate selection."""
+CALL_US: Final = 60.0
+"""The fixed cost of a query."""
+PLAIN_FACTOR: Final = 8
+"""The slowdown of a kernel's NumPy fallback."""
+_UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
+_ALL_PASS: Final = np.empty(0, np.uint8)
+_ALL_PASS.flags.writeable = False
+_RANGE: Final = (("radius", -np.inf), ("range_filter", np.inf))
+
+
+class SparseScoringParams(NamedTuple):
+    """A search's scoring parameters, parsed once for all indexes searched.
+
+    For BM25, `saturation` is derived from `shape` (`K1` and `B`) and `mean_length`. The lightest `dropped_share` of the
+    terms do not select candidates. `ratio` scales the term bounds. Only scores with `floor` < score <= `ceiling` are
+    hits.
+    """
+
+    saturation: Saturation
+    shape: tuple[object, object]
+    mean_length: float
+    dropped_share: float
+    ratio: float
+    floor: float
+    ceiling: float
+
+    @classmethod
+    def of(cls, params: SearchParams, metric: Metric) -> SparseScoringParams:
+        """Parse validated search parameters."""
+        floor, ceiling = (float(np.float32(read_number(params, name, end))) for name, end in _RANGE)
+        return cls(
+            saturation=Saturation.of(params) if metric is Metric.BM25 else _UNSATURATED,
+            shape=(params.get(K1), params.get(B)),
+            mean_length=read_number(params, MEAN_LENGTH, 1.0),
+            dropped_share=read_number(params, "drop_ratio_search", 0.0),
+            ratio=min(1.0, read_number(params, "dim_max_score_ratio", 1.0)),
+            floor=floor,
+            ceiling=ceiling,
+        )
+
+
+class HiddenRowStatistics(NamedTuple):
+    """Cached statistics of the documents that `keep` excluded when they were last counted.
+
+    These are their number, their total token count, and their document frequency for each dimension of the index,
+    which is -1 until a query needs it.
+    """
+
+    keep: np.ndarray
+    row_count: int
+    token_count: int
+    holder_counts: np.ndarray
+
+
+class InvertedIndex(ExactIndex, Generic[L]):
+    """Posting lists by dimension. `L` is a query's lists. `hidden` is a cache that `term_statistics` owns."""
+
+    def __init__(self, trailer: Trailer, size_bytes: int, term_count: int) -> None:
+        self.index_type = trailer.index_type
+        self.metric = trailer.metric
+        self.row_count = trailer.row_count
+        self.dimension = trailer.dimension
+        self.size_bytes = size_bytes
+        self._term_count = term_count
+        self._last: tuple[bytes, L] | None = None
+        self.hidden = HiddenRowStatistics(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(term_count, np.int32))
+
+    @property
+    def term_count(self) -> int:
+        """The number of lists."""
+        return self._term_count
+
+    @property
+    def lengths(self) -> Floats:
+        """For BM25, the token count of each row."""
+        raise NotImplementedError
+
+    @property
+    def token_count(self) -> int:
+        """For BM25, the token count of all rows."""
+        raise NotImplementedError
+
+    def holders(self, dimensions: Dimensions) -> tuple[Rows, Rows]:
+        """Return each dimension's position in the index (-1 if absent) and its document frequency."""
+        raise NotImplementedError
+
+    def count_among(self, positions: Rows, rows: RowMask) -> Rows:
+        """Return the document frequency, within these rows, of the dimension at each position."""
+        raise NotImplementedError
+
+    def lists(self, dimensions: Dimensions, weights: Floats) -> L:
+        """Return the posting lists of a query's terms, whose dimensions must be ascending."""
+        raise NotImplementedError
+
+    def lists_cost_us(self, lists: L, mask: RowMask | None) -> float:
+        """Estimate the microseconds that `best` takes on one core."""
+        raise NotImplementedError
+
+    def cost_us(self, k: int, params: SearchParams) -> float:
+        """Estimate a typical query. `queries_cost_us` is more accurate."""
+        raise NotImplementedError
+
+    def best(self, lists: L, k: int, mask: RowMask | None, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
+        """Return the scores and rows of up to k best rows within the mask, in any order."""
+        raise NotImplementedError
+
+    def _prepare(self, queries: Sequence[L]) -> None:
+        """Verify the lists of several queries, so that they are fetched together."""
+
+    def _rank(self, scores: Floats, rows: Rows, k: int) -> BestRows:
+        """Sort and pad the result of `best`."""
+        return best_of(scores, rows, k, self.metric)
+
+    def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
+        """Return the exact top k. `queries` are packed as described in `columns.sparse`."""
+        scoring = SparseScoringParams.of(params, self.metric)
+        if len(queries) == 1:
+            return self._rank(*self.best(self._terms(queries[0]), k, mask, scoring), k)
+        by_query = list(map(self._terms, queries))
+        self._prepare(by_query)
+        hits = [self._rank(*self.best(lists, k, mask, scoring), k) for lists in by_query]
+        hits.append(empty_best_rows(0, k, self.metric))
+        return BestRows(*(np.concatenate(column) for column in zip(*hits, strict=True)))
+
+    def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
+        return sum([CALL_US + self.lists_cost_us(self._terms(queries[at]), mask) for at in range(len(queries))], 0.0)
+
+    def _terms(self, packed: np.ndarray) -> L:
+        """Look up a query's lists. The last result is cached, because a search is costed before it runs."""
+        key = packed.tobytes()
+        last = self._last
+        if last is None or last[0] != key:
+            last = self._last = (key, self.lists(*query_terms(packed)))
+        return last[1]
+
+
+def read_number(params: SearchParams, name: str, default: float) -> float:
+    """Return a validated numeric search parameter."""
+    value = params.get(name, default)
+    check(isinstance(value, float), f"{name} was not validated")
+    return float(value)  # type: ignore[arg-type]
+
+
+def view_passing(mask: RowMask | None) -> np.ndarray:
+    """Return the mask as the kernels take it: read-only bytes, and none if all rows pass."""
+    if mask is None:
+        return _ALL_PASS
+    passing = mask.keep.view(np.uint8)
+    passing.flags.writeable = False
+    return passing
+
+
+def mark_heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
+    """Return the mask of weights left after dropping the `dropped` smallest. Ties at the cutoff are kept."""
+    sizes = np.abs(weights)
+    return np.asarray(sizes >= np.partition(sizes, dropped)[dropped])

@@ -1,0 +1,68 @@
+"""Decides which of a segment's indexes get compressed postings (`text_format`), and which two share one file.
+
+The BM25 index of a text with `enable_match` is built from the text, with positions, so the segment needs no file for
+its match index. If the BM25 index is dropped, fails, or has the terms of an earlier analyzer, that file is built.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from elanus.index.autoindex import Auto
+from elanus.index.columns.sparse import SparseVectors
+from elanus.index.errors import as_build_error
+from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
+from elanus.index.inverted_index.text_format import encode_occurrences, encode_term_vectors
+from elanus.index.scalars.text_index import WORDS, invert_texts, word_indexes
+from elanus.model.columns import Column
+from elanus.model.index import IndexDefinition
+from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, SegmentEntry
+from elanus.model.types import Metric
+from elanus.text.fields import field_analyzer, is_matched
+
+
+def has_full_text(schema: CollectionSchema) -> bool:
+    """Return whether a field can have a BM25 or a match index."""
+    return any(field.holds_terms or is_matched(field) for field in schema.fields)
+
+
+def gets_compressed_postings(entry: SegmentEntry, definition: IndexDefinition) -> bool:
+    """Return whether this is a built-in full-text index, and every node that reads the segment knows the format."""
+    is_built_in = definition.index_type in (Auto.name, SparseInverted.name, SparseWand.name)
+    is_full_text = definition.index_type == WORDS or (is_built_in and definition.metric_type == Metric.BM25)
+    return is_full_text and entry.format_version >= ROW_ADDRESSED_FORMAT
+
+
+def find_shared_match_index(
+    entry: SegmentEntry, definition: IndexDefinition, schema: CollectionSchema
+) -> IndexDefinition | None:
+    """Return the match index that a new file of this index would serve too."""
+    field_id = definition.field_id
+    if not gets_compressed_postings(entry, definition) or entry.lacks_output(field_id) or field_id in entry.skipped:
+        return None
+    functions = [function for function in schema.functions if definition.field_name in function.output_field_names]
+    inputs = [name for function in functions for name in function.input_field_names]
+    return next((index for index in word_indexes(schema) if index.field_name in inputs), None)
+
+
+def without_shared(
+    builds: Sequence[tuple[SegmentEntry, IndexDefinition]], schema: CollectionSchema
+) -> list[tuple[SegmentEntry, IndexDefinition]]:
+    """Leave out the match indexes that another of these builds provides."""
+    provided = {
+        (entry.segment_id, shared.index_id)
+        for entry, definition in builds
+        if (shared := find_shared_match_index(entry, definition, schema)) is not None
+    }
+    return [
+        (entry, definition) for entry, definition in builds if (entry.segment_id, definition.index_id) not in provided
+    ]
+
+
+def build_compressed_postings(index_type: str, field: FieldSchema, column: Column) -> Sequence[memoryview]:
+    """Build the file from term vectors or, with positions, from texts. Raises IndexBuildError."""
+    with as_build_error(index_type):
+        if field.data_type.is_vector:
+            return encode_term_vectors(index_type, SparseVectors(column.values))
+        return encode_occurrences(index_type, invert_texts(field, column), column.valid, field_analyzer(field).version)

@@ -1,0 +1,240 @@
+"""The file of compressed postings, which serves BM25 and, if it has positions, text matching too.
+
+Its arrays (`file.write_arrays`):
+
+- `entries`: the term dictionary, one `ENTRY` per list, sorted by dimension (the term's hash) and then by term. The
+  trailer has the first dimension of each page of `PAGE_ENTRIES`, so a lookup reads one page.
+- `lengths`: each row's token count.
+- `words`: a stream of bits, least significant first, in uint32. A packed list is the gaps between its rows, followed by
+  its frequencies less 1. The positions of each term, row after row, follow all lists. Each such sequence has the width
+  of its largest value (frame of reference).
+- `dense`: uint8 (dense terms, rows); see `compiled.text_postings`.
+- `terms_offsets`, `terms_bytes`, `valid`: for matching, the sorted terms and the bitmap of non-null rows.
+
+BM25 takes terms with the same hash for one, whereas matching tells them apart. So their entries are preceded by one
+more, with the sum of their lists and no positions. No score is stored, so the file holds for any BM25 parameters.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from elanus.base.array_types import Ints64, Uints8, Uints32
+from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.base.errors import check
+from elanus.index.columns.sparse import PADDING, Dimensions, SparseVectors
+from elanus.index.compiled.text_postings import TermEntries
+from elanus.index.file import MAGIC, Trailer, read_trailer, write_arrays
+from elanus.index.scalars.extract import pack_bits
+from elanus.index.scalars.file import VALID, value_arrays
+from elanus.model.channel import hash_keys
+from elanus.model.columns import Mask
+from elanus.model.types import Metric
+from elanus.text.positions import Occurrences
+
+COMPRESSED_VERSION: Final = 4
+"""The `IndexFile.version` of such a file, whichever index type it serves."""
+PAGE_ENTRIES: Final = 256
+DENSE_SHARE: Final = 1 / 12
+"""A term in this share of the rows is dense: a byte per row then takes less time to score than its packed list."""
+DENSE_COUNT_MAX: Final = 255
+PACKED_AT_ONCE: Final = 1 << 15
+PAGES: Final = "pages"
+TOKEN_COUNT: Final = "token_count"
+ANALYZER: Final = "analyzer"
+"""Trailer parameters. Only a file with positions names the version of its analyzer."""
+
+
+class TermEntry(NamedTuple):
+    """A term in `frequency` rows. `dense` is the number of its dense list, or -1. Bits are counted within `words`."""
+
+    dimension: int
+    frequency: int
+    dense: int
+    packed_count: int
+    first_bit: int
+    position_bit: int
+    position_count: int
+    term_start: int
+    term_stop: int
+    gap_bits: int
+    count_bits: int
+    position_bits: int
+
+
+ENTRY_STRUCT: Final = struct.Struct("<IIiIqqIIIBBH")
+ENTRY: Final = np.dtype(
+    [(name, f"<{code}") for name, code in zip(TermEntry.__match_args__, ENTRY_STRUCT.format[1:], strict=True)]
+)
+
+
+class _Lists(NamedTuple):
+    """Non-empty posting lists: list i has the ascending `rows`, and their `counts`, from bounds[i] to bounds[i + 1]."""
+
+    dimensions: Dimensions
+    bounds: Ints64
+    rows: Uints32
+    counts: Uints32
+
+
+def is_compressed(data: memoryview) -> bool:
+    """Return whether an index file has this format."""
+    return bytes(data[-len(MAGIC) :]) == MAGIC and PAGES in read_trailer(data).params
+
+
+def encode_term_vectors(index_type: str, vectors: SparseVectors) -> Sequence[memoryview]:
+    """Build a file without positions from the output of a BM25 function."""
+    dimensions, counts, offsets = vectors.read_entries()
+    rows = repeat_in_chunks(np.arange(len(vectors), dtype=np.uint32), np.diff(offsets))
+    keys = dimensions.astype("<u8")  # Sorting these with their ordinals is several times faster than an argsort.
+    keys <<= np.uint64(32)
+    keys |= np.arange(len(keys), dtype=np.uint32)
+    keys.sort()
+    order, dimensions = keys.view("<u4").reshape(-1, 2).T
+    firsts = np.flatnonzero(_mark_changes(dimensions))
+    lists = _Lists(dimensions[firsts], np.append(firsts, len(keys)), rows[order], counts[order].astype(np.uint32))
+    del keys, order, dimensions, rows
+    entries, words, dense = _encode_lists(lists, len(vectors))
+    trailer = Trailer(index_type, Metric.BM25, len(vectors), 0)
+    return _write(trailer, entries, vectors.lengths, {"words": words, "dense": dense})
+
+
+def encode_occurrences(
+    index_type: str, occurrences: Occurrences, valid: Mask | None, analyzer_version: str
+) -> Sequence[memoryview]:
+    """Build a file with positions."""
+    used = np.flatnonzero(np.diff(occurrences.starts))
+    terms, row_count = occurrences.terms.take(used), occurrences.text_count
+    starts = np.append(occurrences.starts[used], len(occurrences.texts)).astype(np.int64)
+    lists = _count_occurrences(hash_keys(terms) % np.uint32(PADDING), starts, occurrences.texts)
+    lengths = np.bincount(lists.rows, lists.counts, row_count)
+    entries, words, dense = _encode_lists(_prepend_collisions(lists), row_count)
+    del lists
+    arrays = value_arrays("terms", terms)
+    check(max(len(arrays["terms_bytes"]), len(occurrences.texts)) < 1 << 32, "the segment has too much text")
+    widths = _measure_widths(occurrences.positions, starts)
+    position_bits = 32 * len(words) + _accumulate(widths * np.diff(starts))
+    words = np.pad(words, (0, _count_words(position_bits[-1]) - len(words)))
+    _pack(words, occurrences.positions, starts, position_bits[:-1], widths)
+    of_terms = entries[len(entries) - len(terms) :]
+    of_terms["position_bit"] = position_bits[:-1]
+    of_terms["position_bits"] = widths
+    of_terms["position_count"] = np.diff(starts)
+    of_terms["term_start"] = arrays["terms_offsets"][:-1]
+    of_terms["term_stop"] = arrays["terms_offsets"][1:]
+    if valid is not None:
+        arrays[VALID] = pack_bits(valid)
+    trailer = Trailer(index_type, Metric.BM25, row_count, 0, {ANALYZER: analyzer_version})
+    entries = entries[np.argsort(entries["dimension"], kind="stable")]
+    return _write(trailer, entries, lengths, {"words": words, "dense": dense, **arrays})
+
+
+def _count_occurrences(dimensions: Dimensions, starts: Ints64, texts: Uints32) -> _Lists:
+    is_first = _mark_changes(texts)
+    is_first[starts[:-1]] = True
+    firsts = np.flatnonzero(is_first)
+    counts = np.diff(firsts, append=len(texts)).astype(np.uint32)
+    return _Lists(dimensions, firsts.searchsorted(starts), texts[firsts], counts)
+
+
+def _prepend_collisions(lists: _Lists) -> _Lists:
+    """Put a list in front for each dimension that several terms share."""
+    _, numbers, term_counts = np.unique(lists.dimensions, return_inverse=True, return_counts=True)
+    collides, sizes = term_counts[numbers] > 1, np.diff(lists.bounds)
+    if not collides.any():
+        return lists
+    is_chosen = repeat_in_chunks(collides, sizes)
+    keys = repeat_in_chunks(lists.dimensions[collides].astype("<u8") << np.uint64(32), sizes[collides])
+    keys, numbers = np.unique(keys | lists.rows[is_chosen], return_inverse=True)
+    rows, dimensions = keys.view("<u4").reshape(-1, 2).T
+    firsts = np.flatnonzero(_mark_changes(dimensions))
+    return _Lists(
+        np.concatenate((dimensions[firsts], lists.dimensions)),
+        np.concatenate((firsts, lists.bounds + len(keys))),
+        np.concatenate((rows, lists.rows)),
+        np.concatenate((np.bincount(numbers, lists.counts[is_chosen]).astype(np.uint32), lists.counts)),
+    )
+
+
+def _encode_lists(lists: _Lists, row_count: int) -> tuple[TermEntries, Uints32, Uints8]:
+    """Return the lists' entries, in their order, and the arrays `words` and `dense`."""
+    entries, sizes = np.zeros(len(lists.dimensions), ENTRY), np.diff(lists.bounds)
+    entries["dimension"] = lists.dimensions
+    entries["frequency"] = sizes
+    entries["dense"] = -1
+    dense_terms = np.flatnonzero(sizes >= DENSE_SHARE * row_count)
+    dense, is_packed = np.zeros((len(dense_terms), row_count), np.uint8), np.ones(len(lists.rows), np.bool_)
+    entries["dense"][dense_terms] = np.arange(len(dense_terms))
+    for by_row, term in zip(dense, dense_terms.tolist(), strict=True):
+        span = slice(lists.bounds[term], lists.bounds[term + 1])
+        is_packed[span] = lists.counts[span] > DENSE_COUNT_MAX
+        by_row[lists.rows[span]] = np.where(is_packed[span], 0, lists.counts[span])
+        sizes[term] = np.count_nonzero(is_packed[span])
+    bounds, rows, counts = _accumulate(sizes), lists.rows[is_packed], lists.counts[is_packed] - np.uint32(1)
+    gaps, firsts = np.diff(rows, prepend=np.uint32(0)), bounds[:-1][sizes > 0]
+    gaps[firsts] = rows[firsts]
+    gap_bits, count_bits = _measure_widths(gaps, bounds), _measure_widths(counts, bounds)
+    first_bits = _accumulate(sizes * (gap_bits + count_bits))
+    words = np.zeros(_count_words(first_bits[-1]), np.uint32)
+    _pack(words, gaps, bounds, first_bits[:-1], gap_bits)
+    _pack(words, counts, bounds, np.asarray(first_bits[:-1] + sizes * gap_bits, np.int64), count_bits)
+    entries["packed_count"] = sizes
+    entries["first_bit"] = first_bits[:-1]
+    entries["gap_bits"] = gap_bits
+    entries["count_bits"] = count_bits
+    return entries, words, dense
+
+
+def _write(
+    trailer: Trailer, entries: TermEntries, lengths: npt.NDArray[Any], arrays: dict[str, npt.NDArray[Any]]
+) -> Sequence[memoryview]:
+    dimensions = entries["dimension"]
+    lengths = lengths.astype(np.min_scalar_type(int(lengths.max(initial=0))))
+    params = {PAGES: dimensions[::PAGE_ENTRIES].tobytes().hex(), TOKEN_COUNT: int(lengths.sum(dtype=np.int64))}
+    dimension = int(dimensions[-1]) + 1 if len(entries) else 0
+    trailer = msgspec.structs.replace(trailer, dimension=dimension, params=trailer.params | params)
+    return write_arrays({"entries": entries.view(np.uint8), "lengths": lengths, **arrays}, trailer)
+
+
+def _mark_changes(values: npt.NDArray[Any]) -> Mask:
+    """Return which values differ from their predecessor. The first does."""
+    is_new = np.ones(len(values), np.bool_)
+    np.not_equal(values[1:], values[:-1], out=is_new[1:])
+    return is_new
+
+
+def _accumulate(sizes: Ints64) -> Ints64:
+    return np.concatenate((np.zeros(1, np.int64), np.cumsum(sizes)))
+
+
+def _count_words(bit_count: int) -> int:
+    """Return the length of `words`. A reader loads two words for any value, even for one of no bits."""
+    return int(bit_count) // 32 + 2
+
+
+def _measure_widths(values: npt.NDArray[Any], bounds: Ints64) -> Ints64:
+    """Return the bits that each sequence's largest value needs."""
+    widths, has_values = np.zeros(len(bounds) - 1, np.int64), np.diff(bounds) > 0
+    widths[has_values] = np.frexp(np.maximum.reduceat(values, bounds[:-1][has_values]).astype(np.float64))[1]
+    return widths
+
+
+def _pack(words: Uints32, values: npt.NDArray[Any], bounds: Ints64, first_bits: Ints64, widths: Ints64) -> None:
+    """Write sequence i, values[bounds[i]:bounds[i + 1]], at first_bits[i]. These ascend, and the values are < 2**31."""
+    origins = first_bits - bounds[:-1] * widths
+    for start in range(0, len(values), PACKED_AT_ONCE):
+        stop = min(start + PACKED_AT_ONCE, len(values))
+        first, last = bounds.searchsorted(start, "right") - 1, bounds.searchsorted(stop)
+        sizes = np.diff(bounds[first : last + 1].clip(start, stop))
+        bits = origins[first:last].repeat(sizes) + np.arange(start, stop) * widths[first:last].repeat(sizes)
+        targets = bits >> 5
+        firsts = np.flatnonzero(_mark_changes(targets))
+        pairs = np.bitwise_or.reduceat(values[start:stop] << (bits & 31), firsts)
+        words[targets[firsts]] |= pairs.astype(np.uint32)
+        words[targets[firsts] + 1] |= (pairs >> 32).astype(np.uint32)

@@ -108,6 +108,10 @@ class BlockVerifier:
         """Return about how many bytes `verify` would read."""
         return BLOCK_BYTES * self._pending.count(1, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES))
 
+    def absent_bytes(self, start: int, stop: int) -> int:
+        """Return about how many of these bytes are only in the object store."""
+        return 0
+
     def is_verified(self, start: int, stop: int) -> bool:
         """Return whether `verify` would read nothing."""
         return self._pending.find(1, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)) < 0

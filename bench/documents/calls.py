@@ -132,6 +132,8 @@ FULL_TEXT_READS: Final[Workloads] = {
     "BM25, 4 words": lambda draw: draw.search(kind="bm25", words=4),
     "BM25, 25 words": lambda draw: draw.search(kind="bm25", words=25),
     "BM25, 25 words, tenant": lambda draw: draw.search(("tenant", "==", draw.tenant()), kind="bm25", words=25),
+    "count text_match, 2 words": lambda draw: Call("count", 0, (("text", "text_match", draw.words(2)),)),
+    "count phrase_match, 2 words": lambda draw: Call("count", 0, (("text", "phrase_match", draw.words(2)),)),
 }
 ANALYTIC_READS: Final[Workloads] = {
     "count by tenant, 50 %": lambda draw: Call("aggregate", 2000, draw.period("created", 0.5)),

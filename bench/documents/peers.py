@@ -161,6 +161,7 @@ class Tantivy(Peer):
 
     module = "tantivy"
     workloads = FULL_TEXT_READS
+    call_ms_min = 0.5
 
     def fill(self, corpus: Corpus, directory: Path) -> None:
         builder = self.library.SchemaBuilder()
@@ -178,10 +179,19 @@ class Tantivy(Peer):
         index.reload()
         self._searcher = index.searcher()
 
+    def _match_any(self, text: str) -> Any:
+        terms = [self.library.Query.term_query(self._schema, "text", word, "freq") for word in text.split()]
+        return self.library.Query.boolean_query([(self.library.Occur.Should, term) for term in terms])
+
     def run(self, call: Call) -> Iterable[str]:
         queries, occur = self.library.Query, self.library.Occur
-        terms = [queries.term_query(self._schema, "text", word, "freq") for word in call.text.split()]
-        query = queries.boolean_query([(occur.Should, term) for term in terms])
+        if call.kind == "count":
+            ((_, operator, text),) = call.where
+            is_phrase = operator == "phrase_match"
+            query = queries.phrase_query(self._schema, "text", text.split()) if is_phrase else self._match_any(text)
+            self._searcher.search(queries.const_score_query(query, 1.0), 1, count=True)
+            return ()
+        query = self._match_any(call.text)
         for field, _, value in call.where:
             term = queries.term_query(self._schema, field, value)
             query = queries.boolean_query([(occur.Must, term), (occur.Must, query)])

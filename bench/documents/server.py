@@ -43,6 +43,8 @@ def _format_condition(condition: Condition) -> str:
     path, operator, value = condition
     name, *keys = path.split(".")
     name += "".join(f'["{key}"]' for key in keys)
+    if operator.endswith("_match"):
+        return f"{operator}({name}, {json.dumps(value)})"
     if operator == "any":
         return f"{'json' if keys else 'array'}_contains_any({name}, {json.dumps(value)})"
     return f"{name} {operator} {json.dumps(value)}"

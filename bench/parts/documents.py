@@ -1,6 +1,6 @@
 """The server's CPU time for the reads of RAG applications, against qdrant-edge, tantivy and DuckDB.
 
-  python -m bench.parts.documents [--rows 105000] [--data FILE] [--only REGEX]
+  python -m bench.parts.documents [--rows 105000] [--data FILE] [--only REGEX] [--servers]
 
 Rows have UUID keys, 768 dimensions, 1.6 KB of text with BM25, and JSON. Elanus has default settings and no scalar index
 of the user's. The peers have their indexes, and search as widely as a recall of 0.95 needs. Each call has new values.
@@ -24,10 +24,11 @@ from typing import Final, NamedTuple
 from threadpoolctl import threadpool_limits
 
 from bench.compare.cli import FULL_DATA, SAMPLE
-from bench.documents.calls import VECTOR_STORE_READS, WORKLOADS, Call, draw_calls, search_exactly
+from bench.documents.calls import FULL_TEXT_READS, VECTOR_STORE_READS, WORKLOADS, Call, draw_calls, search_exactly
 from bench.documents.corpus import DOCUMENT_CHUNKS, Corpus
 from bench.documents.peers import DuckDb, Peer, Qdrant, Tantivy
 from bench.documents.server import CHUNKS, Elanus, serve
+from bench.documents.server_comparison import compare_servers
 from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import MIB, disk_mib
 
@@ -47,6 +48,8 @@ RATIO_GOALS: Final = {
     "top 100": 0.7,
     "BM25, 4 words": 0.8,
     "BM25, 25 words, tenant": 0.8,
+    "count text_match, 2 words": 0.8,
+    "count phrase_match, 2 words": 0.8,
     LIKE: 1.0,
     "count by tenant, 50 %": 1.5,
 }
@@ -99,8 +102,9 @@ def measure_warm(system: Elanus | Peer, corpus: Corpus, name: str) -> Cost:
 
 def warm_up(server: Elanus, corpus: Corpus) -> None:
     """Touch most pages, and have the kernels loaded, as an hour of traffic would."""
-    for call in draw_calls(corpus, "top 1000", 15, "warm") + draw_calls(corpus, "BM25, 25 words", 1, "warm"):
-        server.run(call)
+    for name in ("top 1000", *FULL_TEXT_READS):
+        for call in draw_calls(corpus, name, 15, "warm"):
+            server.run(call)
     server.wait_until_idle()
 
 
@@ -190,13 +194,18 @@ def main() -> int:
     parser.add_argument("--rows", type=int, default=105_000, help=f"a multiple of {SMALL_ROWS}")
     parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
     parser.add_argument("--only", default="", help="measure just the calls whose names match this expression")
+    parser.add_argument("--servers", action="store_true", help="compare latencies with Milvus and pgvector instead")
     options = parser.parse_args()
     if options.rows <= 0 or options.rows % SMALL_ROWS:
         parser.error(f"--rows must be a positive multiple of {SMALL_ROWS}")
-    if not all(find_spec(peer.module) for peer in PEERS):
+    if not options.servers and not all(find_spec(peer.module) for peer in PEERS):
         parser.error("install the peers: sh tools/install.sh .venv/bin/python 'qdrant-edge-py==0.9.*' tantivy duckdb")
     threadpool_limits(1)  # Idle BLAS threads would spin at the peers' expense.
     corpus = Corpus(options.data, options.rows)
+    if options.servers:
+        return (
+            0 if compare_servers(corpus, [name for name in WORKLOADS if re.search(options.only, name)]) else GOAL_MISSED
+        )
     with TemporaryDirectory(prefix="elanus-documents-") as directory:
         store, data_mib = Path(directory, "store"), corpus.size_bytes / MIB
         with serve(store) as server:

@@ -34,6 +34,8 @@ threadpool_limits(1, user_api="blas")
 # Affects `elanus.connect` in this process only. Other processes start the embedded server normally.
 embedded_link.start_helper = start_helper
 
+GC_THRESHOLD = 50_000
+"""With Python's default, garbage collection takes a tenth of a run's CPU time."""
 WORKERS_A_CORE = 2
 """Tests spend half their time waiting for a server, a disk or a lease."""
 
@@ -109,6 +111,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(GC_THRESHOLD)
         gc.enable()
 
 

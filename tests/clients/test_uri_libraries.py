@@ -37,6 +37,7 @@ def add_alias(uri: str) -> None:
     pymilvus.connections.connect(alias=pymilvus.MilvusClient(uri)._using, uri=uri)
 
 
+@pytest.mark.filterwarnings("ignore:.*ORM-style")  # which applications still use
 def test_every_client_of_pymilvus_takes_the_address(folder: Path) -> None:
     uri = elanus.address(folder)
     client = pymilvus.MilvusClient(uri=uri, token="", db_name="")

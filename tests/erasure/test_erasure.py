@@ -250,7 +250,6 @@ def test_an_idle_wal_is_rolled_once_after_a_drop(restarts: bool) -> None:
 
 @pytest.mark.extended
 @pytest.mark.sampled(6)
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # The kill hits tasks that have not started.
 @pytest.mark.parametrize("seed", range(60))
 def test_power_cuts_during_erasures_lose_no_live_row(seed: int) -> None:
     async def scenario(world: World) -> None:

@@ -137,6 +137,7 @@ def test_the_suite_accepts_the_example(installed: Path) -> None:
         ("COSINE", "cannot be replaced"),
     ],
 )
+@pytest.mark.filterwarnings("ignore::RuntimeWarning")  # A faulty metric takes the mean of no vectors.
 def test_the_suite_rejects_faulty_metrics(installed: Path, name: str, message: str) -> None:
     with pytest.raises((AssertionError, ValueError, ElanusError), match=message):
         check_metric(name, lambda query, vector: float(abs(query - vector).sum()))

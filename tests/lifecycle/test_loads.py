@@ -90,7 +90,7 @@ def test_databases_limit_their_collections(client: MilvusClient) -> None:
 
 def test_databases_deny_reading_and_writing(client: MilvusClient) -> None:
     client.create_database("closed")
-    client.using_database("closed")
+    client.use_database("closed")
     client.create_collection("c", dimension=2, consistency_level="Strong")
     row = {"id": 1, "vector": [0, 1]}
     text = "access has been disabled by the administrator"
@@ -110,14 +110,14 @@ def test_databases_deny_reading_and_writing(client: MilvusClient) -> None:
     client.delete("c", ids=[1])
     assert client.query("c", ids=[1]) == []
     client.drop_collection("c")
-    client.using_database("default")
+    client.use_database("default")
     client.drop_database("closed")
 
 
 def test_databases_deny_ddl(client: MilvusClient) -> None:
     """Each kind of DDL can be denied alone or all together; lifting the denial is always allowed."""
     client.create_database("fixed")
-    client.using_database("fixed")
+    client.use_database("fixed")
     client.create_collection("c", dimension=2)
     calls = {
         "collectionDDL": (lambda: client.create_collection("d", dimension=2), lambda: client.drop_collection("c")),
@@ -136,7 +136,7 @@ def test_databases_deny_ddl(client: MilvusClient) -> None:
         client.drop_database_properties("fixed", [f"database.force.deny.{denied}"])
     client.create_partition("c", "p")
     client.drop_collection("c")
-    client.using_database("default")
+    client.use_database("default")
     client.drop_database("fixed")
 
 

@@ -68,6 +68,7 @@ def test_properties_select_resource_group_for_load(client: MilvusClient, loaded:
     assert [replica.resource_group for replica in client.describe_replica(loaded)] == [DEFAULT]
 
 
+@pytest.mark.filterwarnings("ignore:.*ORM-style")  # which applications still use
 def test_older_clients_transfer_nodes(client: MilvusClient, server: LocalServer, loaded: str) -> None:
     connections.connect("groups", uri=server.uri)
     try:
@@ -81,6 +82,7 @@ def test_older_clients_transfer_nodes(client: MilvusClient, server: LocalServer,
         connections.disconnect("groups")
 
 
+@pytest.mark.filterwarnings("ignore:.*ORM-style")  # which applications still use
 def test_load_balance_needs_another_node(client: MilvusClient, server: LocalServer, loaded: str) -> None:
     connections.connect("balance", uri=server.uri)
     try:

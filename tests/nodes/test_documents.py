@@ -6,6 +6,7 @@ import random
 from unittest.mock import patch
 
 import msgspec
+import numpy as np
 import pytest
 
 from elanus.expr.execution import json_shredding
@@ -13,10 +14,12 @@ from elanus.index.scalars import default_indexes
 from elanus.meta.records import encode
 from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.schema import FieldSchema
-from elanus.model.segment import Manifest
+from elanus.model.segment import IndexFile, Manifest
 from elanus.model.snapshots import CreateSnapshotRequest, RestoreSnapshotRequest
 from elanus.model.types import DataType
 from elanus.nodes.cluster.protocol_version import ROW_ADDRESSED_COLUMNS
+from elanus.nodes.data.node import DataNode
+from elanus.nodes.protocols.contracts import BuildTask
 from elanus.testing.harness.standalone import Options, World, play
 from tests.backup.backup_worlds import finished
 from tests.expr.mixed_documents import draw_case, draw_documents
@@ -118,3 +121,34 @@ def test_a_shard_that_receives_rows_is_indexed_but_not_idle() -> None:
         assert len((await read_manifest(world)).segments) == 1
 
     run(scenario)
+
+
+@pytest.mark.extended
+def test_steady_ingestion_indexes_a_row_at_most_twice() -> None:
+    """A full segment holds about eight flushes, as with the default settings."""
+    flush_count, indexed_rows, build = 20, list[int](), DataNode.build
+    vectors = np.random.default_rng(1).random((flush_count * ROWS, len(row(0)["vector"]))).tolist()
+
+    async def count_build(node: DataNode, task: BuildTask) -> IndexFile:
+        indexed_rows.append(task.entry.row_count)
+        return await build(node, task)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT")
+        await world.proxy.alter_collection(
+            AlterPropertiesRequest(collection="c", properties={"default_indexes.enabled": "false"})
+        )
+        for start in range(0, len(vectors), ROWS // 4):
+            if start and start % ROWS == 0:
+                await client.flush()
+            await client.insert([row(key, vector=vectors[key]) for key in range(start, start + ROWS // 4)])
+            await world.sleep(2)
+            assert len((await read_manifest(world)).segments) <= 10
+        await client.flush()
+        await world.sleep(30)
+        assert [len(entry.indexes) for entry in (await read_manifest(world)).segments] == [1, 1, 1]
+
+    with patch.object(DataNode, "build", count_build):
+        run(scenario, Options(growing_bytes_max=130_000, segment_bytes_max=130_000))
+    assert len(vectors) < sum(indexed_rows) <= 2 * len(vectors)

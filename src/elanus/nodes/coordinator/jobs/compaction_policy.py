@@ -24,7 +24,7 @@ import msgspec
 
 from elanus.base.limits import MIB
 from elanus.index.registry import is_readable, plugin_fault, resolve
-from elanus.index.scalars.default_indexes import is_default_index, is_worth_indexing
+from elanus.index.scalars.default_indexes import is_default_index, is_worth_indexing, list_requested_indexes
 from elanus.meta.manifests import EditRefusal
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema
@@ -40,6 +40,8 @@ INDEXED_TEXT_BYTES_MIN: Final = 8 * MIB
 DELETE_FILES_MAX: Final = 64
 """At this many unapplied delete files, they are resolved at once. Without deletion vectors, a segment is rewritten."""
 SIZE_RATIO_MAX: Final = 4
+WAITING_SEGMENTS_MAX: Final = 16
+"""Segments wait for each other only if at most this many of their size fill a segment."""
 EXPIRED_MS_MAX: Final = 24 * 3600 * 1000
 """How long an expired row may wait for more rows of its segment to expire."""
 
@@ -65,6 +67,8 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     defined: LiveDefinitions | None = None
     shard_from: float = 0
     resolves_deletes: bool = False
+    expects_flushes: bool = False
+    """Whether more segments may follow, because the shard is not idle."""
 
 
 def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple[SegmentEntry, ...]]:
@@ -81,10 +85,22 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
     for _, entries in sorted(kinds.items()):
         mixed = [entry for entry in entries if not entry.clustered_by]
         groups = [group for group in _size_tiers(mixed, policy) if len(group) >= policy.merge_count_min]
+        groups = [group for group in groups if not (policy.expects_flushes and _is_premature(group, policy))]
         merged = {entry.segment_id for group in groups for entry in group}
         plans += groups
         plans += [(e,) for e in entries if e.segment_id not in merged and _wants_rewrite(e, manifest, policy)]
     return plans
+
+
+def _is_premature(group: Sequence[SegmentEntry], policy: CompactionPolicy) -> bool:
+    """Return whether merging these segments now would have their rows indexed a third time.
+
+    Large, indexed segments wait until they fill a segment, which is never merged again.
+    """
+    total_bytes = sum(entry.size_bytes for entry in group)
+    indexed_bytes = sum(entry.size_bytes for entry in group if list_requested_indexes(entry))
+    fitting_count = bytes_allowed(group[0], policy.segment_bytes_max) * len(group) // total_bytes
+    return len(group) < fitting_count <= WAITING_SEGMENTS_MAX and 2 * indexed_bytes > total_bytes
 
 
 def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: CompactionPolicy) -> set[int]:

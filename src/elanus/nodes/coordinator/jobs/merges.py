@@ -105,6 +105,7 @@ class Merges:
             LiveDefinitions(collection.schema, collection.built_indexes),
             shard_reclaimable_from(manifest, limits.deleted_ratio_min),
             self._tasks.resolves_deletes,
+            expects_flushes=True,
         )
 
     def start_due(
@@ -128,7 +129,7 @@ class Merges:
         builds = self._tasks.of(collection.collection_id, TaskKind.BUILD)
         building = {segment_id for task in builds for segment_id in task.segment_ids}
         free = without_segments(manifest, replaced | building)
-        few = msgspec.structs.replace(policy, merge_count_min=2)
+        few = msgspec.structs.replace(policy, merge_count_min=2, expects_flushes=False)
         compacts = self._tasks.compacts(collection)
         eventual = policy if is_ingesting else few
         plans = plan_compactions(free, eventual if is_idle else policy) if compacts else []

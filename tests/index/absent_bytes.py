@@ -8,7 +8,7 @@ import numpy as np
 
 
 class AbsentBytes:
-    """Implements `sections.RangeVerifier` by the byte. Only the trailer of `data` is there at first."""
+    """Implements `cache_miss.FileBlocks` by the byte. Only the trailer of `data` is there at first."""
 
     def __init__(self, parts: Sequence[memoryview]) -> None:
         self._stored = np.frombuffer(b"".join(parts), np.uint8)
@@ -16,6 +16,15 @@ class AbsentBytes:
         self._cached = np.where(self._is_present, self._stored, ~self._stored)
         self.data = self._cached.data
         self.trip_count = self.fetched_bytes = 0
+
+    def absent_bytes(self, start: int, stop: int) -> int:
+        return int(np.count_nonzero(~self._is_present[start:stop]))
+
+    def offset_of(self, array: np.ndarray) -> int:
+        return int(array.ctypes.data - self._cached.ctypes.data)
+
+    def verify(self, start: int, stop: int) -> None:
+        self.verify_ranges(np.array([start]), np.array([stop]))
 
     def is_verified(self, start: int, stop: int) -> bool:
         return bool(self._is_present[start:stop].all())

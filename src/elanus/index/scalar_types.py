@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.index.contract import ResolvedIndex
 from elanus.index.declaration import Declaration
 from elanus.index.errors import IndexParameterError
@@ -217,6 +218,16 @@ class TextMatchIndexType(ScalarType):
 
 SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), FmIndex(), RTree(), TextMatchIndexType())
 _BY_NAME: Final = {one.name: one for one in SCALAR_TYPES}
+
+
+def has_key_pages(index_type: str) -> bool:
+    """Return whether `open_key_pages` can open the files of this type."""
+    return isinstance(_BY_NAME.get(index_type), Inverted | Bitmap | Sorted | Trie)
+
+
+def open_key_pages(data: memoryview, verifier: FileBlocks) -> ScalarIndex:
+    """Open a file of which only the trailer is verified. Its lookups verify, and so fetch, only what they read."""
+    return DocumentIndex(data, verifier) if is_of_documents(data) else KeyedIndex(data, verifier)
 
 
 def auto_scalar(field: FieldSchema) -> ScalarType:

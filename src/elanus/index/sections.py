@@ -3,34 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Protocol, TypeAlias
+from typing import Any, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.array_types import Ints64
+from elanus.base.cache_miss import FileBlocks
 from elanus.index.file import Sectioned, read_array
 
 ByteRange: TypeAlias = tuple[int, int]
 
 
-class RangeVerifier(Protocol):
-    """What an index needs of `objects.block_checksums.BlockVerifier`."""
-
-    def is_verified(self, start: int, stop: int) -> bool: ...
-
-    def verify_ranges(self, starts: Ints64, stops: Ints64) -> None: ...
-
-
 class SectionReader:
     """The sections of a file from `file.write_arrays`. Without a verifier, all of it is verified."""
 
-    def __init__(self, data: memoryview, trailer: Sectioned, verifier: RangeVerifier | None = None) -> None:
+    def __init__(self, data: memoryview, trailer: Sectioned, verifier: FileBlocks | None = None) -> None:
         self._data = data
         self._trailer = trailer
         self._verifier = verifier
         self._views: dict[str, npt.NDArray[Any]] = {}
+
+    @property
+    def is_cached(self) -> bool:
+        """Whether no block has to be fetched."""
+        return self._verifier is None or not self._verifier.absent_bytes(0, len(self._data))
 
     def has(self, name: str) -> bool:
         """Return whether the section exists."""
@@ -59,14 +57,23 @@ class SectionReader:
         ]:
             verifier.verify_ranges(*np.array(pending, np.int64).T)
 
-    def read(self, name: str) -> npt.NDArray[Any]:
-        """Verify and return a whole section."""
-        self.verify([self.locate(name)])
-        return self.view(name)
+    def verify_slices(self, name: str, starts: Ints64, stops: Ints64) -> None:
+        """Like `verify`, for many non-empty slices of one section."""
+        if self._verifier is not None and len(starts):
+            offset, stride = self._trailer.sections[name].offset, self.view(name).strides[0]
+            self._verifier.verify_ranges(offset + starts * stride, offset + stops * stride)
+
+    def read(self, name: str, start: int = 0, stop: int | None = None) -> npt.NDArray[Any]:
+        """Verify and return a section, or a slice of it."""
+        self.verify([self.locate(name, start, stop)])
+        return self.view(name)[start:stop]
+
+    def view_strings(self, name: str, start: int, stop: int) -> pa.Array:
+        """View some strings of the sections NAME_offsets and NAME_bytes, which the caller has verified."""
+        offsets, text = self.view(f"{name}_offsets")[start : stop + 1], self.view(f"{name}_bytes")
+        return pa.LargeStringArray.from_buffers(stop - start, pa.py_buffer(offsets), pa.py_buffer(text))
 
     def read_strings(self, name: str) -> pa.Array:
-        """Verify and view the strings in the sections NAME_offsets and NAME_bytes."""
-        names = f"{name}_offsets", f"{name}_bytes"
-        self.verify(map(self.locate, names))
-        offsets, text = map(self.view, names)
-        return pa.LargeStringArray.from_buffers(len(offsets) - 1, pa.py_buffer(offsets), pa.py_buffer(text))
+        """Verify and view all those strings."""
+        self.verify(map(self.locate, (f"{name}_offsets", f"{name}_bytes")))
+        return self.view_strings(name, 0, len(self.view(f"{name}_offsets")) - 1)

@@ -28,7 +28,7 @@ VERIFIED_BYTE_US: Final = 0.0004
 """Cost of verifying one mapped byte that is in the page cache."""
 MAGIC: Final = b"ELNSCRC3"
 _LOCATOR: Final = struct.Struct("<Q8s")
-_LENGTH_OFFSETS: Final = {b"PAR1": 8, b"ARROW1": 10, b"ELNSIDX1": 16}
+_LENGTH_OFFSETS: Final = {b"PAR1": 8, b"ARROW1": 10, b"ELNSIDX1": 16, b"ELNSSCL1": 16}
 """By a format's final magic: how far from the end it stores the length of the metadata before that point."""
 _ENDING_BYTES: Final = max(_LENGTH_OFFSETS.values())
 

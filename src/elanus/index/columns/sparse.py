@@ -138,6 +138,17 @@ class SparseVectors:
         return np.asarray(entries.dimensions[positions])
 
 
+class UnreadSparseVectors(SparseVectors):
+    """Stands for a column that is not opened, because its postings answer the search. Only its length is known."""
+
+    def __init__(self, row_count: int) -> None:
+        super().__init__(pa.nulls(row_count))
+
+    @property
+    def _bounds(self) -> Rows:
+        raise InvariantError("a search of postings tried to read the sparse vectors")
+
+
 def query_terms(query: np.ndarray) -> tuple[Dimensions, Floats]:
     """Return the dimensions and weights of one query, without padding."""
     pairs = query.view("<u4").reshape(-1, 2)

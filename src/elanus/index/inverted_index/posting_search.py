@@ -8,7 +8,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import numpy as np
 
 from elanus.base.errors import check
-from elanus.index.columns.sparse import Dimensions, query_terms
+from elanus.index.columns.sparse import Dimensions, UnreadSparseVectors, query_terms
 from elanus.index.contract import BestRows, ExactIndex, Floats, RowMask, Rows, SearchParams
 from elanus.index.file import Trailer
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B, Saturation
@@ -82,6 +82,7 @@ class InvertedIndex(ExactIndex, Generic[L]):
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = size_bytes
+        self.unread_vectors = UnreadSparseVectors(self.row_count)
         self._term_count = term_count
         self._last: tuple[bytes, L] | None = None
         self.hidden = HiddenRowStatistics(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(term_count, np.int32))

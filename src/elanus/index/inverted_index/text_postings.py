@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.array_types import Floats64
+from elanus.base.cache_miss import FileBlocks
 from elanus.base.jit import Kernel
 from elanus.expr.binding.bound_tree import MatchText, RowLeaf
 from elanus.expr.execution.index_lookup import Lookup
@@ -46,7 +47,7 @@ from elanus.index.scalars.extract import unpack_bits
 from elanus.index.scalars.file import VALID
 from elanus.index.scalars.postings import SCATTER_COST
 from elanus.index.scalars.text_index import FUZZY_EFFORT, FUZZY_ROW_EFFORT_MAX, WORDS
-from elanus.index.sections import ByteRange, RangeVerifier, SectionReader
+from elanus.index.sections import ByteRange, SectionReader
 from elanus.model.channel import HASHED_BYTES_MAX
 from elanus.text.edit_distance import find_similar_terms
 from elanus.text.matching import COMPILED_MIN, FuzzyMatch, Phrase, TermMatch
@@ -90,7 +91,7 @@ class WeightedEntries(NamedTuple):
 class TextPostings(InvertedIndex[WeightedEntries]):
     """Implements `contract.VectorIndex` and `scalars.contract.ScalarIndex`. Threads may share it."""
 
-    def __init__(self, data: memoryview, verifier: RangeVerifier | None = None) -> None:
+    def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
         trailer = read_trailer(data)
         self._file = file = SectionReader(data, trailer, verifier)
         self._entry_bytes = file.view("entries")

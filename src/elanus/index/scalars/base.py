@@ -8,6 +8,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.index.scalars.file import VALID, MappedFile, ScalarTrailer
 from elanus.model.columns import Mask
@@ -19,8 +20,8 @@ MASK_COST: Final = 1 / 4
 class MappedIndex:
     """The base class of memory-mapped implementations of `contract.ScalarIndex`."""
 
-    def __init__(self, data: memoryview) -> None:
-        self.file = MappedFile(data)
+    def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
+        self.file = MappedFile(data, verifier)
 
     @property
     def trailer(self) -> ScalarTrailer:

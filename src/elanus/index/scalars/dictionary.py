@@ -100,6 +100,14 @@ def members(keys: Values, probes: ValueSet) -> KeyOrdinals:
     return _found(keys, _narrow(probes, np.asarray(keys).dtype))
 
 
+def count_preceding(keys: Values, probes: ValueSet) -> Rows:
+    """Return how many keys are at most each member of `probes` that could be a key."""
+    if isinstance(probes, StringSet):
+        return search_sorted(keys, probes.values, "right")
+    values = np.arange(2) if isinstance(probes, BoolSet) else _narrow(probes, np.asarray(keys).dtype)
+    return np.searchsorted(keys, values, "right")
+
+
 def _narrow(probes: NumberSet, dtype: np.dtype[Any]) -> npt.NDArray[Any]:
     """Return the members that `dtype` can represent."""
     values = probes.values

@@ -10,9 +10,11 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.index.file import Section, read_array, read_trailer_as, write_arrays
+from elanus.base.cache_miss import FileBlocks
+from elanus.index.file import Section, read_trailer_as, write_arrays
 from elanus.index.scalars.contract import IndexedValues, Path
 from elanus.index.scalars.extract import pack_bits, unpack_bits
+from elanus.index.sections import SectionReader
 from elanus.model.columns import Mask, Values
 from elanus.model.types import DataType
 
@@ -75,21 +77,18 @@ def is_of_documents(data: memoryview) -> bool:
     return read_trailer_as(data, ScalarTrailer, MAGIC).is_documents
 
 
-class MappedFile:
+class MappedFile(SectionReader):
     """A memory-mapped scalar index file. The constructor raises CorruptedError if it is invalid."""
 
-    def __init__(self, data: memoryview) -> None:
+    def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
         self.data = data
         self.trailer = read_trailer_as(data, ScalarTrailer, MAGIC)
         self.value_type = DataType(self.trailer.value_type)
+        super().__init__(data, self.trailer, verifier)
 
     def array(self, name: str) -> npt.NDArray[Any]:
         """Return the section with this name."""
-        return read_array(self.data, self.trailer, name)
-
-    def has(self, name: str) -> bool:
-        """Return whether the section exists."""
-        return name in self.trailer.sections
+        return self.read(name)
 
     def mask(self, name: str) -> Mask | None:
         """Unpack a bitmap section, or return None if it does not exist."""
@@ -97,8 +96,7 @@ class MappedFile:
 
     def texts(self, name: str) -> pa.Array:
         """Return a zero-copy view of strings stored by `value_arrays`."""
-        offsets, data = self.array(f"{name}_offsets"), self.array(f"{name}_bytes")
-        return pa.LargeStringArray.from_buffers(len(offsets) - 1, pa.py_buffer(offsets), pa.py_buffer(data))
+        return self.read_strings(name)
 
     def values(self, name: str) -> Values:
         """Return values stored by `value_arrays`."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.expr.binding.bound_tree import (
     Between,
     Compare,
@@ -25,9 +26,10 @@ from elanus.index.scalars.base import MappedIndex
 from elanus.index.scalars.contract import IndexedValues
 from elanus.index.scalars.dictionary import Distinct, distinct
 from elanus.index.scalars.file import SOLID, trailer_of, value_arrays, write_scalar_index
-from elanus.index.scalars.lookups import KeyLookups
-from elanus.index.scalars.postings import BITMAP_KEYS_MAX, open_postings, posting_arrays
-from elanus.model.columns import Mask
+from elanus.index.scalars.key_pages import KeyPages, KeyPredicate, build_fences
+from elanus.index.scalars.lookups import KeyLookups, KeyType
+from elanus.index.scalars.postings import BITMAP_KEYS_MAX, KeyPostings, open_postings, posting_arrays
+from elanus.model.columns import Mask, Values
 
 KEYS: Final = "keys"
 
@@ -36,7 +38,7 @@ def keyed_file(index_type: str, indexed: IndexedValues, *, has_bitmaps: bool = F
     """Build an inverted index file over these values."""
     found = distinct(indexed.values)
     arrays = keyed_arrays(indexed, found, BITMAP_KEYS_MAX if has_bitmaps else -1)
-    return write_scalar_index(arrays, trailer_of(index_type, indexed), indexed)
+    return write_scalar_index(arrays | build_fences(KEYS, found.keys), trailer_of(index_type, indexed), indexed)
 
 
 def keyed_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int = -1) -> dict[str, npt.NDArray[Any]]:
@@ -47,17 +49,21 @@ def keyed_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int =
 class KeyedIndex(MappedIndex):
     """A memory-mapped file from `keyed_file`. Implements `contract.ScalarIndex`."""
 
-    def __init__(self, data: memoryview) -> None:
-        super().__init__(data)
-        self._keys = self.file.values(KEYS)
-        self._postings = open_postings(self.file)
+    def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
+        super().__init__(data, verifier)
+        file = self.file
+        self._key_type = KeyType(file.value_type, of_json=self.trailer.path is not None)
+        self._keys: KeyPages | tuple[Values, KeyPostings]
+        if file.has("bits") or file.is_cached:
+            self._keys = file.values(KEYS), open_postings(file)
+        else:
+            is_partition = not self.trailer.is_list and len(file.view("rows")) == self.row_count
+            self._keys = KeyPages(file, KEYS, "", range(len(file.view("starts")) - 1), is_partition=is_partition)
 
-    def lookups(self) -> KeyLookups:
-        """Return the predicate evaluator. Caching it would create a reference cycle that keeps the file mapped."""
-        of_json = self.trailer.path is not None
-        return KeyLookups(
-            self.index_type, self.row_count, self.file.value_type, of_json, self._keys, self._postings, self.known
-        )
+    def lookups(self, leaf: KeyPredicate | None = None) -> KeyLookups:
+        """Return an evaluator for this predicate, or for any. Caching it would keep the file mapped by a cycle."""
+        keys, postings = self._keys.read(leaf) if isinstance(self._keys, KeyPages) else self._keys
+        return KeyLookups(self.index_type, self.row_count, *self._key_type, keys, postings, self.known)
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
         match leaf:
@@ -66,9 +72,13 @@ class KeyedIndex(MappedIndex):
             case Exists(operand):
                 return self.flags(self._solid_rows) if self._is_about(operand) and self.file.has(SOLID) else None
             case Compare(operand) | Between(operand) | InSet(operand) | Like(operand) if not self.trailer.is_list:
-                return self.lookups().of_values(leaf) if self._compares(operand) else None
+                return (
+                    self.lookups(leaf).of_values(leaf)
+                    if self._compares(operand) and self._key_type.accepts(leaf)
+                    else None
+                )
             case Contains(operand, values) if self.trailer.is_list and values and self._is_about(operand):
-                return self.lookups().of_lists(leaf)
+                return self.lookups(leaf).of_lists(leaf) if self._key_type.accepts(leaf) else None
         return None
 
     def _is_about(self, operand: Operand) -> bool:

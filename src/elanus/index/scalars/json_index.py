@@ -21,6 +21,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from elanus.base.cache_miss import FileBlocks, map_gathering_misses
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.expr.binding.bound_tree import (
     Between,
@@ -42,8 +43,9 @@ from elanus.index.scalars.contract import IndexedValues, Path
 from elanus.index.scalars.dictionary import distinct
 from elanus.index.scalars.extract import of_type, shredded
 from elanus.index.scalars.file import DocumentPath, ScalarTrailer, value_arrays, write_scalar_index
-from elanus.index.scalars.lookups import KeyLookups
-from elanus.index.scalars.postings import SCATTER_COST, Postings, group_rows_by_label
+from elanus.index.scalars.key_pages import KeyPages, KeyPredicate, build_fences
+from elanus.index.scalars.lookups import KeyLookups, KeyType
+from elanus.index.scalars.postings import SCATTER_COST, group_rows_by_label
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.types import DataType
 
@@ -190,11 +192,14 @@ def _write_documents(
     index_type: str, column: Column, prefix: Path, laid: dict[Path, _PathValues], *, knows_all: bool
 ) -> Sequence[memoryview]:
     arrays: dict[str, npt.NDArray[Any]] = {}
+    fences: dict[str, npt.NDArray[Any]] = {}  # They come last, so that they tend to arrive with the trailer.
     bounds = []
     for number, section in enumerate(SECTIONS):
         keyed = [_keyed(one.parts[number], section.value_type) for one in laid.values()]
         bounds.append(np.cumsum([0, *(len(one.keys) for one in keyed)]))
-        arrays |= _section_arrays(section, keyed)
+        keys = _concatenate([_EMPTY[section.value_type], *(one.keys for one in keyed)])
+        arrays |= _section_arrays(section, keys, keyed)
+        fences |= build_fences(section.name, keys)
     rows = [np.concatenate(one.others) for one in laid.values()]
     bounds.append(np.cumsum([0, *map(len, rows)]))
     arrays[OTHERS] = np.concatenate([_NO_ROWS, *rows]).astype(np.uint32)
@@ -205,7 +210,7 @@ def _write_documents(
         index_type, len(column), int(DataType.JSON), path=prefix, is_documents=True, paths=known, knows_all=knows_all
     )
     return write_scalar_index(
-        arrays, trailer, IndexedValues(len(column), DataType.JSON, np.zeros(0), _NO_ROWS, valid=column.valid)
+        arrays | fences, trailer, IndexedValues(len(column), DataType.JSON, np.zeros(0), _NO_ROWS, valid=column.valid)
     )
 
 
@@ -225,9 +230,8 @@ def _keyed(parts: Sequence[_Values], value_type: DataType) -> _Keyed:
     return _Keyed(found.keys, np.diff(groups.starts), groups.rows)
 
 
-def _section_arrays(section: _Section, keyed: Sequence[_Keyed]) -> dict[str, npt.NDArray[Any]]:
+def _section_arrays(section: _Section, keys: Values, keyed: Sequence[_Keyed]) -> dict[str, npt.NDArray[Any]]:
     """Return one section's arrays: the values of all paths, their posting offsets, and the postings."""
-    keys = _concatenate([_EMPTY[section.value_type], *(one.keys for one in keyed)])
     starts = np.cumsum(np.concatenate([np.zeros(1, np.int64), *(one.counts for one in keyed)]))
     rows = np.concatenate([_NO_ROWS, *(one.rows for one in keyed)]).astype(np.uint32)
     return {**value_arrays(section.name, keys), f"{section.name}_starts": starts, f"{section.name}_rows": rows}
@@ -240,15 +244,13 @@ def _concatenate(parts: Sequence[Values]) -> Values:
 class DocumentIndex(MappedIndex):
     """A memory-mapped file from `document_file`. Implements `contract.ScalarIndex`."""
 
-    def __init__(self, data: memoryview) -> None:
-        super().__init__(data)
+    def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
+        super().__init__(data, verifier)
         self._prefix = self.trailer.path or ()
         self._spans = {one.path: one.spans for one in self.trailer.paths}
         self._nowhere = tuple((0, 0) for _ in (*SECTIONS, OTHERS))
-        self._keys = [self.file.values(section.name) for section in SECTIONS]
-        self._starts = [self.file.array(f"{section.name}_starts") for section in SECTIONS]
-        self._rows = [self.file.array(f"{section.name}_rows") for section in SECTIONS]
-        self._others = self.file.array(OTHERS)
+        self._pages: dict[tuple[str, int, int], KeyPages] = {}
+        """By section and span, for the paths that filters have used."""
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
         match leaf:
@@ -258,12 +260,12 @@ class DocumentIndex(MappedIndex):
                 spans = self._spans_at(operand)
                 return None if spans is None else self._existing(spans)
             case Compare(operand) | Between(operand) | InSet(operand) | Like(operand):
-                lookups = (one.of_values(leaf) for one in self._lookups(operand, is_list=False))
+                lookups = self._lookups(operand, leaf)
+                return None if lookups is None else lookups.of_values(leaf)
             case Contains(operand, values) if values:
-                lookups = (one.of_lists(leaf) for one in self._lookups(operand, is_list=True))
-            case _:
-                return None
-        return next((one for one in lookups if one is not None), None)
+                lookups = self._lookups(operand, leaf)
+                return None if lookups is None else lookups.of_lists(leaf)
+        return None
 
     def _spans_at(self, operand: Operand) -> Spans | None:
         """Return the spans of the operand's path, or None if the index does not cover it."""
@@ -274,29 +276,30 @@ class DocumentIndex(MappedIndex):
             return None
         return self._spans.get(operand.path, self._nowhere if self.trailer.knows_all else None)
 
-    def _lookups(self, operand: Operand, *, is_list: bool) -> Iterator[KeyLookups]:
-        """Yield an evaluator per value type. Numbers are skipped if numeric strings must count as numbers."""
-        spans = self._spans_at(operand)
+    def _pages_of(self, section: _Section, span: tuple[int, int]) -> KeyPages:
+        key = section.name, *span
+        if key not in self._pages:
+            self._pages[key] = KeyPages(self.file, section.name, f"{section.name}_", range(*span))
+        return self._pages[key]
+
+    def _lookups(self, operand: Operand, leaf: KeyPredicate) -> KeyLookups | None:
+        """Return the evaluator of the constants' type. Numbers have none if numeric strings must count as numbers."""
+        spans, is_list = self._spans_at(operand), isinstance(leaf, Contains)
         if spans is None:
-            return
+            return None
         for number, section in reversed(list(enumerate(SECTIONS))):  # Most constants are strings.
             casts = operand.numeric_texts and section.value_type is DataType.DOUBLE and not is_list
-            if section.is_list is is_list and not casts:
-                first, last = spans[number]
-                postings = Postings(
-                    self._starts[number][first : last + 1], self._rows[number], self.row_count, is_partition=False
-                )
-                keys = self._keys[number][first:last]
-                yield KeyLookups(self.index_type, self.row_count, section.value_type, True, keys, postings, self.known)
+            if section.is_list is is_list and not casts and KeyType(section.value_type, of_json=True).accepts(leaf):
+                keys, postings = self._pages_of(section, spans[number]).read(leaf)
+                return KeyLookups(self.index_type, self.row_count, section.value_type, True, keys, postings, self.known)
+        return None
 
     def _existing(self, spans: Spans) -> Lookup:
         """Look up the rows that have a non-empty value at the path."""
-        parts = [self._others[slice(*spans[-1])]]
-        for number, section in enumerate(SECTIONS):
-            if not section.is_list:
-                first, last = spans[number]
-                starts = self._starts[number]
-                parts.append(self._rows[number][starts[first] : starts[last]])
+        pages = [
+            self._pages_of(section, spans[number]) for number, section in enumerate(SECTIONS) if not section.is_list
+        ]
+        parts = [*map_gathering_misses(KeyPages.read_rows, pages), self.file.read(OTHERS, *spans[-1])]
 
         def mask() -> Mask:
             found = np.zeros(self.row_count, np.bool_)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeGuard
+from typing import Any, Final, NamedTuple, TypeGuard
 
 import numpy as np
 
@@ -36,6 +36,48 @@ _MEMBERS_FOUND_MAX: Final = 256
 """IN lists up to this size are looked up while estimating the cost; for larger ones the cost is approximated."""
 
 
+class KeyType(NamedTuple):
+    """The type of an index's keys. With `of_json`, rows may also have values of other types."""
+
+    value_type: DataType
+    of_json: bool
+
+    def accepts(self, leaf: Compare | Between | InSet | Like | Contains) -> bool:
+        """Return whether keys of this type can decide the predicate."""
+        match leaf:
+            case Compare():
+                return self._fits(leaf.value)
+            case Between():
+                return self._fits(leaf.lower) and self._fits(leaf.upper)
+            case InSet():
+                return self._fits_all(leaf.values)
+            case Like():
+                return self.value_type.is_string
+        return not leaf.lists and all(map(self._fits_all, leaf.sets))
+
+    def _fits(self, value: Any) -> bool:
+        """Return whether a constant has the keys' type and compares with them as with the stored values."""
+        kind = self.value_type
+        if isinstance(value, list) or value != value:
+            return False
+        if not self.of_json:
+            return True  # the filter was bound to the field's type
+        if kind.is_string or kind is DataType.BOOL:
+            return isinstance(value, str if kind.is_string else bool)
+        return is_number(value) and (isinstance(value, float) or -EXACT_MAX < value < EXACT_MAX)
+
+    def _fits_all(self, probes: ValueSet) -> bool:
+        kind = self.value_type
+        if not self.of_json:
+            return True
+        if not isinstance(probes, NumberSet):
+            return isinstance(probes, StringSet if kind.is_string else BoolSet) and kind is not DataType.DOUBLE
+        if kind is not DataType.DOUBLE:
+            return False
+        values = probes.values
+        return values.dtype.kind == "f" or bool(((values < EXACT_MAX) & (values > -EXACT_MAX)).all())
+
+
 @dataclass(frozen=True, slots=True)
 class KeyLookups:
     """Evaluates predicates on `keys`, the sorted distinct values of `value_type`.
@@ -55,12 +97,13 @@ class KeyLookups:
     # --- one value per row ------------------------------------------------------------------------------------------
     def of_values(self, leaf: Compare | Between | InSet | Like) -> Lookup | None:
         """Look up a predicate on a single-valued field."""
+        if not KeyType(self.value_type, self.of_json).accepts(leaf):
+            return None
         if isinstance(leaf, Like):
             return self._like(leaf.pattern)
         if isinstance(leaf, InSet) and _is_large(leaf.values):
-            return self._of_many(leaf.values) if self._fits_all(leaf.values) else None
-        ordinals = self._ordinals(leaf)
-        return None if ordinals is None else self.match(ordinals)
+            return self._of_many(leaf.values)
+        return self.match(self._ordinals(leaf))
 
     def match(self, ordinals: KeyOrdinals) -> Lookup:
         """Look up the rows that have one of these keys."""
@@ -90,44 +133,18 @@ class KeyLookups:
         postings = self.postings
         return (lambda: distinct(postings.rows(find())).astype(np.int64)) if isinstance(postings, Postings) else None
 
-    def _ordinals(self, leaf: Compare | Between | InSet) -> KeyOrdinals | None:
-        """Return the keys for which the predicate is TRUE, or None if the keys cannot decide it."""
+    def _ordinals(self, leaf: Compare | Between | InSet) -> KeyOrdinals:
+        """Return the keys for which the predicate is TRUE."""
         match leaf:
             case Compare(_, symbol, value):
-                return in_relation(self.keys, symbol, _key(value)) if self._fits(value) else None
+                return in_relation(self.keys, symbol, _key(value))
             case InSet(_, wanted):
-                return members(self.keys, wanted) if self._fits_all(wanted) else None
-        if not self._fits(leaf.lower) or not self._fits(leaf.upper):
-            return None
+                return members(self.keys, wanted)
         lower = in_relation(self.keys, ">=" if leaf.lower_inclusive else ">", leaf.lower)
         return within(lower, in_relation(self.keys, "<=" if leaf.upper_inclusive else "<", leaf.upper))
 
-    def _fits(self, value: Any) -> bool:
-        """Return whether a constant has the keys' type and compares with them as with the stored values."""
-        kind = self.value_type
-        if isinstance(value, list) or value != value:
-            return False
-        if not self.of_json:
-            return True  # the filter was bound to the field's type
-        if kind.is_string or kind is DataType.BOOL:
-            return isinstance(value, str if kind.is_string else bool)
-        return is_number(value) and (isinstance(value, float) or -EXACT_MAX < value < EXACT_MAX)
-
-    def _fits_all(self, probes: ValueSet) -> bool:
-        kind = self.value_type
-        if not self.of_json:
-            return True
-        if not isinstance(probes, NumberSet):
-            return isinstance(probes, StringSet if kind.is_string else BoolSet) and kind is not DataType.DOUBLE
-        if kind is not DataType.DOUBLE:
-            return False
-        values = probes.values
-        return values.dtype.kind == "f" or bool(((values < EXACT_MAX) & (values > -EXACT_MAX)).all())
-
     # --- strings ----------------------------------------------------------------------------------------------------
-    def _like(self, pattern: LikePattern) -> Lookup | None:
-        if not self.value_type.is_string:
-            return None
+    def _like(self, pattern: LikePattern) -> Lookup:
         match pattern.shape:
             case LikeShape.ALL:
                 return self.match(range(len(self.keys)))
@@ -151,7 +168,7 @@ class KeyLookups:
     # --- arrays -----------------------------------------------------------------------------------------------------
     def of_lists(self, leaf: Contains) -> Lookup | None:
         """Look up a containment predicate on array elements."""
-        if leaf.lists or not all(map(self._fits_all, leaf.sets)):
+        if not KeyType(self.value_type, self.of_json).accepts(leaf):
             return None
         if not leaf.every and len(leaf.sets) == 1 and _is_large(probes := leaf.sets[0]):
             return self._of_many(probes)

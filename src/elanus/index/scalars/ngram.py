@@ -27,6 +27,7 @@ from elanus.index.scalars.contract import IndexedValues
 from elanus.index.scalars.dictionary import distinct
 from elanus.index.scalars.file import MappedFile, trailer_of, value_arrays, write_scalar_index
 from elanus.index.scalars.inverted import KeyedIndex, keyed_arrays
+from elanus.index.scalars.key_pages import KeyPredicate
 from elanus.index.scalars.lookups import KeyLookups
 from elanus.index.scalars.postings import Groups, concatenate_groups, group_rows_by_label
 from elanus.model.columns import Rows
@@ -143,8 +144,8 @@ class GramLookups(KeyLookups):
 class GramIndex(KeyedIndex):
     """A memory-mapped file from `gram_file`."""
 
-    def lookups(self) -> KeyLookups:
-        """Return an evaluator that also uses the n-grams."""
+    def lookups(self, leaf: KeyPredicate | None = None) -> KeyLookups:
+        """Return an evaluator that also uses the n-grams, which refer to all keys."""
         keys = super().lookups()
         return GramLookups(
             keys.index_type,

@@ -139,7 +139,11 @@ class Postings:
 class Bitmaps:
     """One row bitmap per key: `bits` is uint8 (keys, ceil(rows / 8)) and `counts` has shape (keys,)."""
 
-    def __init__(self, bits: npt.NDArray[Any], counts: npt.NDArray[Any], row_count: int) -> None:
+    def __init__(
+        self, bits: npt.NDArray[Any], counts: npt.NDArray[Any], row_count: int, file: MappedFile | None = None
+    ) -> None:
+        """`file` verifies `bits` as they are read."""
+        self._file = file
         self._bits = bits
         self._counts = counts
         self._row_count = row_count
@@ -158,7 +162,7 @@ class Bitmaps:
     @classmethod
     def of(cls, file: MappedFile) -> Bitmaps:
         """Open the bitmaps of a file."""
-        return cls(file.array("bits"), file.array("counts"), file.trailer.row_count)
+        return cls(file.view("bits"), file.array("counts"), file.trailer.row_count, file)
 
     def count(self, ordinals: KeyOrdinals) -> int:
         return int(self._counts[_chosen(ordinals)].sum(dtype=np.int64))
@@ -167,6 +171,8 @@ class Bitmaps:
         return self._row_count * (MASK_COST + _BITS_COST * len(ordinals))
 
     def mask(self, ordinals: KeyOrdinals) -> Mask:
+        if (file := self._file) is not None:
+            file.verify(file.locate("bits", ordinal, ordinal + 1) for ordinal in map(int, ordinals))
         joined: npt.NDArray[np.uint8] = np.bitwise_or.reduce(self._bits[_chosen(ordinals)], axis=0)
         return unpack_bits(joined, self._row_count)
 

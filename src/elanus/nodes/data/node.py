@@ -44,6 +44,7 @@ from elanus.index.registry import (
     resolve,
     streamed_build_bytes,
 )
+from elanus.index.scalar_types import has_key_pages
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Values
@@ -150,7 +151,8 @@ class DataNode:
                 parts = await self._scalar_parts(task, field, partial(build_scalar, task.definition, field))
             directory = paths.directory_of(task.entry.scalars.key)
             key = paths.index(directory, task.definition.index_id, task.token, resolved.index_type)
-            write = write_mappable if has_plain_lists(resolved.index_type) else write_file
+            is_read_by_block = has_plain_lists(resolved.index_type) or has_key_pages(resolved.index_type)
+            write = write_mappable if is_read_by_block else write_file
             ref = await write(self._runtime, self._objects, key, list(parts))
             del parts
             await self._runtime.compute.run_io(release_memory)

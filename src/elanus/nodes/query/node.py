@@ -46,12 +46,14 @@ from elanus.index.registry import (
     load_unverified,
 )
 from elanus.index.registry import load as load_index
+from elanus.index.scalar_types import has_key_pages, open_key_pages
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scalars.default_indexes import is_default_index
 from elanus.model.errors import SegmentNotFoundError
 from elanus.model.index import Warmup
 from elanus.model.reads import Hits, QueryResult
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
+from elanus.model.types import Metric
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
@@ -196,10 +198,12 @@ class QueryNode(LocalSegments):
     ) -> Sequence[CachedFile[Any]]:
         """Return the files to fetch at this warmup stage.
 
-        Without a cache limit, all are fetched synchronously except text files, and default and deferred indexes.
+        Without a cache limit, all are fetched synchronously except text files, indexed term vectors, and default and
+        deferred indexes.
         """
         if not self._loaded.file_cache.is_limited:
             on_demand = {*entry.text_files, *self._deferred_indexes(files, entry, load), *_default_index_files(entry)}
+            on_demand.update(_indexed_term_vectors(entry))
             return [file for file in files.all if file.ref not in on_demand] if when is Warmup.SYNC else ()
         warmups = _warmups(entry, load)
         return [file for file in files.all if warmups.get(file.ref, Warmup.SYNC) == when]
@@ -270,9 +274,12 @@ class QueryNode(LocalSegments):
         def opened_lazily(data: memoryview, verifier: BlockVerifier) -> Awaitable[VectorIndex | ScalarIndex]:
             if has_compressed_postings(index):
                 return run_io(TextPostings, data, verifier)
+            if has_key_pages(kind):
+                return run_io(open_key_pages, data, verifier)
             return run_io(load_unverified, data, verifier.verify)
 
-        lazily = opened_lazily if (has_plain_lists(kind) or has_compressed_postings(index)) and not in_memory else None
+        is_read_by_block = has_plain_lists(kind) or has_key_pages(kind) or has_compressed_postings(index)
+        lazily = opened_lazily if is_read_by_block and not in_memory else None
         return files.add(index.file, opened, stays=in_memory and not is_on_disk, open_lazily=lazily)
 
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
@@ -370,6 +377,12 @@ def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]
         if (vectors := entry.rescoring_file(index)) is not None:
             found[vectors] = min(found[vectors], found[index.file], key=list(Warmup).index)
     return found | dict.fromkeys(_default_index_files(entry), Warmup.DISABLE)
+
+
+def _indexed_term_vectors(entry: SegmentEntry) -> list[FileRef]:
+    """Return the outputs of BM25 functions that no search reads, because they have postings."""
+    indexed_ids = {index.field_id for index in entry.indexes if index.metric_type == Metric.BM25}
+    return [file for field_id, file in entry.vectors.items() if field_id in indexed_ids]
 
 
 def _default_index_files(entry: SegmentEntry) -> list[FileRef]:

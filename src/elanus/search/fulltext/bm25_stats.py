@@ -23,11 +23,13 @@ from elanus.base.errors import check
 from elanus.index.columns.sparse import PADDING, Dimensions, SparseVectors
 from elanus.index.contract import RowMask
 from elanus.index.inverted_index.bm25 import MEAN_LENGTH, term_weights
+from elanus.index.inverted_index.posting_search import InvertedIndex
 from elanus.index.inverted_index.term_statistics import statistics_cost_us, term_statistics
 from elanus.model.reads import Corpus, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
 from elanus.model.types import ConsistencyLevel, Metric
 from elanus.search.plan.drivers import Step
 from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
 
 COUNTING_US: Final = 15.0
 """Cost per segment whose statistics are already available."""
@@ -35,10 +37,18 @@ COUNTING_US: Final = 15.0
 
 def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None) -> Step:
     """Return the step that counts one segment's statistics over its masked rows."""
-    texts, index = _texts_of(reader, request.field_id), reader.index(request.field_id)
+    index = reader.index(request.field_id)
+    texts = index.unread_vectors if isinstance(index, InvertedIndex) else _texts_of(reader, request.field_id)
     return COUNTING_US + statistics_cost_us(index, texts, mask), partial(
         term_statistics, index, texts, request.terms, mask
     )
+
+
+def may_lack_terms(reader: SegmentReader, field_id: int) -> bool:
+    """Return whether the BM25 function's output may be null in some rows, without opening it."""
+    if not isinstance(reader, SealedSegment):
+        return True
+    return reader.entry.lacks_output(field_id) or field_id in reader.entry.skipped
 
 
 def _texts_of(reader: SegmentReader, field_id: int) -> SparseVectors:

@@ -14,7 +14,7 @@ from elanus.expr import Filter, element_positions, evaluate
 from elanus.model.columns import Column, Rows, Values
 from elanus.model.reads import ELEMENT_POSITIONS_ID, PARTITION_IDS_ID, QueryResult, ShardRead
 from elanus.search.field_order_scan import scan_in_field_order, scans_in_field_order
-from elanus.search.fulltext.bm25_stats import plan_term_count, sum_statistics
+from elanus.search.fulltext.bm25_stats import may_lack_terms, plan_term_count, sum_statistics
 from elanus.search.key_order_scan import probes_in_key_order, scan_in_key_order, scans_in_key_order
 from elanus.search.masks import matching_rows
 from elanus.search.merging.aggregate import no_groups, partial_groups
@@ -137,7 +137,9 @@ class TermCountPlan(SegmentQueryPlan):
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
         reader, request = self.readers[position], self.read.terms
         assert request is not None
-        mask = without_nulls(reader, request.field_id, (yield from self.filter_rows(reader)))
+        mask = yield from self.filter_rows(reader)
+        if may_lack_terms(reader, request.field_id):
+            mask = without_nulls(reader, request.field_id, mask)
         terms = yield plan_term_count(reader, request, mask)
         self.parts[position] = QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
 

@@ -166,6 +166,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     ) -> SearchTarget | None:
         """Return the segment's target, from `targets` if possible, or None if all its vectors are null."""
         index = reader.index(self.vector.field_id)
+        if isinstance(index, InvertedIndex) and index.metric == self.vector.metric:
+            return self._describe_target(reader, index, mask)
         if targets is not None:
             self.shape = self.shape or shape_of(self.read)
             cached: SearchTarget | None = targets.get(self.shape)
@@ -211,7 +213,11 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def _describe_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
         """Return the segment's target without a kernel."""
         vector, metric = self.vector, Metric(self.vector.metric)
-        column, mask = reader.vectors(vector.field_id), without_nulls(reader, vector.field_id, mask)
+        column: Vectors | ScoredVectors
+        if isinstance(index, InvertedIndex) and index.metric is metric:
+            column = index.unread_vectors  # A null is in no posting list.
+        else:
+            column, mask = reader.vectors(vector.field_id), without_nulls(reader, vector.field_id, mask)
         lists = column if isinstance(column, MultiVectors) and not metric.compares_lists else None
         if lists is None:
             vectors = column_for_metric(column, metric, vector.params)

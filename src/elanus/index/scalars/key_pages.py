@@ -1,0 +1,169 @@
+"""Reads sorted keys and their posting lists from a file that may be only partly cached.
+
+A binary search of the keys would touch absent blocks. So the file also has *fences*, the first key of each page of
+`PAGE_KEYS`. A predicate selects pages by the fences, is evaluated on just those pages' keys, and then names the
+postings of the keys that match.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.expr.binding.bound_tree import Between, Compare, Contains, InSet, Like
+from elanus.expr.operators.arrays import sorted_span, take_values
+from elanus.expr.operators.like import LikeShape
+from elanus.index.scalars.contract import KeyOrdinals
+from elanus.index.scalars.dictionary import count_preceding, with_prefix
+from elanus.index.scalars.file import MappedFile, value_arrays
+from elanus.index.scalars.postings import Postings
+from elanus.model.columns import Mask, Values
+
+PAGE_KEYS: Final = 512
+WHOLE_PAGES_MAX: Final = 4
+"""So few pages are read together, which spares later lookups the fences."""
+
+KeyPredicate: TypeAlias = Compare | Between | InSet | Like | Contains
+
+
+def build_fences(name: str, keys: Values) -> dict[str, npt.NDArray[Any]]:
+    """Return the sections with the fences of these keys and, for strings, with the byte offsets of the pages."""
+    arrays = value_arrays(f"{name}_fences", take_values(keys, np.arange(0, len(keys), PAGE_KEYS)))
+    if not isinstance(keys, np.ndarray):
+        offsets = value_arrays(name, keys)[f"{name}_offsets"]
+        arrays[f"{name}_pages"] = np.append(offsets[:-1:PAGE_KEYS], offsets[-1])
+    return arrays if len(keys) > PAGE_KEYS else {}
+
+
+class KeyPages:
+    """The keys `span` of the section `name`, with their lists in the sections PREFIXstarts and PREFIXrows."""
+
+    def __init__(self, file: MappedFile, name: str, prefix: str, span: range, *, is_partition: bool = False) -> None:
+        self._file = file
+        self._name, self._starts_name, self._rows_name = name, f"{prefix}starts", f"{prefix}rows"
+        self._span = span
+        self._is_partition = is_partition
+        self._first_page = span.start // PAGE_KEYS
+        self._was_read = np.zeros(max(1, -(-span.stop // PAGE_KEYS) - self._first_page), np.bool_)
+        self._has_fences = file.has(f"{name}_fences") or file.has(f"{name}_pages")
+        self._all: tuple[Values, Postings] | None = None
+        self._is_verified = False
+        """Whether all keys and postings are, so that `read` names no range."""
+
+    def read(self, leaf: KeyPredicate | None = None) -> tuple[Values, Postings]:
+        """Return sorted keys, with their postings, among which are all that satisfy a predicate of their type."""
+        if self._all is not None and self._is_verified:
+            return self._all
+        if self._file.is_cached:
+            return self._verify_all()
+        if self._all is not None:
+            return self._all
+        is_small = len(self._was_read) <= WHOLE_PAGES_MAX
+        if leaf is None or is_small or not self._has_fences or self._was_read.all():
+            self._all = self._read_runs([self._span])
+            return self._all
+        is_selected = _select_pages(self._fences, leaf)
+        edges = np.flatnonzero(np.diff(is_selected, prepend=False, append=False)) + self._first_page
+        bounds = (edges * PAGE_KEYS).clip(self._span.start, self._span.stop).reshape(-1, 2).tolist()
+        selected = self._read_runs([range(start, stop) for start, stop in bounds] or [self._span[:0]])
+        self._was_read |= is_selected
+        return selected
+
+    @cached_property
+    def _fences(self) -> Values:
+        """Those between the pages of the span."""
+        file, name = self._file, self._name
+        if not file.has(name):
+            file.verify(file.locate(f"{name}_{part}") for part in ("fences_offsets", "fences_bytes", "pages"))
+        return file.values(f"{name}_fences")[self._first_page + 1 : self._first_page + len(self._was_read)]
+
+    def read_rows(self) -> npt.NDArray[Any]:
+        """Return the rows of all keys, without reading the keys."""
+        file, ends = self._file, (self._span.start, self._span.stop)
+        file.verify(file.locate(self._starts_name, end, end + 1) for end in ends)
+        return file.read(self._rows_name, *file.view(self._starts_name)[list(ends)].tolist())
+
+    def _verify_all(self) -> tuple[Values, Postings]:
+        file, span = self._file, self._span
+        keys, _ = self._read_runs([span])
+        self.read_rows()
+        starts = file.view(self._starts_name)[span.start : span.stop + 1]
+        whole = self._all = (
+            keys,
+            Postings(starts, file.view(self._rows_name), file.trailer.row_count, self._is_partition),
+        )
+        self._is_verified = True
+        return whole
+
+    def _read_runs(self, runs: list[range]) -> tuple[Values, Postings]:
+        """Verify and join runs of keys."""
+        file, name = self._file, self._name
+        ranges = [file.locate(self._starts_name, run.start, run.stop + 1) for run in runs]
+        keys: Values
+        if file.has(name):
+            file.verify(ranges + [file.locate(name, run.start, run.stop) for run in runs])
+            numbers = [file.view(name)[run.start : run.stop] for run in runs]
+            keys = numbers[0] if len(runs) == 1 else np.concatenate(numbers)
+        else:
+            ranges += [file.locate(f"{name}_offsets", run.start, run.stop + 1) for run in runs]
+            file.verify(ranges + [file.locate(f"{name}_bytes", *self._bound_bytes(run)) for run in runs])
+            strings = [file.view_strings(name, run.start, run.stop) for run in runs]
+            keys = strings[0] if len(runs) == 1 else pa.concat_arrays(strings)
+        starts = [file.view(self._starts_name)[run.start : run.stop + 1] for run in runs]
+        return keys, _UnverifiedPostings(file, self._rows_name, starts)
+
+    def _bound_bytes(self, run: range) -> list[int]:
+        """Return the start and stop of the bytes of the pages with these strings; nothing if those are all bytes."""
+        if not self._has_fences:
+            return []
+        pages = self._file.read(f"{self._name}_pages")
+        return [pages.item(run.start // PAGE_KEYS), pages.item(-(-run.stop // PAGE_KEYS))]
+
+
+def _select_pages(fences: Values, leaf: KeyPredicate) -> Mask:
+    """Return the pages that may have a matching key. Fence i is the first key of page i + 1."""
+    is_selected = np.zeros(len(fences) + 1, np.bool_)
+    first, last = 0, len(fences)
+    match leaf:
+        case InSet() | Contains():
+            for probes in (leaf.values,) if isinstance(leaf, InSet) else leaf.sets:
+                is_selected[count_preceding(fences, probes)] = True
+            return is_selected
+        case Compare(_, symbol, value):
+            first, last = sorted_span(fences, symbol, value)
+        case Between():
+            first, last = sorted_span(fences, ">=", leaf.lower)[0], sorted_span(fences, "<=", leaf.upper)[1]
+        case Like() if leaf.pattern.shape in (LikeShape.EQUAL, LikeShape.PREFIX):
+            prefixed = with_prefix(fences, leaf.pattern.text)
+            first, last = prefixed.start, prefixed.stop
+    is_selected[first : last + 1] = True
+    return is_selected
+
+
+class _UnverifiedPostings(Postings):
+    """The lists of some runs of keys, which are verified as they are read. `runs` has each run's list bounds."""
+
+    def __init__(self, file: MappedFile, name: str, runs: list[npt.NDArray[Any]]) -> None:
+        self._file, self._name = file, name
+        starts = runs[0]
+        self._firsts = starts[:-1]
+        if len(runs) > 1:
+            self._firsts = np.concatenate([run[:-1] for run in runs])
+            starts = np.concatenate([[0], *map(np.diff, runs)]).cumsum()
+        super().__init__(starts, file.view(name), file.trailer.row_count, is_partition=False)
+
+    def rows(self, ordinals: KeyOrdinals) -> npt.NDArray[Any]:
+        if len(ordinals) == 1:
+            first = self._firsts.item(ordinals[0])
+            return self._file.read(self._name, first, first + self.count(ordinals))
+        if isinstance(ordinals, range):
+            ordinals = np.arange(ordinals.start, ordinals.stop)
+        firsts = self._firsts[ordinals].astype(np.int64)
+        sizes = self._starts[ordinals + 1].astype(np.int64) - self._starts[ordinals]
+        self._file.verify_slices(self._name, firsts, firsts + sizes)
+        return np.asarray(self._rows[np.arange(sizes.sum()) + repeat_in_chunks(firsts + sizes - sizes.cumsum(), sizes)])

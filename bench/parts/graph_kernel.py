@@ -3,7 +3,8 @@
 Each system builds its graph (M 16, efConstruction 200, cosine) in a process of its own. Another process then loads it
 and searches on one thread, one query per call from Python. The systems take turns, and all times are CPU time. The time
 at a recall@10 is interpolated between the two values of ef around it. Elanus's build includes its calibration and the
-serialization, and its search is the planner's, with exact scores.
+serialization, and its search is the planner's, with exact scores. It maps its file, so its first few thousand searches
+after a load take up to several times as long.
 
 `--large` uses 1,000,000 generated vectors of 768 dimensions, whose codes exceed any CPU cache, and adds the embedded
 store zvec. It takes 10 GB of memory, 25 GB of disk and hours of CPU time; Elanus, faiss and zvec alone take half an

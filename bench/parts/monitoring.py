@@ -4,7 +4,8 @@
 
 Searches go straight to the dispatcher, without a socket, so the share is of the server's cheapest work. Each search
 runs through three dispatchers in random order, because a machine's speed drifts. All times are CPU time. The background
-searches that measure recall are off; `monitoring.recall_time_share` bounds them.
+searches that measure recall are off; `monitoring.recall_time_share` bounds them. The errors are two standard errors.
+The cost of a histogram update is why Elanus has its own registry.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 Both graphs have AUTOINDEX's parameters. Each query is one call from Python on one thread, and times are CPU time.
 Elanus's build includes its calibration, and its search is the planner's, with exact scores. It takes three minutes.
+An index cannot foresee the queries marked †. A server learns their parameters from its samples, which is left out here.
 """
 
 from __future__ import annotations

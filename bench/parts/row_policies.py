@@ -3,7 +3,7 @@
   python -m bench.parts.row_policies
 
 Two servers hold the same rows, and only one protects them. They are called in alternating rounds, as in `search_cpu`.
-The tenant changes with each search, among few tenants and among many.
+The tenant changes with each search, among few tenants and among many. A principal's first search also fetches its tags.
 """
 
 from __future__ import annotations

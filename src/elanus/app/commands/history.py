@@ -8,6 +8,7 @@ import sys
 from typing import Any
 
 from elanus.app.commands.explain import connected
+from elanus.app.commands.status_text import table
 from elanus.model.history import HISTORY_PROPERTY
 
 
@@ -21,10 +22,9 @@ def run(args: argparse.Namespace) -> None:
 def _text(ranges: list[dict[str, Any]]) -> str:
     if not ranges:
         return f"There is nothing to restore. The property {HISTORY_PROPERTY} keeps a collection's history."
-    rows = [("COLLECTION", "FROM", "TO", "NOTE")]
+    rows = []
     for one in sorted(ranges, key=lambda one: one["collectionName"]):
         note = f"{one['description']}; expires {one['expires']}" if one["snapshotName"] else ""
         rows.append((one["collectionName"], one["earliest"], one["latest"] if note else "now", note))
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
-    return "\n".join([*lines, "", "To restore a time: elanus fork NAME NEW --as-of TIME --from STORE"])
+    advice = "To restore a time: elanus fork NAME NEW --as-of TIME --from STORE"
+    return table(("COLLECTION", "FROM", "TO", "NOTE"), rows) + "\n" + advice

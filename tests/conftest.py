@@ -12,13 +12,17 @@ from pathlib import Path
 from types import ModuleType
 
 import hypothesis
+import numpy as np
 import pytest
 from threadpoolctl import threadpool_limits
 
 from elanus.app import embedded_link
 from elanus.base.runtime.system import available_cores
+from elanus.index import registry
 from elanus.index.native.graph import KERNEL
 from elanus.index.scan.faiss_kernels import initialize_thread
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType
 from tests.support.servers import LocalServer, start_helper
 
 # Test machines are shared, so examples have no deadline. Properties run the same examples each time; `make properties`
@@ -47,8 +51,16 @@ def pytest_xdist_auto_num_workers() -> int:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Have the graph kernel cached before a parallel run, so that no server changes from faiss to it within a test."""
+    """Have the kernels of the graph indexes cached before a parallel run.
+
+    Then no server changes from faiss to a kernel within a test, and no DISKANN build waits for a compiler, whose low
+    priority leaves it almost no CPU time beside the tests.
+    """
     if getattr(session.config.option, "numprocesses", None):
+        KERNEL.request()
+        field = FieldSchema(100, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "8"})
+        diskann = registry.resolve({"index_type": "DISKANN", "metric_type": "L2"}, field)
+        registry.build(diskann, np.random.default_rng(0).random((300, 8), np.float32), 1)
         KERNEL.wait()
 
 

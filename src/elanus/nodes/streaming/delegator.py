@@ -95,7 +95,6 @@ class Delegator:
             interims=interims,
             key_filters=KeyFilterLoader(runtime, nodes),
             segment_ratio=segment_ratio,
-            read=self.read,
         )
 
     async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:

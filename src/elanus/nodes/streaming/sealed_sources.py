@@ -80,6 +80,10 @@ class SealedSources:
         self._sent: dict[tuple[int, str, int], Position] = {}
         """The position of the last delete that was sent, by node id, vchannel and manifest version."""
 
+    def is_local(self, node_id: int) -> bool:
+        """Return whether the query node is in this process."""
+        return isinstance(self._nodes.get(node_id), LocalSegments)
+
     def start(self, state: ReadState, node_id: int, segment_ids: tuple[int, ...], budget: LoopBudget) -> StartedRead:
         """Start to read these segments of one node."""
         node = self._nodes.get(node_id)
@@ -87,8 +91,6 @@ class SealedSources:
             reason = WaitReason.QUERY_NODE
         elif node_id in state.unsent:
             reason = WaitReason.DELETES
-        elif state.read.corpus is not None:
-            reason = WaitReason.STATISTICS
         else:
             request = state.request_for(segment_ids, state.read)
             try:

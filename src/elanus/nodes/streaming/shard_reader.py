@@ -8,7 +8,7 @@ a pending read (`search.pending`), which goes on with the next stage. Only a rea
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeAlias, cast
@@ -33,7 +33,7 @@ from elanus.model.types import ConsistencyLevel
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.key_filters import KeyFilterLoader
-from elanus.nodes.streaming.query_batching import QueryNodeCaller
+from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
 from elanus.nodes.streaming.retention import check_retention
 from elanus.nodes.streaming.sealed_sources import ReadState, SealedSources
 from elanus.nodes.streaming.shard import Shard, View
@@ -45,7 +45,7 @@ from elanus.nodes.streaming.shard_plan import (
     prune_segments,
 )
 from elanus.search.execute import SegmentExecutor
-from elanus.search.fulltext.bm25_stats import apply_local_idf, pin_read_timestamp
+from elanus.search.fulltext.bm25_stats import apply_idf, statistics_read
 from elanus.search.merging.reduce import merging_us
 from elanus.search.merging.results import merge_results
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, finish_all
@@ -72,8 +72,7 @@ _STRONG: Final = ConsistencyLevel.STRONG
 
 @dataclass(slots=True, kw_only=True)
 class ReadServices:
-    """What the reads of one channel share. `read` runs a whole further read. For `segment_ratio`, see
-    `search.vector_pruning`."""
+    """What the reads of one channel share. For `segment_ratio`, see `search.vector_pruning`."""
 
     runtime: Runtime
     channel: Channel
@@ -82,7 +81,6 @@ class ReadServices:
     interims: InterimBuilds
     key_filters: KeyFilterLoader
     segment_ratio: float
-    read: Callable[[ShardRead], Awaitable[QueryResult]]
 
 
 class ShardReader(msgspec.Struct, eq=False):
@@ -149,9 +147,8 @@ class ShardReader(msgspec.Struct, eq=False):
         by_node = services.sealed.choose_nodes(routes)
         growing = () if read.ignore_growing else view.growing_readers()
 
-        # Growing rows count toward the BM25 statistics even if they are not searched.
-        if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
-            return defer(WaitReason.STATISTICS, partial(self._weigh_terms, state, by_node, growing), view)
+        if read.corpus is not None and not self._leaves_statistics_to_node(view, by_node):
+            return self._weigh_terms(state, by_node, growing)
         if plan.has_regions and read.vector is not None:
             phases = view.regions.plan_phases(read.vector, by_node, services.segment_ratio)
             if phases is not None:
@@ -178,10 +175,29 @@ class ShardReader(msgspec.Struct, eq=False):
             self.services.key_filters.load_soon(shard, view)
         return plan, visibility, routes
 
-    async def _weigh_terms(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> StartedRead:
-        pinned = pin_read_timestamp(state.read, state.visibility.timestamp)
-        state = msgspec.structs.replace(state, read=await apply_local_idf(pinned, self.services.read))
-        return self._collect(state, self._start_sources(state, by_node, growing), self._merge)
+    def _leaves_statistics_to_node(self, view: View, by_node: ByNode) -> bool:
+        """Return whether one remote node has all rows, and saves a round trip by counting the terms itself.
+
+        Growing rows count toward the BM25 statistics even if they are not searched.
+        """
+        return (
+            not any(map(self.services.sealed.is_local, by_node)) and not view.is_growing and _are_whole(view, by_node)
+        )
+
+    def _weigh_terms(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> StartedRead:
+        """Count the terms and then search. Both reads start without a wait between them, so they see the same rows."""
+        assert self.read.corpus is not None
+        question = statistics_read(self.read, self.read.corpus)
+
+        def search(state: ReadState, statistics: list[ReadResult]) -> StartedRead:
+            weighted = apply_idf(state.read, question, cast("list[QueryResult]", statistics))
+            state = msgspec.structs.replace(state, read=weighted)
+            return self._collect(state, self._start_sources(state, by_node, growing), self._merge)
+
+        counted = ShardReader(self.services, self.shard, question, self.budget, UNBATCHED).start()
+        if isinstance(counted, PendingRead):
+            counted = defer(WaitReason.STATISTICS, counted.resume, counted.pin)
+        return self._collect(state, [counted], search)
 
     # --- sources ----------------------------------------------------------------------------------------------------
     def _start_sources(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> list[StartedRead]:

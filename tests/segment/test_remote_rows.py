@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.legacy.remote_rows import CHUNK_BYTES, RemoteRows, RowsNotResidentError, VectorChunkCache
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
 from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
-from elanus.segment.cache.remote_rows import CHUNK_BYTES, RemoteRows, RowsNotResidentError, VectorChunkCache
 from elanus.testing.fakes.virtual_time import run
 
 VALUES = np.random.default_rng(1).normal(size=(700, 100)).astype(np.float16)

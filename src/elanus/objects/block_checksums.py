@@ -11,11 +11,13 @@ table to the manifest.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB
@@ -79,6 +81,20 @@ def body_bytes(data: bytes | memoryview) -> int:
     return size_bytes if magic == MAGIC and fits else 0
 
 
+def table_bytes_max(file_bytes: int) -> int:
+    """Return a bound on what lies between the body and the footer of a file of this size."""
+    return 4 * (file_bytes // BLOCK_BYTES + 3) + _LOCATOR.size
+
+
+def read_table(ref: FileRef, data: memoryview) -> npt.NDArray[np.uint32] | None:
+    """Return the file's running checksums, or None if it has none or they and its footer do not match `ref`."""
+    size_bytes = body_bytes(data)
+    if not size_bytes or len(data) != ref.size_bytes:
+        return None
+    states = np.frombuffer(data, "<u4", -(-size_bytes // BLOCK_BYTES) + 1, size_bytes).copy()
+    return states if crc32(data[size_bytes:], states.item(-1)) == ref.checksum else None
+
+
 class BlockVerifier:
     """Verifies each block of a mapped file once. Threads may share it; at worst a block is verified twice."""
 
@@ -93,12 +109,13 @@ class BlockVerifier:
     @classmethod
     def open(cls, ref: FileRef, data: memoryview) -> BlockVerifier | None:
         """Verify the file's table and footer. Return None if it has no table, or if those do not match `ref`."""
-        size_bytes = body_bytes(data)
-        if not size_bytes or len(data) != ref.size_bytes:
-            return None
-        states = np.frombuffer(data, "<u4", -(-size_bytes // BLOCK_BYTES) + 1, size_bytes).copy()
-        is_intact = crc32(data[size_bytes:], states.item(-1)) == ref.checksum
-        return cls(ref.key, data[:size_bytes], states) if is_intact else None
+        states = read_table(ref, data)
+        return None if states is None else cls(ref.key, data[: body_bytes(data)], states)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all of the file is on this machine."""
+        return True
 
     def offset_of(self, array: npt.NDArray[Any]) -> int:
         """Return where in the file a view of it starts."""
@@ -137,8 +154,11 @@ class BlockVerifier:
         """Like `verify` for many ranges, all within the body."""
         first, last = starts // BLOCK_BYTES, (stops - 1) // BLOCK_BYTES
         is_due = self._is_pending.take(first, mode="clip") | self._is_pending[last] | (last - first > 1)
-        for start, stop in zip(starts[is_due].tolist(), stops[is_due].tolist(), strict=True):
-            self.verify(start, stop)
+        self.verify_spans(zip(starts[is_due].tolist(), stops[is_due].tolist(), strict=True))
+
+    def verify_spans(self, spans: Iterable[tuple[int, int]]) -> None:
+        """Like `verify` for each (start, stop). One CacheMissError names all absent blocks."""
+        map_gathering_misses(lambda span: self.verify(*span), spans)
 
     def mark_verified(self) -> None:
         """Record that the whole file has been verified in another way."""

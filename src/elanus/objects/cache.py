@@ -9,6 +9,10 @@ A mapping outlives the unlinking of its file, and the disk space is freed only w
 pin their files (`PinningStore`): a pinned copy stays, and counts towards the limit, until it is unmapped and unpinned.
 For unpinned mappings the limit covers only linked files, so the volume should have spare capacity.
 
+A large file with block checksums can be pinned as a sparse copy (`sparse_copy`), of which only the present blocks
+count. It is removed with its last pin, unless it has become complete and thereby an ordinary copy. Large pinned files
+may exceed the limit, which their users enforce: the disk is a better place for them than the process's memory.
+
 The directory can be wiped at any time, even while in use, and is then refilled. Each file name includes the checksum of
 its content, which is verified on first use after a start. A damaged or partial copy is downloaded again and never
 served.
@@ -29,6 +33,7 @@ import hashlib
 import re
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -37,10 +42,13 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
 from elanus.base.lru import LruCache
-from elanus.base.runtime.interfaces import Runtime, is_absolute
+from elanus.base.runtime.interfaces import Runtime, SparseFiles, is_absolute
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
 from elanus.objects import paths
+from elanus.objects.block_checksums import body_bytes, read_table
+from elanus.objects.checksums import WHOLE_BYTES_MAX
+from elanus.objects.sparse_copy import BlockSource, SparseCopy, fetch_tail
 from elanus.objects.store import (
     Content,
     CopyingStore,
@@ -50,6 +58,7 @@ from elanus.objects.store import (
     check_key,
     check_readable_key,
 )
+from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
 
 _Keys = list[str]
 """Alias needed because the method `list` shadows the builtin inside the class."""
@@ -57,7 +66,7 @@ _Keys = list[str]
 _COPY: Final = re.compile(r"([0-9a-f]{40})-(\d+)-([0-9a-f]{8})\.copy")
 _TEMPORARY: Final = ".part"
 _FETCH_BYTES: Final = 4 * MIB
-_FETCHES_AT_ONCE: Final = 4
+_FETCHES_AT_ONCE: Final = 8
 """Concurrent range requests per object. Each range is buffered in memory until it is written."""
 _CHECK_BYTES: Final = 8 * MIB
 _PINNED_SHARE: Final = 15 / 16
@@ -67,7 +76,7 @@ _PINNED_SHARE: Final = 15 / 16
 class CacheLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Size limits of the cache.
 
-    `disk_bytes_max` limits all files together; a larger object is served from memory and not cached. `memory_bytes_max`
+    `disk_bytes_max` limits all files together; a larger object is not kept after its use. `memory_bytes_max`
     limits the in-memory cache of objects up to `memory_object_bytes_max` each.
     """
 
@@ -82,6 +91,14 @@ class _Copy(NamedTuple):
     path: str
     size_bytes: int
     checksum: int
+
+
+class _Partial(msgspec.Struct):
+    """An incomplete sparse copy, and how much of it `disk_bytes` includes."""
+
+    path: str
+    copy: SparseCopy
+    counted_bytes: int = 0
 
 
 class CachedObjectStore:
@@ -101,6 +118,9 @@ class CachedObjectStore:
         self._verified: set[str] = set()
         self._small: LruCache[str, bytes] = LruCache(bytes_max=limits.memory_bytes_max, budget=runtime.memory)
         self._fetching: dict[str, asyncio.Future[memoryview]] = {}
+        self._partials: dict[str, _Partial] = {}
+        window = TransferWindow(bytes_max=runtime.memory.buffer_bytes(WINDOW_BYTES_MAX))
+        self._source = BlockSource(runtime, remote, window, self._count_blocks)
         self.disk_bytes = 0
         """Total size of the cached files, including downloads in progress."""
         self.hits = 0
@@ -133,27 +153,36 @@ class CachedObjectStore:
     async def delete(self, key: str) -> None:
         """Delete the cached copy, then the object, so that a deleted object is not served from this cache."""
         check_key(key)
+        await self.discard(key)
+        await self._remote.delete(key)
+
+    async def discard(self, key: str) -> None:
         self._small.pop(key)
         await self._drop(_name(key))
-        await self._remote.delete(key)
 
     async def stat(self, key: str) -> ObjectInfo | None:
         return await self._remote.stat(key)
 
     # --- cached operations ------------------------------------------------------------------------------------------
     async def get(self, key: str) -> bytes:
+        return await self._get(key, None)
+
+    async def get_file(self, file: FileRef) -> bytes:
+        return await self._get(file.key, file.size_bytes)
+
+    async def _get(self, key: str, size_bytes: int | None) -> bytes:
         check_readable_key(key)
         cached = self._small.get(key)
         if cached is not None:
             self.hits += 1
             return cached
         if _name(key) not in self._copies:
-            info = await self._remote.stat(key)
-            if info is not None and info.size_bytes <= self._limits.memory_object_bytes_max:
+            size_bytes = size_bytes or await self._stat_size(key)
+            if size_bytes <= self._limits.memory_object_bytes_max:
                 self.misses += 1
                 data = await self._remote.get(key)
                 return self._small.put(key, data, len(data))
-        return bytes(await self.map(key))
+        return bytes(await self._map(key, size_bytes))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
         """Read a range from the cached copy. On a miss, fetch only that range and do not cache it."""
@@ -165,16 +194,23 @@ class CachedObjectStore:
 
     async def map(self, key: str) -> memoryview:
         """Map the cached copy, downloading the object first on a miss."""
+        return await self._map(key, None)
+
+    async def _map(self, key: str, size_bytes: int | None) -> memoryview:
         check_readable_key(key)
         name = _name(key)
         mapped = await self._map_copy(name)
         if mapped is not None:
             return mapped
+        if (partial := self._partials.get(name)) is not None:
+            with suppress(DiskFullError):
+                await partial.copy.fill()
+                return partial.copy.data
         fetching = self._fetching.get(name)
         if fetching is None:
             self.misses += 1
             fetching = self._fetching[name] = create_detached_future()
-            self._runtime.tasks.spawn(self._fetch_into(fetching, key, name), name=f"fetch {key}")
+            self._runtime.tasks.spawn(self._fetch_into(fetching, key, name, size_bytes), name=f"fetch {key}")
         return await asyncio.shield(fetching)
 
     def local_path(self, key: str) -> str | None:
@@ -188,7 +224,7 @@ class CachedObjectStore:
         self._small.clear()
         if self._fetching:
             await asyncio.wait(list(self._fetching.values()))
-        names = set(self._copies)  # before the listing, which may miss newer objects
+        names = {*self._copies, *self._partials}  # before the listing, which may miss newer objects
         if names:
             keys = await self._remote.list(paths.COLLECTIONS_PREFIX)
             for name in sorted(await self._runtime.compute.run_io(names.difference, map(_name, keys))):
@@ -204,7 +240,7 @@ class CachedObjectStore:
         name = _name(file.key)
         self._pins[name] += 1
         try:
-            data = await self.map(file.key)
+            data = await self._map(file.key, file.size_bytes)
             copy = self._copies.get(name)
             found = copy.checksum if copy is not None else await self._runtime.compute.run_io(_checksum, data)
             if (len(data), found) != (file.size_bytes, file.checksum):
@@ -214,6 +250,17 @@ class CachedObjectStore:
             self._unpin(name)
             raise
         return data
+
+    async def lend_sparse(self, file: FileRef) -> SparseCopy | None:
+        name = _name(file.key)
+        if name not in self._partials and name not in self._copies and isinstance(self._files, SparseFiles):
+            await self._add_partial(self._files, file, name)
+        partial = self._partials.get(name)
+        if partial is None:
+            return None
+        self._pins[name] += 1
+        self._remove_soon(self._count(partial))
+        return partial.copy
 
     def give_back(self, file: FileRef) -> None:
         name = _name(file.key)
@@ -225,32 +272,103 @@ class CachedObjectStore:
         self._pins[name] -= 1
         if self._pins[name] <= 0:
             del self._pins[name]
+            self._remove_soon([*self._forget_partial(name), *self._free_space()])
+
+    # --- sparse copies ----------------------------------------------------------------------------------------------
+    async def _add_partial(self, files: SparseFiles, ref: FileRef, name: str) -> None:
+        """Start a sparse copy of the object, if it can have one."""
+        self.misses += 1
+        path = f"{self._root}/{self._runtime.random.token()}{_TEMPORARY}"
+        unused = [path]
+        try:
+            async with self._source.window.admit():
+                tail = await fetch_tail(self._remote, ref)
+                copy = await self._runtime.compute.run_io(self._create_sparse, files, ref, path, tail)
+            if copy is not None and name not in self._partials:
+                self._partials[name] = _Partial(unused.pop(), copy)
+        finally:
+            self._remove_soon(unused)
+
+    def _create_sparse(self, files: SparseFiles, ref: FileRef, path: str, tail: bytes) -> SparseCopy | None:
+        self._files.make_directory(self._root)
+        try:
+            file = files.create_sparse(path, ref.size_bytes)
+        except FileNotFoundError:
+            raise StorageError(f"the cache directory {self._root} was removed; try again") from None
+        if file is None:
+            return None
+        start = ref.size_bytes - len(tail)
+        file.write_at(start, tail)
+        states = read_table(ref, file.data)
+        if states is None:
+            return None
+        copy = SparseCopy(self._source, ref, file, body_bytes(file.data), states)
+        copy.adopt_tail(start)
+        return copy
+
+    async def _count_blocks(self, copy: SparseCopy) -> None:
+        """Account for a run of fetched blocks, and keep a complete copy under its final name."""
+        self.misses += 1
+        ref = copy.ref
+        name = _name(ref.key)
+        partial = self._partials.get(name)
+        if partial is None or partial.copy is not copy:
+            return
+        evicted = self._count(partial)
+        if copy.is_complete and name not in self._copies and name not in self._fetching:
+            path = f"{self._root}/{name}-{ref.size_bytes}-{ref.checksum:08x}.copy"
+            # On the event loop, so that no removal comes between. After a failure, it lasts as long as its pins.
+            with suppress(FileNotFoundError, StorageError, DiskFullError):
+                self._files.rename(partial.path, path)
+                del self._partials[name]
+                self._copies[name] = _Copy(path, ref.size_bytes, ref.checksum)
+                self._verified.add(name)
+        await self._remove_all(evicted)
+
+    def _count(self, partial: _Partial) -> _Keys:
+        """Add the copy's new blocks to `disk_bytes`, and return the paths of the copies that they displace."""
+        self.disk_bytes += partial.copy.present_bytes - partial.counted_bytes
+        partial.counted_bytes = partial.copy.present_bytes
+        return [*self._free_space()]
+
+    def _forget_partial(self, name: str) -> _Keys:
+        """Stop tracking an incomplete copy, and return its path for removal."""
+        partial = self._partials.pop(name, None)
+        if partial is None:
+            return []
+        self.disk_bytes -= partial.counted_bytes
+        return [partial.path]
 
     # --- fetching ---------------------------------------------------------------------------------------------------
-    async def _fetch_into(self, result: asyncio.Future[memoryview], key: str, name: str) -> None:
+    async def _fetch_into(
+        self, result: asyncio.Future[memoryview], key: str, name: str, size_bytes: int | None
+    ) -> None:
         """Download an object. This is its own task because the first requester may be cancelled while others wait."""
         try:
-            settle(result, await self._fetch(key, name))
+            settle(result, await self._fetch(key, name, size_bytes or await self._stat_size(key)))
         except ElanusError as error:
             settle(result, error)
         finally:
             self._fetching.pop(name, None)
             settle(result, OutcomeUnknownError(f"fetching {key} was interrupted"))
 
-    async def _fetch(self, key: str, name: str) -> memoryview:
+    async def _stat_size(self, key: str) -> int:
         info = await self._remote.stat(key)
         if info is None:
             raise ObjectNotFoundError(f"object {key} not found")
-        needed = info.size_bytes
-        if needed > self._limits.disk_bytes_max:
+        return info.size_bytes
+
+    async def _fetch(self, key: str, name: str, needed: int) -> memoryview:
+        may_exceed = name in self._pins and needed > WHOLE_BYTES_MAX
+        if needed > self._limits.disk_bytes_max and not may_exceed:
             return memoryview(await self._remote.get(key))
         self.disk_bytes += needed
         try:
             for doomed in self._free_space():
                 await self._remove(doomed)
-            if self.disk_bytes > self._limits.disk_bytes_max:
+            if self.disk_bytes > self._limits.disk_bytes_max and not may_exceed:
                 raise DiskFullError(f"{key}: no cache space, because the cached files are in use")
-            copy = await self._copy(key, name, info.size_bytes)
+            copy = await self._copy(key, name, needed)
             mapped = await self._runtime.compute.run_io(self._files.map, copy.path)
         except (DiskFullError, FileNotFoundError):
             # No space, or the directory was wiped meanwhile: serve the object uncached.
@@ -277,6 +395,8 @@ class CachedObjectStore:
                 chunks = await asyncio.gather(*(self._remote.get_range(key, *one) for one in some))
                 for (offset, length), chunk in zip(some, chunks, strict=True):
                     if len(chunk) != length:
+                        if (stored_bytes := await self._stat_size(key)) != size:
+                            raise CorruptedError(f"{key} has {stored_bytes} bytes instead of {size}")
                         raise StorageError(f"object {key}: received {len(chunk)} of {length} bytes at offset {offset}")
                     state = await run_io(crc32, chunk, state)
                     await run_io(file.append, chunk)
@@ -319,11 +439,22 @@ class CachedObjectStore:
             yield copy.path
 
     async def _drop(self, name: str) -> None:
+        for path in self._forget_partial(name):
+            await self._remove(path)
         copy = self._copies.pop(name, None)
         if copy is not None:
             self.disk_bytes -= copy.size_bytes
             self._verified.discard(name)
             await self._remove(copy.path)
+
+    def _remove_soon(self, evicted: _Keys) -> None:
+        if evicted:
+            self._runtime.tasks.spawn(self._remove_all(evicted), name="evict cached files")
+
+    async def _remove_all(self, evicted: _Keys) -> None:
+        for path in evicted:
+            with suppress(ElanusError):  # No read depends on it, and the next start tidies up.
+                await self._remove(path)
 
     async def _remove(self, path: str) -> None:
         await self._runtime.compute.run_io(self._files.remove, path)

@@ -7,18 +7,24 @@ off the event loop.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
 from elanus.base.crc32 import crc32
-from elanus.base.errors import CorruptedError
+from elanus.base.errors import CorruptedError, DiskFullError
 from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.interfaces import ReadFile, Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.block_checksums import BlockVerifier, add_block_checksums
+from elanus.objects.sparse_copy import is_block_cache, retry_after_misses
 from elanus.objects.store import Content, ObjectNotFoundError, ObjectStore, buffers, size_of
+
+T = TypeVar("T")
 
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing a checksum is cheaper than switching threads."""
@@ -69,9 +75,30 @@ async def map_lazily(runtime: Runtime, store: ObjectStore, ref: FileRef) -> tupl
     return await map_verified(runtime, store, ref), None
 
 
+async def read_by_block(
+    runtime: Runtime,
+    store: ObjectStore,
+    ref: FileRef,
+    read: Callable[[memoryview, BlockVerifier | None], Awaitable[T]],
+) -> T:
+    """Return the result of `read`, which gets what `map_lazily` returns and is repeated after each cache miss.
+
+    Of a remote object, only the blocks that it verifies are fetched.
+    """
+    if not is_block_cache(store):
+        return await read(*await map_lazily(runtime, store, ref))
+    with suppress(DiskFullError):  # The whole object can still be served from memory.
+        if ref.size_bytes > WHOLE_BYTES_MAX and (copy := await store.lend_sparse(ref)) is not None:
+            try:
+                return await retry_after_misses(partial(read, copy.data, copy))
+            finally:
+                store.give_back(ref)
+    return await read(await map_verified(runtime, store, ref), None)
+
+
 async def read_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> bytes:
     """Return the object's bytes. Raises CorruptedError on a checksum mismatch, or ObjectNotFoundError."""
-    data = await store.get(ref.key)
+    data = await (store.get_file(ref) if is_block_cache(store) else store.get(ref.key))
     await _verify(runtime, ref, data)
     return data
 
@@ -82,6 +109,10 @@ async def map_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> me
     A large object is verified with chunked reads, not through the mapping. The bytes end up in the OS page cache, and
     only pages touched later count as this process's memory.
     """
+    if is_block_cache(store):
+        data = await store.lend(ref)
+        store.give_back(ref)
+        return data
     data = await store.map(ref.key)
     _check_size(ref, len(data))
     if ref.size_bytes <= INLINE_BYTES_MAX:
@@ -115,7 +146,17 @@ async def verify_file(runtime: Runtime, store: ObjectStore, ref: FileRef, bytes_
 
 async def read_private_copy(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
     """Return a verified, private, writable copy of the object. Raises CorruptedError or ObjectNotFoundError."""
-    _check_size(ref, len(await store.map(ref.key)))  # also pulls a remote object into the cache
+    if not is_block_cache(store):
+        _check_size(ref, len(await store.map(ref.key)))
+        return await _copy_in_chunks(runtime, store, ref)
+    await store.lend(ref)
+    try:
+        return await _copy_in_chunks(runtime, store, ref)
+    finally:
+        store.give_back(ref)
+
+
+async def _copy_in_chunks(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
     own, state = np.empty(ref.size_bytes, np.uint8), 0
 
     def take(chunk: bytes, offset: int, state: int) -> int:

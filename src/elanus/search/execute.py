@@ -96,7 +96,9 @@ class SegmentExecutor:
             plan.record(span)
         result: StartedRead | None = plan.run_inline(budget)
         if result is None:
-            return defer(WaitReason.THREADS, partial(self.offloader.run, plan))
+            return defer(
+                WaitReason.THREADS if plan.miss is None else WaitReason.FILES, partial(self.offloader.run, plan)
+            )
         return result
 
     async def read(

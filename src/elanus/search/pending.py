@@ -54,13 +54,18 @@ def defer(
     reason: WaitReason, resume: Callable[[], Awaitable[StartedRead]], pin: AbstractContextManager[object] = _NO_PIN
 ) -> PendingRead:
     """Return a pending read, and record its reason in the metrics and in the request's profile."""
+    record_wait(reason)
+    return PendingRead(reason, resume, pin)
+
+
+def record_wait(reason: WaitReason) -> None:
+    """Record one more wait of a read that is already pending."""
     _WAITS.of(reason).inc()
     span = open_span()
     if span is not None:
         reasons = span.details.setdefault("waited", [])
         if reason not in reasons:
             reasons.append(reason.value)
-    return PendingRead(reason, resume, pin)
 
 
 async def finish(read: StartedRead) -> ReadResult:

@@ -4,8 +4,9 @@ The data is immutable; only deletes and indexes change. `deleted` and the set of
 assignment, and `deletes_through` is the position up to which every delete of the shard has been applied. A field
 without its index may have an interim index.
 
-Deletes are always in memory. Everything else is in files, which a query node may evict (`cache.file_cache`); it then
-keeps the keys in memory too. A large file is verified as it is read, so every read may raise CorruptedError.
+Deletes are always in memory. Everything else is in files, which a query node may evict (`cache.file_cache`), so the
+segment retains no view of those. A large file is verified or fetched as it is read, so every read may raise
+CorruptedError or CacheMissError.
 """
 
 from __future__ import annotations
@@ -27,13 +28,12 @@ from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values, repeated
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry, ValueRange
-from elanus.segment.cache.lazy_vectors import LazyVectorColumn, LazyVectors
-from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deleted_rows import DeletedRows, DeleteTracker
 from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, never_deleted, rows_hit
 from elanus.segment.formats.column_chunks import ColumnChunk, chunk_blocks
 from elanus.segment.formats.files import TIMESTAMP_ID, ScalarFile
-from elanus.segment.formats.mapped_column import MappedColumn, MappedVectors
+from elanus.segment.formats.key_index import KeyIndex
+from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.formats.open_files import FileHandle, VectorFile
 from elanus.segment.formats.text_files import TextLocatorColumn, TextSource
 from elanus.segment.interim_index import InterimHeads
@@ -42,7 +42,6 @@ from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
 
-NO_ROWS: Final[Mapping[int, RemoteRows]] = {}
 NO_TEXTS: Final[Mapping[int, Sequence[TextSource]]] = {}
 _NO_DELETES: Final = RowDeletes.of_marks(None)
 
@@ -57,8 +56,8 @@ class BuiltScalar(NamedTuple):
 class SealedSegment:
     """A loaded segment, which is also its own `SegmentReader`.
 
-    If its files can be evicted, callers must read it inside `CachedSegmentFiles.read`. `remote_rows` has the range
-    readers of vector fields, and `texts` the source files of TEXT fields, both by field id.
+    If its files can be evicted, callers must read it inside `CachedSegmentFiles.read`. `texts` has the source files
+    of TEXT fields, by field id.
     """
 
     def __init__(
@@ -67,7 +66,7 @@ class SealedSegment:
         schema: CollectionSchema,
         scalars: FileHandle[ScalarFile],
         vectors: Mapping[int, FileHandle[VectorFile]],
-        remote_rows: Mapping[int, RemoteRows] = NO_ROWS,
+        *,
         texts: Mapping[int, Sequence[TextSource]] = NO_TEXTS,
     ) -> None:
         opened = scalars.get()
@@ -88,14 +87,11 @@ class SealedSegment:
         self.plans: dict[object, Any] | None = None
         self._scalars = scalars
         self._vectors = vectors
-        self._remote_rows = remote_rows
         self._texts = texts
-        self.key_index = opened.key_index(schema.primary.field_id, may_view=not scalars.may_leave)
-        self.key_column = self.key_index.column
-        self._cached = {schema.primary.field_id: self.key_column}
-        """Columns that do not depend on an evictable file: the key, fields added after the segment was written, and the
-        lazy vector columns.
-        """
+        is_evictable = scalars.may_leave and opened.has_key_index
+        self._key_index = None if is_evictable else opened.key_index(self.sorted_field_id)
+        self._cached = {} if is_evictable else {self.sorted_field_id: self.key_column}
+        """Columns that view no evictable file: the key, and fields added after the segment was written."""
         self._searchable: dict[int, Vectors | ScoredVectors] = {}
         self._stored: dict[int, bool] = {}
         self._dropped: dict[int, FieldSchema] = {}
@@ -119,6 +115,14 @@ class SealedSegment:
     @property
     def row_count(self) -> int:
         return self.entry.row_count
+
+    @property
+    def key_index(self) -> KeyIndex:
+        return self._key_index or self._scalars.get().key_index(self.sorted_field_id)
+
+    @property
+    def key_column(self) -> Column:
+        return (self._key_index or self.key_index).column
 
     @property
     def keys(self) -> Values:
@@ -176,23 +180,18 @@ class SealedSegment:
         cached = self._cached.get(field_id)
         if cached is not None:
             return cached
-        file = self._vectors.get(field_id)
-        if file is None and self._is_stored(field_id):
+        if (file := self._vectors.get(field_id)) is not None:
+            return file.get().column
+        if field_id == self.sorted_field_id:
+            return self.key_column
+        if self._is_stored(field_id):
             scalars, texts = self._scalars.get(), self._texts.get(field_id)
             if texts is not None:
-                return TextLocatorColumn(texts, scalars.column(field_id))
+                return TextLocatorColumn(texts, scalars.lazy_column(field_id, 8 * self.row_count))
             if len(self.block_bounds) <= 2 and field_id not in scalars.included:
                 return scalars.column(field_id)
             return scalars.lazy_column(field_id, self._sizes.get(field_id) or self._column_bytes(field_id))
-        field = self._field(field_id)
-        if file is None:
-            column = backfill_column(self.schema, field, self.row_count, self.column)
-        else:
-            column = (
-                LazyVectorColumn(file, field, self.row_count, self._remote_rows)
-                if file.may_leave
-                else file.get().column
-            )
+        column = backfill_column(self.schema, self._field(field_id), self.row_count, self.column)
         return self._cached.setdefault(field_id, column)
 
     def chunks(self, field_id: int) -> Sequence[ColumnChunk]:
@@ -231,7 +230,9 @@ class SealedSegment:
     def unverified_column(self, field_id: int) -> MappedColumn | None:
         """Return the field's column if it is mapped and may have blocks that are not verified."""
         file = self._vectors.get(field_id)
-        column = self._cached.get(field_id) if file is None or file.value is None else file.value.column
+        column = None if file is None or file.value is None else file.value.column
+        if field_id == self.sorted_field_id:
+            column = self.key_column
         return column if isinstance(column, MappedColumn) and not column.is_verified else None
 
     def block_ranges(self, field_id: int) -> Sequence[ValueRange | None]:
@@ -243,7 +244,7 @@ class SealedSegment:
     def _is_encoded(self, field_id: int) -> bool:
         """Return whether the field's values must be decoded from the scalar file."""
         is_elsewhere = field_id in self._cached or field_id in self._vectors or field_id in self._texts
-        return not is_elsewhere and self._is_stored(field_id)
+        return not is_elsewhere and field_id != self.sorted_field_id and self._is_stored(field_id)
 
     def _column_bytes(self, field_id: int) -> int:
         """Return the decoded size of a column of the scalar file."""
@@ -274,16 +275,10 @@ class SealedSegment:
     def vectors(self, field_id: int) -> Vectors | ScoredVectors:
         known = self._searchable.get(field_id)
         if known is None:
-            column, field = self.column(field_id), self._field(field_id)
-            if isinstance(column, LazyVectorColumn) and not column.is_dense:
-                return column.file.get().searchable(field)
-            if isinstance(column, LazyVectorColumn):
-                known = LazyVectors(column)
-            elif isinstance(column, MappedColumn) and field.data_type in DENSE_TYPES and not column.is_verified:
-                known = MappedVectors(column)
-            else:
-                known = searchable(column.values, field)
-            self._searchable[field_id] = known
+            file, field = self._vectors.get(field_id), self._field(field_id)
+            known = searchable(self.column(field_id).values, field) if file is None else file.get().searchable(field)
+            if file is None or not file.may_leave:
+                self._searchable[field_id] = known
         return known
 
     def index(self, field_id: int) -> VectorIndex | None:
@@ -296,7 +291,9 @@ class SealedSegment:
 
     def can_search_without_index(self, field_id: int) -> bool:
         """Return whether the interim index and range reads can serve the field while its index is not resident."""
-        return field_id in self._remote_rows and self.interim.has(field_id)
+        file = self._vectors.get(field_id)
+        is_remote = file is not None and file.may_leave and self._field(field_id).data_type in DENSE_TYPES
+        return is_remote and self.interim.has(field_id)
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
         """Return the cheapest scalar index lookup for the leaf; see `index_lookup.IndexedSource`."""

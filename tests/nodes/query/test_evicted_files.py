@@ -27,6 +27,7 @@ from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.testing.fakes.small_cache import CACHE_BYTES_MAX, CachingRoles
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import ID, Client, refused, row, rows, run
+from tests.support.small_blocks import shrink_blocks
 
 SEGMENTS, ROWS = 12, 20
 
@@ -294,8 +295,9 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
 
 @pytest.mark.extended
 @pytest.mark.parametrize("degree", [8, 94])
-def test_search_works_without_files_that_do_not_fit_cache(degree: int) -> None:
+def test_search_works_without_files_that_do_not_fit_cache(degree: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A graph of the lower degree is smaller than its vectors, and is warmed up together with them."""
+    shrink_blocks(monkeypatch.setattr, 512)
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "128"})
     rng = np.random.default_rng(3)
     vectors = (rng.normal(size=(4 * 1100, 12)) @ rng.normal(size=(12, 128))).astype(np.float32)
@@ -322,7 +324,8 @@ def test_search_works_without_files_that_do_not_fit_cache(degree: int) -> None:
                 assert [one["id"] for one in found] == np.argsort(squares, kind="stable")[:5].tolist()
                 assert found[0]["vector"] == vectors[number].tolist()
             await world.sleep(2)
-        assert node._loaded.file_cache.chunk_cache.nbytes, "rows were read alone"
-        assert any(segment.indexes[field_id].value is not None for segment in segments)
+        assert any(file.sparse and file.absent_bytes for file in node._loaded.file_cache._near), "rows were read alone"
+        # The larger graph would leave no space for the blocks that the other segments rescore.
+        assert any(segment.indexes[field_id].value is not None for segment in segments) == (degree == 8)
 
     run(scenario, Options(compacts=False), parts=RoomyRoles)

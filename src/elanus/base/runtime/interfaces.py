@@ -159,6 +159,28 @@ class ReadFile(Protocol):
         ...
 
 
+class SparseFile(Protocol):
+    """A mapped file whose unwritten parts take no space. It is closed when the last reference is dropped."""
+
+    @property
+    def data(self) -> memoryview:
+        """The read-only mapping, which shows later writes and outlives this object. Unwritten bytes are undefined."""
+        ...
+
+    def write_at(self, offset: int, data: bytes) -> None:
+        """Write within the file, even if it has been removed. Thread-safe, and never durable."""
+        ...
+
+
+@runtime_checkable
+class SparseFiles(Protocol):
+    """`Files` that may support sparse files."""
+
+    def create_sparse(self, path: str, size_bytes: int) -> SparseFile | None:
+        """Create a new file of this size. Return None, leaving the file, if the file system cannot map it."""
+        ...
+
+
 def is_absolute(path: str) -> bool:
     """Return whether `Files` takes this path: `/data`, `//server/share/data` or `C:/data`."""
     return path.startswith("/") or path[1:3] == ":/"

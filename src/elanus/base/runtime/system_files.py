@@ -30,7 +30,7 @@ from elanus.base.limits import GIB, KIB, MIB
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.contract import UNSUPPORTED
 from elanus.base.process.directory_lock import locks_unsupported_error
-from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES, AppendFile, ReadFile
+from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES, AppendFile, ReadFile, SparseFile
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -193,6 +193,29 @@ class SystemReadFile:
             done += count
 
 
+class SystemSparseFile:
+    """A sparse file. It is written through its descriptor, since a full disk would crash a write to the mapping."""
+
+    __slots__ = ("_descriptor", "_lock", "data")
+
+    def __init__(self, descriptor: int, size_bytes: int) -> None:
+        self._descriptor = descriptor
+        self._lock = threading.Lock()
+        os.ftruncate(descriptor, size_bytes)
+        self.data = SYSTEM.map(descriptor, size_bytes)
+
+    def __del__(self) -> None:
+        os.close(self._descriptor)
+
+    @_translate_errors
+    def write_at(self, offset: int, data: bytes) -> None:
+        view = memoryview(data)
+        with self._lock:
+            os.lseek(self._descriptor, offset, os.SEEK_SET)
+            while view:
+                view = view[os.write(self._descriptor, view) :]
+
+
 class SystemFiles:
     """The file system as it is. Where it cannot remove open files, `system.local_files` makes up for that."""
 
@@ -203,6 +226,16 @@ class SystemFiles:
     def create(self, path: str) -> AppendFile:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
         return SystemAppendFile(SYSTEM.open(path, flags), path)
+
+    @_translate_errors
+    def create_sparse(self, path: str, size_bytes: int) -> SparseFile | None:
+        descriptor = SYSTEM.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        try:
+            return SystemSparseFile(descriptor, size_bytes)
+        except OSError as error:
+            if error.errno not in _NO_MAPPING:
+                raise
+        return None
 
     @_translate_errors
     def read(self, path: str, offset: int = 0, length: int | None = None) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 import numpy as np
 
@@ -10,7 +11,8 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import DeleteFile, DeletionVector, SegmentEntry
 from elanus.nodes.protocols.contracts import ResolveDeletesTask
 from elanus.objects import paths
-from elanus.objects.checksums import map_lazily, read_verified, write_file
+from elanus.objects.block_checksums import BlockVerifier
+from elanus.objects.checksums import read_by_block, read_verified, write_file
 from elanus.objects.store import ObjectStore
 from elanus.segment.deletes import ALL_PARTITIONS, Deletes, RowDeletes, concatenate_deletes, decode_deletes, rows_hit
 from elanus.segment.formats.deletion_vectors import count_retained, encode_deletion_vector, read_deletion_vector
@@ -52,9 +54,9 @@ async def _resolve_segment(
     runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask, entry: SegmentEntry, deletes: Deletes
 ) -> tuple[DeletionVector, ...]:
     """Write the segment's next vector and return all its vectors, or none if it loses no row."""
-    (data, verifier), run = await map_lazily(runtime, objects, entry.scalars), runtime.compute.run_background
-    scalars = await run(ScalarFile, data, entry.scalars.key, verifier)
-    hit = await run(_unmarked_rows_hit, scalars, entry, task.primary_id, deletes)
+    run = runtime.compute.run_background
+    find_rows = partial(run, _unmarked_rows_hit, entry, task.primary_id, deletes)
+    hit = await read_by_block(runtime, objects, entry.scalars, find_rows)
     if not len(hit.rows):
         return ()
     earlier = [await read_deletion_vector(runtime, objects, one, entry.row_count) for one in entry.deletion_vectors]
@@ -74,8 +76,11 @@ async def _resolve_segment(
     return (*entry.deletion_vectors[:retained], vector)
 
 
-def _unmarked_rows_hit(scalars: ScalarFile, entry: SegmentEntry, primary_id: int, deletes: Deletes) -> RowDeletes:
+def _unmarked_rows_hit(
+    entry: SegmentEntry, primary_id: int, deletes: Deletes, data: memoryview, verifier: BlockVerifier | None
+) -> RowDeletes:
     """Return the rows that the deletes hide, except those that the scalar file already marks."""
+    scalars = ScalarFile(data, entry.scalars.key, verifier)
     found = scalars.key_index(primary_id).find(deletes.keys.values)
     hit = rows_hit(deletes, found, entry, scalars.timestamps_at)
     return hit.without([scalars.marked_rows()]) if len(hit.rows) else hit

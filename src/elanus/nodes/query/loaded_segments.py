@@ -60,7 +60,7 @@ class LoadedSegments:
 
     def adopt_files(self, segment: SealedSegment, entry: SegmentEntry) -> None:
         """Record that the segment now uses the indexes, vectors and texts of `entry`."""
-        self._forget_plans(segment)
+        self.forget_plans(segment)
         if self.segments.get(entry.segment_id) is segment:
             self._count_vectors(_vector_bytes(entry) - _vector_bytes(segment.entry))
         segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
@@ -74,7 +74,7 @@ class LoadedSegments:
             self._execution.masks.forget_segment(segment_id)
             if segment is not None:
                 self._count_vectors(-_vector_bytes(segment.entry))
-                self._forget_plans(segment)
+                self.forget_plans(segment)
                 segment.plans = None
                 self._decoded.forget(segment)
             if files is not None:
@@ -103,7 +103,7 @@ class LoadedSegments:
             self.files[read.segment_ids[0]].was_read = True
         return segments
 
-    def _forget_plans(self, segment: SealedSegment) -> None:
+    def forget_plans(self, segment: SealedSegment) -> None:
         """Drop the cached plans that may reference the segment's indexes."""
         self._execution.masks.forget_plans()
         if segment.plans:
@@ -118,7 +118,7 @@ class LoadedSegments:
         if is_resident or not self.file_cache.is_limited:
             segment.plans = {} if segment.plans is None else segment.plans
         elif segment.plans is not None:
-            self._forget_plans(segment)
+            self.forget_plans(segment)
             segment.plans = None
 
     def _stop_caching_plans(self) -> None:
@@ -134,7 +134,7 @@ class LoadedSegments:
         if exceeds != self._execution.vectors_exceed_memory:
             self._execution.vectors_exceed_memory = exceeds
             for segment in self.segments.values():
-                self._forget_plans(segment)
+                self.forget_plans(segment)
 
     def has_memory(self, file: FileRef | None) -> bool:
         """Return whether the file fits in the budget for files read into memory."""
@@ -142,11 +142,14 @@ class LoadedSegments:
         return not self._process_bytes_max or needed <= self._process_bytes_max // IN_MEMORY_SHARE
 
     def can_hold_vectors(self, read: SegmentRead) -> bool:
-        """Return whether an exact search can read the raw vectors without displacing what other reads use."""
-        held = (self.files[one] for one in read.segment_ids if one in self.files)
-        missing_bytes = sum(file.size_bytes for files in held for file in files.all if file.value is None)
-        fits_cache = self.file_cache.resident_bytes + missing_bytes <= self.file_cache.bytes_max
-        return fits_cache and not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * self._vector_bytes
+        """Return whether an exact search can read the raw vectors without fetching them or displacing other data."""
+        vector = read.read.vector
+        if vector is not None and self.file_cache.is_limited:
+            for segment_id in self.segments.keys() & read.segment_ids:
+                ref = self.segments[segment_id].entry.vectors.get(vector.field_id)
+                if any(file.absent_bytes for file in self.files[segment_id].all if file.ref == ref):
+                    return False
+        return not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * self._vector_bytes
 
     def note_decoded(self, *segments: SealedSegment) -> None:
         """Account for the segments' decoded columns after a read, unless they were released meanwhile."""

@@ -255,7 +255,7 @@ class QueryNode(LocalSegments):
         is_on_disk = not is_scalar(kind) and is_disk_index(kind)
         in_memory = in_memory and (is_on_disk or self._loaded.has_memory(index.file))
 
-        vectors = segment.unverified_column(index.field_id)
+        vectors = None if self._loaded.file_cache.is_limited else segment.unverified_column(index.field_id)
         vector_file = segment.entry.vectors.get(index.field_id)
 
         async def opened(data: memoryview) -> VectorIndex | ScalarIndex:
@@ -287,14 +287,11 @@ class QueryNode(LocalSegments):
         for file in () if files is None else tuple(files.all):
             try:
                 if file.value is not None:
-                    await verify_file(self._runtime, self._objects, file.ref, bytes_per_s)
+                    await self._loaded.file_cache.scrub(file, bytes_per_s)
             except (CorruptedError, ObjectNotFoundError):
                 if file not in file.files.all:
                     continue  # It was replaced or released meanwhile.
                 self._loaded.unload(segment_id)
-                copy = self._objects.local_path(file.ref.key) if self._loaded.file_cache.is_limited else None
-                if copy is not None:
-                    await self._runtime.compute.run_io(self._runtime.files.remove, copy)
                 raise
 
     async def _fold_deletes(self, segment: SealedSegment, manifest: Manifest) -> None:
@@ -322,7 +319,8 @@ class QueryNode(LocalSegments):
         segment = self._loaded.segments.get(segment_id)
         if segment is None:
             raise SegmentNotFoundError(segment_id)
-        return await self._runtime.compute.run_io(segment.key_index.filter)
+        copy_filter = partial(self._runtime.compute.run_io, lambda: segment.key_index.filter().copy())
+        return await self._loaded.files[segment_id].read(copy_filter)
 
     # --- reading ----------------------------------------------------------------------------------------------------
     def start_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility, budget: LoopBudget) -> StartedRead:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
+from elanus.base.cache_miss import CacheMissError
 from elanus.base.errors import OverloadedError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import LoopBudget, run_or_offload
@@ -27,24 +29,27 @@ from elanus.search.fulltext.bm25_stats import apply_local_idf
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
-from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish
+from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, record_wait
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
-from elanus.segment.cache.file_cache import NOT_RESIDENT
+from elanus.segment.cache.file_cache import CachedSegmentFiles
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 
 READS_AT_ONCE: Final = 4
-"""Segments read concurrently, across all requests, when files may be evicted. A lone request reads one more."""
+"""Segments read concurrently, across all requests, when the cache is too small. A lone request reads one more."""
 THREADED_US_MIN: Final = 150.0
 """A cheaper read takes the event loop no longer than its hand-off to a thread would."""
 WINDOW_S: Final = 0.05
 BUSY_US: Final = 0.4e6 * WINDOW_S
 """The estimated cost of the small reads in one window at which the loop, with its other work, is nearly full."""
 _PLANS: Final = attrgetter("plans")
-_TEXT_FILES: Final = attrgetter("entry.texts")
 
 _Planner: TypeAlias = Callable[[Sequence[SealedSegment], ShardRead], FilteredPlan[Any]]
+
+
+class _NoSpaceError(Exception):
+    """The cache cannot hold what a read has missed while the read views its segments."""
 
 
 class SealedReader:
@@ -107,42 +112,89 @@ class SealedReader:
         read = request.read
         loaded = self._loaded
         if read.vector is not None and read.vector.params.get(BACKGROUND) and not loaded.can_hold_vectors(request):
-            raise OverloadedError("measuring recall would evict data from memory or the cache")
+            raise OverloadedError("measuring recall would evict data from memory, or fetch vectors that are not cached")
         segments = loaded.find_ready(request)
         if loaded.file_cache.is_limited:
             self._on_cache_use()
         plan_of = partial(self._execution.plan, schema=segments[0].schema, filter_=filter_, visibility=visibility)
-        fetch_and_read = partial(self._fetch_and_read, segments, read, plan_of, stage_name)
-        if _may_lack_files(segments):
-            return defer(WaitReason.FILES, fetch_and_read)
-        steps = plan_of(segments, read)
+        resume = partial(self._resume, segments, read, plan_of, stage_name)
+        if None in map(_PLANS, segments):  # The cache has to see each use of their files.
+            return defer(WaitReason.FILES, resume)
+        plan = plan_of(segments, read)
         budget_us = budget.left_us
         try:
-            started = self._execution.start(steps, budget, stage_name)
-        except NOT_RESIDENT:  # a file that is opened on first use
-            return defer(WaitReason.FILES, fetch_and_read)
+            started = self._execution.start(plan, budget, stage_name)
+        except CacheMissError:
+            return defer(WaitReason.FILES, resume)
         self._window_us += budget_us - budget.left_us
         if isinstance(started, PendingRead):
-            if steps.pending_us <= self._execution.inline_us_max:  # An idle loop would have run it.
-                self._window_us += steps.pending_us
-            return PendingRead(started.reason, partial(self._finish, started, segments, fetch_and_read))
+            if plan.pending_us <= self._execution.inline_us_max:  # An idle loop would have run it.
+                self._window_us += plan.pending_us
+            return PendingRead(started.reason, partial(resume, [plan]))
         loaded.note_decoded(*segments)
         return started
 
-    async def _finish(
+    async def _resume(
         self,
-        pending: PendingRead,
         segments: Sequence[SealedSegment],
-        fetch_and_read: Callable[[], Awaitable[StartedRead]],
+        read: ShardRead,
+        plan_of: _Planner,
+        stage_name: str,
+        started: list[FilteredPlan[Any]] | None = None,
     ) -> StartedRead:
+        """Finish a read. Its plan is taken out of `started`, so that no caller holds the plan's views."""
         try:
-            result = await finish(pending)
-        except NOT_RESIDENT:
-            return defer(WaitReason.FILES, fetch_and_read)
-        self._loaded.note_decoded(*segments)
-        return result
+            with suppress(_NoSpaceError):
+                return await self._read_together(segments, partial(plan_of, segments, read), stage_name, started)
+            return await self._read_in_turn(segments, read, plan_of, stage_name)
+        except ObjectNotFoundError as error:
+            # The file is gone from the store: its segment was replaced and released.
+            raise SegmentNotFoundError(_find_owner(segments, error), prefix=error.message) from error
+        finally:
+            self._loaded.note_decoded(*segments)
+            for segment in segments:
+                if segment.plans is None and self._loaded.segments.get(segment.entry.segment_id) is segment:
+                    self._loaded.update_plan_caching(segment)
 
-    async def _fetch_and_read(
+    async def _read_together(
+        self,
+        segments: Sequence[SealedSegment],
+        new_plan: Callable[[], FilteredPlan[Any]],
+        stage_name: str,
+        started: list[FilteredPlan[Any]] | None,
+    ) -> StartedRead:
+        """Run one plan for all segments, whose misses are fetched together."""
+        execution, cache = self._execution, self._loaded.file_cache
+        viewed = list(map(self._files_of, segments)) if cache.is_limited else []
+        fetch = partial(self._fetch, segments)
+        with cache.reading(viewed):
+            while True:
+                try:
+                    if started:
+                        started[0].fetch = fetch
+                        result: StartedRead = await execution.offloader.run(started.pop())
+                        return result
+                    plan = new_plan()
+                    plan.fetch = fetch
+                    return await finish(execution.start(plan, LoopBudget(execution.inline_us_max), stage_name))
+                except CacheMissError as miss:  # of the merge, between its steps
+                    await fetch(miss)
+
+    async def _fetch(self, segments: Sequence[SealedSegment], miss: CacheMissError) -> None:
+        record_wait(WaitReason.FILES)
+        if not await self._loaded.file_cache.try_fetch(list(map(self._files_of, segments)), miss):
+            raise _NoSpaceError
+        if self._loaded.file_cache.is_limited:
+            for segment in segments:  # Their plans were priced with these blocks absent.
+                self._loaded.forget_plans(segment)
+
+    def _files_of(self, segment: SealedSegment) -> CachedSegmentFiles:
+        segment_id = segment.entry.segment_id
+        if self._loaded.segments.get(segment_id) is not segment:
+            raise SegmentNotFoundError(segment_id)
+        return self._loaded.files[segment_id]
+
+    async def _read_in_turn(
         self, segments: Sequence[SealedSegment], read: ShardRead, plan_of: _Planner, stage_name: str
     ) -> StartedRead:
         """Read the segments one by one, so that the files of few are pinned at once."""
@@ -158,26 +210,20 @@ class SealedReader:
         return await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
 
     async def _read_segment(self, read: ShardRead, plan_of: _Planner, segment: SealedSegment) -> ReadResult:
-        segment_id = segment.entry.segment_id
-        files = self._loaded.files.get(segment_id)
-        if files is None:
-            raise SegmentNotFoundError(segment_id)
-
         async def attempt() -> ReadResult:
             budget = LoopBudget(self._execution.inline_us_max)
             return await finish(self._execution.start(plan_of([segment], read), budget, "steps"))
 
         try:
-            return await files.read(attempt)
-        except ObjectNotFoundError as error:
-            # The file is gone from the store: the segment was replaced and released.
-            raise SegmentNotFoundError(segment_id, prefix=error.message) from error
+            return await self._files_of(segment).read(attempt)
         finally:
             self._loaded.note_decoded(segment)
-            if self._loaded.segments.get(segment_id) is segment:
-                self._loaded.update_plan_caching(segment)
 
 
-def _may_lack_files(segments: Sequence[SealedSegment]) -> bool:
-    """Return whether a segment is expected to fetch a file before it can be read."""
-    return None in map(_PLANS, segments) or any(map(_TEXT_FILES, segments))
+def _find_owner(segments: Sequence[SealedSegment], error: ObjectNotFoundError) -> int:
+    """Return the id of the segment whose file the error names, or else of the first."""
+    for segment in segments:
+        entry = segment.entry
+        if any(file.key in error.message for file in (*entry.data_files, *(index.file for index in entry.indexes))):
+            return entry.segment_id
+    return segments[0].entry.segment_id

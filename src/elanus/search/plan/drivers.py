@@ -6,18 +6,22 @@ and a call that may run on any thread. The driver sends back the call's result.
 
 `ReadPlan.run_inline` makes the calls itself while the request's budget covers them. If it does not, `Offloader.run`
 continues from the step at which it stopped, so no work is repeated.
+
+A call that raises `CacheMissError` is set aside while the other segments go on. The `Offloader` then fetches all that
+was missed at once, and repeats those calls. After a miss between two yields, the segment's steps start again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
+from elanus.base.cache_miss import CacheMissError
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import Span, stage
@@ -37,6 +41,8 @@ LONG_STEP_US: Final = 50_000.0
 """Longer steps leave the serving pool's spare thread to shorter ones, which would otherwise queue behind them."""
 BATCH_SEGMENTS_MAX: Final = 32
 """Segments in one hand-off to a thread. Their masks exist at the same time, and are built without yielding the loop."""
+MISSED_SEGMENTS_MAX: Final = 256
+"""Segments that wait for one fetch, each holding its mask."""
 
 
 class ReadPlan(msgspec.Struct, Generic[T], eq=False):
@@ -55,6 +61,13 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     _pending: tuple[Steps[None], Step] | None = None
     """The step at which `run_inline` stopped."""
     _profile: tuple[Span, Context] | None = None
+    fetch: Callable[[CacheMissError], Awaitable[None]] | None = None
+    """Fetches what steps have missed. Without it, a miss ends the plan."""
+    miss: CacheMissError | None = None
+    """What the steps in `_missed` wait for. After the fetch they are `_repeated`."""
+    _missed: tuple[tuple[Steps[None], Step], ...] = ()
+    _repeated: tuple[tuple[Steps[None], Step], ...] = ()
+    _segment_of: dict[Steps[None], int] = {}
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         """Return the steps that read `readers[position]` into `parts`. Segments start in order, but finish in any.
@@ -76,8 +89,11 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         """Run steps while the budget covers them. Return the result, or None if an `Offloader` must do the rest."""
         count = len(self.readers)
         while self._started <= count:
-            if (steps := self._start_next(budget)) is not None and (step := _resume(steps, None, budget)) is not None:
+            steps = self._start_next(budget)
+            if steps is not None and (step := self.resume(steps, None, budget)) is not None:
                 self._pending = steps, step
+                return None
+            if self.miss is not None:
                 return None
         if self.on_done is not None:
             self.on_done()
@@ -99,15 +115,76 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     @property
     def unfinished_count(self) -> int:
         """The segments that `run_inline` has not read to the end."""
-        return len(self.readers) - self._started + (self._pending is not None)
+        return max(0, len(self.readers) - self._started + (self._pending is not None)) + len(self._repeated)
 
     def _start_next(self, budget: LoopBudget) -> Steps[None] | None:
         """Return the steps of the next segment or, after the last one, those of the merge."""
         position = self._started
         self._started = position + 1
+        try:
+            steps = self._steps_of(position, budget)
+        except CacheMissError as miss:
+            self._restart(position, miss)
+            return None
+        if steps is not None:
+            self._segment_of[steps] = position
+        return steps
+
+    def _steps_of(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         if self._profile is not None:
             return _in_context(self._profile[1].copy(), self._record_steps(position))
         return self.read_segment(position, budget) if position < len(self.readers) else self.merge()
+
+    def resume(self, steps: Steps[None], result: Any, budget: LoopBudget) -> Step | None:
+        """Send a step's result, and run further steps inline. Return the first that the budget does not cover."""
+        while True:
+            try:
+                step = steps.send(result)
+            except StopIteration:
+                return None
+            except CacheMissError as miss:
+                self._restart(self._segment_of[steps], miss)
+                return None
+            if step[0] > budget.left_us:
+                return step
+            budget.left_us -= step[0]
+            try:
+                result = step[1]()
+            except CacheMissError as miss:
+                self.set_aside(steps, step, miss)
+                return None
+
+    def set_aside(self, steps: Steps[None], step: Step, miss: CacheMissError) -> None:
+        """Keep a step that missed until `fetch_missed`."""
+        self._missed += ((steps, step),)
+        self.miss = self.miss or CacheMissError(miss.message)
+        self.miss.add(miss)
+
+    def _restart(self, position: int, miss: CacheMissError) -> None:
+        """Read a segment again after the fetch. The merge consumes `parts`, so its miss ends the plan."""
+        if position == len(self.readers):
+            raise CacheMissError(miss.message, miss.blocks)
+        steps = self._steps_after_pause(position)
+        self._segment_of[steps] = position
+        self.set_aside(steps, next(steps), miss)
+
+    def _steps_after_pause(self, position: int) -> Steps[None]:
+        yield 0.0, lambda: None
+        yield from self._steps_of(position, LoopBudget(-1.0)) or ()
+
+    async def fetch_missed(self) -> None:
+        """Fetch what the steps have missed, so that `take_segment` returns them again."""
+        miss, self.miss = self.miss, None
+        assert miss is not None
+        if self.fetch is None:
+            raise CacheMissError(miss.message, miss.blocks)
+        await self.fetch(miss)
+        self._repeated, self._missed = self._repeated + self._missed, ()
+
+    def abandon(self) -> None:
+        """Drop the unfinished steps, whose cycle with the plan would keep files mapped."""
+        self._missed = self._repeated = ()
+        self._segment_of = {}
 
     def _record_steps(self, position: int) -> Steps[None]:
         if position == len(self.readers):
@@ -121,8 +198,12 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         """Return the next step of a segment that no driver has taken, or None if none is left."""
         if self._pending is not None and self._started <= len(self.readers):
             return self.take_pending()
-        while self._started < len(self.readers):
-            if (steps := self._start_next(LoopBudget(-1.0))) is not None and (step := next(steps, None)) is not None:
+        if self._repeated:
+            first, self._repeated = self._repeated[0], self._repeated[1:]
+            return first
+        while self._started < len(self.readers) and len(self._missed) < MISSED_SEGMENTS_MAX:
+            steps = self._start_next(LoopBudget(-1.0))
+            if steps is not None and (step := self.resume(steps, None, LoopBudget(-1.0))) is not None:
                 return steps, step
         return None
 
@@ -142,21 +223,30 @@ class Offloader:
 
     async def run(self, plan: ReadPlan[T]) -> T:
         """Run the steps that are left, and return the result."""
-        # Each turn takes at least one segment, and turns after the last segment do nothing.
-        await self._lanes.each(range(plan.unfinished_count), lambda _: self._run_batch(plan, _take_batch(plan)))
-        while True:  # What is left is the merge.
-            if (pending := plan.take_pending()) is not None:
-                await self._run_batch(plan, [pending])
-            if (result := plan.run_inline(LoopBudget(), "threads")) is not None:
-                return result
+        try:
+            while True:
+                # Each turn takes at least one segment, and turns after the last segment do nothing.
+                await self._lanes.each(range(plan.unfinished_count), lambda _: self._run_batch(plan, _take_batch(plan)))
+                if (merging := plan.take_pending()) is not None:
+                    await self._run_batch(plan, [merging])
+                if plan.miss is not None:
+                    await plan.fetch_missed()
+                elif (result := plan.run_inline(LoopBudget(), "threads")) is not None:
+                    return result
+        finally:
+            plan.abandon()
 
     async def _run_batch(self, plan: ReadPlan[Any], batch: list[tuple[Steps[None], Step]]) -> None:
         """Run these steps in one hand-off to a thread, and then those that follow them."""
         while batch:
             results = await self._call([step for _, step in batch], plan.is_background)
             budget = LoopBudget()
-            resumed = [(steps, _resume(steps, one, budget)) for (steps, _), one in zip(batch, results, strict=True)]
-            batch = [(steps, step) for steps, step in resumed if step is not None]
+            called, batch = batch, []
+            for (steps, step), result in zip(called, results, strict=True):
+                if isinstance(result, CacheMissError):
+                    plan.set_aside(steps, step, result)
+                elif (following := plan.resume(steps, result, budget)) is not None:
+                    batch.append((steps, following))
 
     async def _call(self, steps: list[Step], is_background: bool) -> list[Any]:
         """Return the result of each step's call. A list of calls gets a thread for each, and the others share one."""
@@ -167,7 +257,12 @@ class Offloader:
         run = self._run_long if is_long else self._compute.run
         single = [call for call in calls if not isinstance(call, list)]
         results = iter(await run(_call_all, single) if single else ())
-        return [await asyncio.gather(*map(run, call)) if isinstance(call, list) else next(results) for call in calls]
+        return [
+            _join(await asyncio.gather(*map(partial(run, _try_call), call)))
+            if isinstance(call, list)
+            else next(results)
+            for call in calls
+        ]
 
     async def _run_long(self, function: Callable[..., T], *arguments: Any) -> T:
         async with self._long_steps:
@@ -184,20 +279,24 @@ def _take_batch(plan: ReadPlan[Any]) -> list[tuple[Steps[None], Step]]:
     return batch
 
 
-def _resume(steps: Steps[None], result: Any, budget: LoopBudget) -> Step | None:
-    """Send a step's result, and run further steps inline. Return the first that the budget does not cover, if any."""
-    try:
-        step = steps.send(result)
-        while step[0] <= budget.left_us:
-            budget.left_us -= step[0]
-            step = steps.send(step[1]())
-    except StopIteration:
-        return None
-    return step
-
-
 def _call_all(calls: Sequence[Any]) -> list[Any]:
-    return [_call_all(call) if isinstance(call, list) else call() for call in calls]
+    return [_join(_call_all(call)) if isinstance(call, list) else _try_call(call) for call in calls]
+
+
+def _try_call(call: Callable[[], Any]) -> Any:
+    """Return the call's result, or its miss."""
+    try:
+        return call()
+    except CacheMissError as miss:
+        return miss.with_traceback(None)
+
+
+def _join(results: list[Any]) -> list[Any] | CacheMissError:
+    """Return the results of a step's calls, or one miss for all that missed."""
+    misses = [result for result in results if isinstance(result, CacheMissError)]
+    for miss in misses[1:]:
+        misses[0].add(miss)
+    return misses[0] if misses else results
 
 
 def _call_on_one_core(calls: Sequence[Any]) -> list[Any]:

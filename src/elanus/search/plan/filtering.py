@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
+from elanus.base.cache_miss import CacheMissError, map_gathering_misses
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter
 from elanus.index.contract import RowMask
@@ -107,4 +108,23 @@ def take_keys(reader: SegmentReader, rows: Rows) -> Column:
 
 def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> dict[int, Column]:
     """Return these fields of these rows."""
-    return {field_id: reader.column(field_id).take(rows) for field_id in field_ids}
+    try:
+        return {field_id: reader.column(field_id).take(rows) for field_id in field_ids}
+    except CacheMissError:
+        name_missing_rows(reader, field_ids, rows)
+        raise
+
+
+def name_missing_rows(
+    reader: SegmentReader, field_ids: Sequence[int], rows: Rows, *, with_timestamps: bool = False
+) -> None:
+    """After a miss, raise one CacheMissError for all that is absent of these rows' fields and keys."""
+
+    def take_field(field_id: int) -> Column:
+        return reader.column(field_id).take(rows)
+
+    takes: list[Callable[[], object]] = [partial(take_field, field_id) for field_id in field_ids]
+    takes.append(partial(take_keys, reader, rows))
+    if with_timestamps:
+        takes.append(partial(reader.timestamps_at, rows))
+    map_gathering_misses(lambda take: take(), takes)

@@ -7,6 +7,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.runtime.offload import BYTE_US
 from elanus.base.telemetry.profile import stage
 from elanus.model.columns import Column, Rows, concatenate
@@ -45,8 +46,10 @@ def fetch_located(readers: Sequence[SegmentReader], read: ShardRead, fields: dic
 
     def take() -> dict[int, Column]:
         if len(order) > SMALL_ROWS:
-            check_response_size(read, sum(taken_bytes(reader, read.output_field_ids, one) for reader, one in sources))
-        parts, inverse = [take_fields(reader, field_ids, one) for reader, one in sources], np.argsort(order)
+            sizes = map_gathering_misses(lambda pair: taken_bytes(pair[0], read.output_field_ids, pair[1]), sources)
+            check_response_size(read, sum(sizes))
+        parts = map_gathering_misses(lambda pair: take_fields(pair[0], field_ids, pair[1]), sources)
+        inverse = np.argsort(order)
         return {field_id: concatenate([part[field_id] for part in parts]).take(inverse) for field_id in field_ids}
 
     cost_us = sum(

@@ -11,6 +11,7 @@ from typing import Final
 import numpy as np
 from msgspec.structs import replace
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.index.contract import BestRows
@@ -73,10 +74,12 @@ class ManySegmentsPlan(SegmentSearchPlan, kw_only=True):
 
     def _merge_first(self, positions: list[int], counts: list[int]) -> Hits:
         """Merge the best `counts` candidates of these segments."""
-        parts = []
-        for position, count in zip(positions, counts, strict=True):
-            if count:
-                target, nearest = self._candidates[position]
-                best = BestRows(nearest.scores[:, :count], nearest.rows[:, :count])
-                parts.append(self._fetch_hits(self.readers[position], target, best))
-        return self.combine(parts)
+        best_counts = {position: count for position, count in zip(positions, counts, strict=True) if count}
+
+        def fetch_best(position: int) -> Hits:
+            target, nearest = self._candidates[position]
+            count = best_counts[position]
+            best = BestRows(nearest.scores[:, :count], nearest.rows[:, :count])
+            return self._fetch_hits(self.readers[position], target, best)
+
+        return self.combine(map_gathering_misses(fetch_best, best_counts))

@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 
+from elanus.base.cache_miss import CacheMissError
 from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, element_positions, evaluate
@@ -22,7 +23,15 @@ from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import key_ranks, merging_us, newest_rows
 from elanus.search.plan.drivers import Steps
-from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
+from elanus.search.plan.filtering import (
+    SEGMENT_US,
+    FilteredPlan,
+    name_missing_rows,
+    row_bytes,
+    take_fields,
+    take_keys,
+    without_nulls,
+)
 from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
 from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.growing import GrowingReader
@@ -195,13 +204,18 @@ def rows_result(
     reader: SegmentReader, rows: Rows, field_ids: Sequence[int], filter_: Filter, timestamp: int
 ) -> QueryResult:
     """Return the keys, timestamps and these fields of these rows."""
+    try:
+        timestamps = reader.timestamps_at(rows)
+    except CacheMissError:
+        name_missing_rows(reader, field_ids, rows, with_timestamps=True)
+        raise
     fields = take_fields(reader, field_ids, rows)
     if filter_.elements is not None:
         fields[ELEMENT_POSITIONS_ID] = Column(element_positions(filter_.elements, reader, rows))
     return QueryResult(
         row_count=len(rows),
         keys=take_keys(reader, rows),
-        timestamps=reader.timestamps_at(rows),
+        timestamps=timestamps,
         fields=fields,
         read_timestamp=timestamp,
     )

@@ -57,7 +57,12 @@ class EvictionCandidate(Protocol):
 T = TypeVar("T", bound=EvictionCandidate)
 
 
-def choose_victim(tenants: Sequence[T], may_leave: Callable[[T], bool], now_s: float) -> T | None:
+def choose_victim(
+    tenants: Sequence[T],
+    may_leave: Callable[[T], bool],
+    now_s: float,
+    size_of: Callable[[T], int] = lambda file: file.size_bytes,
+) -> T | None:
     """Return the file to evict, or None if no file is evictable. `tenants` must be in insertion order."""
     free = [one for one in tenants if may_leave(one)]
     if not free:
@@ -67,7 +72,7 @@ def choose_victim(tenants: Sequence[T], may_leave: Callable[[T], bool], now_s: f
         return forgotten
     held: Counter[int] = Counter()
     for one in tenants:
-        held[one.collection_id] += one.size_bytes
+        held[one.collection_id] += size_of(one)
     most = max((held[one.collection_id], one.collection_id) for one in free)[1]
     own = [one for one in free if one.collection_id == most]
     coldest, last = min(own, key=lambda one: one.usage.count(now_s)), own[-1]

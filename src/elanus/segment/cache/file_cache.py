@@ -1,62 +1,67 @@
-"""Cache of memory-mapped segment files. On a miss, the file is fetched from the object store and the read is retried.
+"""Cache of memory-mapped segment files. On a miss, the file or block is fetched and the work that missed is repeated.
 
-Search code assumes that every file is resident. If one is not, `CachedFile.get` raises `FileNotResidentError`.
-`CachedSegmentFiles.read`, which wraps every read of a segment, then fetches the file and reruns the read. This is safe
-because the files are immutable, and costs nothing when all files are resident.
+Search code assumes that everything is resident. A file that is not open, or an absent block of a sparse one, raises
+`CacheMissError`. Repeating the work is safe because the files are immutable. A file is sparse only if it was added with
+an opener that verifies what it reads; any other is fetched whole.
 
 With a local object store nothing is evicted, files close with their segment, and large ones are verified by block. With
-a size-limited disk cache (`store.PinningStore`), whole files are verified as they arrive, and evicted as `eviction`
-chooses. The rules:
+a size-limited disk cache (`store.PinningStore`), a file is charged for its present blocks, and evicted whole as
+`eviction` chooses. `FileCache.try_fetch` serves the misses of a read that goes on viewing its segments, and never waits
+for space. `CachedSegmentFiles.read` does wait, and starts its work again. The rules:
 
 1. An evicted file is a miss for new reads at once. Its copy is removed and its space freed only when all reads that
    were in flight at that time, and may still view it, have ended.
-2. A read that waits for space or for a download holds no view of its segment. So every read in flight finishes.
-3. All files that a read has missed so far are fetched together and pinned until the attempt ends. Each retry adds a
-   file, so the retries end however many other reads compete for space.
+2. A read that waits for space holds no view of any segment. So every read in flight finishes.
+3. All that such a read has missed so far is fetched together and pinned until the attempt ends. Each retry adds a
+   file or a block, so the retries end however many other reads compete for space.
 4. Requests for space are served one at a time, in FIFO order.
-5. The files that one read needs may exceed the limit. They are fetched once no other file is resident.
+5. What one read needs of one segment may exceed the limit. It is fetched once no other file is resident.
 """
 
 from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, Final, Generic, TypeVar
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from elanus.base.errors import Action, ElanusError, OutcomeUnknownError
+from elanus.base.cache_miss import CacheMissError
+from elanus.base.errors import CorruptedError, DiskFullError, OutcomeUnknownError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import create_detached_future, run_concurrently, settle
 from elanus.model.segment import FileRef
-from elanus.objects.block_checksums import BlockVerifier
-from elanus.objects.checksums import map_lazily, map_verified
+from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier
+from elanus.objects.checksums import WHOLE_BYTES_MAX, map_lazily, map_verified, verify_file
+from elanus.objects.sparse_copy import SparseCopy, is_block_cache, tail_start
 from elanus.objects.store import ObjectStore, PinningStore
 from elanus.segment.cache.eviction import Usage, choose_victim
-from elanus.segment.cache.remote_rows import RemoteRows, RowsNotResidentError, VectorChunk, VectorChunkCache
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 PREFETCH_USES_MIN: Final = 2.0
 """An optional file is fetched once its decayed use count reaches this value."""
+OVERDRAFT_SHARE: Final = 1 / 16
+"""Reads in flight may exceed the capacity by this share of it, which the disk cache leaves unpinned."""
+FILES_AT_ONCE: Final = 64
+"""Files that one read fetches concurrently."""
+_CHARGED_BYTES: Final = attrgetter("charged_bytes")
 
 Opener = Callable[[memoryview], Awaitable[T]]
 LazyOpener = Callable[[memoryview, BlockVerifier], Awaitable[T]]
+_Demand: TypeAlias = "Mapping[CachedFile[Any], set[int] | None]"
+"""Files to open, each with the blocks to fetch, or None for all."""
 
 
-class FileNotResidentError(ElanusError):
+class FileNotResidentError(CacheMissError):
     """Cache miss: the requested file is not resident. `CachedSegmentFiles.read` handles it."""
 
-    code = 2
-    action = Action.RETRY
-
     def __init__(self, file: CachedFile[Any]) -> None:
-        super().__init__(f"{file.ref.key} is away")
+        super().__init__(f"{file.ref.key} is away", {file: set()})
         self.file = file
-
-
-NOT_RESIDENT: Final = (FileNotResidentError, RowsNotResidentError)
-"""What a read outside `CachedSegmentFiles.read` must expect."""
 
 
 class _ReadAttempt:
@@ -74,6 +79,7 @@ class CachedFile(Generic[T]):
     __slots__ = (
         *("coming", "files", "holder_count", "is_lent", "is_used", "miss_count"),
         *("open", "open_lazily", "ref", "stays", "usage", "value"),
+        *("charged_bytes", "fetch_count", "may_be_sparse", "opening_blocks", "sparse"),
     )
 
     def __init__(self, files: CachedSegmentFiles, ref: FileRef, open: Opener[T], *, stays: bool) -> None:
@@ -91,6 +97,13 @@ class CachedFile(Generic[T]):
         self.holder_count = 0
         self.coming: asyncio.Future[None] | None = None
         self.value: T | None = None
+        self.sparse: SparseCopy | None = None
+        self.may_be_sparse = ref.size_bytes > WHOLE_BYTES_MAX
+        self.opening_blocks: set[int] = set()
+        """The blocks that `open_lazily` is known to read."""
+        self.charged_bytes = 0
+        """The cache space that the file occupies, or has reserved while `fetch_count` is above 0."""
+        self.fetch_count = 0
 
     def request(self) -> None:
         """Count a use by a reader that can proceed without the file if it is not resident."""
@@ -115,8 +128,16 @@ class CachedFile(Generic[T]):
 
     @property
     def size_bytes(self) -> int:
-        """Cache space that the file occupies while it is resident."""
+        """Cache space that the file occupies once it is complete."""
         return self.ref.size_bytes
+
+    @property
+    def absent_bytes(self) -> int:
+        """How much of the file a read may have to wait for."""
+        sparse = self.sparse
+        if self.value is None:
+            return self.size_bytes
+        return 0 if sparse is None else self.size_bytes - sparse.present_bytes
 
 
 class CachedSegmentFiles:
@@ -138,8 +159,8 @@ class CachedSegmentFiles:
     ) -> CachedFile[T]:
         """Register a file, to be fetched on first use. `open` turns its bytes into the value that readers get.
 
-        Pass `stays` if that value does not view the bytes; it is then retained until the file is dropped. A local
-        file with block checksums goes to `open_lazily` instead, unverified.
+        Pass `stays` if that value does not view the bytes; it is then retained until the file is dropped. A large
+        file with block checksums may go to `open_lazily` instead, unverified or sparse; that is repeated if it misses.
         """
         file = CachedFile(self, ref, open, stays=stays)
         file.open_lazily = open_lazily
@@ -162,32 +183,54 @@ class CachedSegmentFiles:
                 self.file_cache.evict(file)
 
     async def read(self, work: Callable[[], Awaitable[R]]) -> R:
-        """Return the result of `work`, rerunning it after each miss of a file or of remote rows.
+        """Return the result of `work`, rerunning it after each miss of a file or of blocks.
 
         `work` may read any file of the segment, but must not await another `read`. Raises CorruptedError,
         ObjectNotFoundError or StorageError if a fetch fails.
         """
-        missed: tuple[CachedFile[Any], ...] = ()
-        chunks: list[Sequence[VectorChunk]] = []
+        cache = self.file_cache
+        missed: dict[CachedFile[Any], set[int]] = {}
+        retained = []
         while True:
-            going = await self.file_cache.bring(self, missed) if missed else self.file_cache.begin(self)
-            remote: tuple[RemoteRows, Sequence[int]] | None = None
+            attempt = await cache.bring(self, list(missed), blocks=missed) if missed else cache.begin(self)
             try:
                 return await work()
-            except RowsNotResidentError as away:
-                remote = away.rows, away.numbers
-                traceback.clear_frames(away.__traceback__)
-            except FileNotResidentError as away:
-                missed = (*(file for file in missed if file is not away.file), away.file)
-                traceback.clear_frames(away.__traceback__)  # the frames may view evicted files
+            except CacheMissError as miss:
+                own, foreign = _split_miss(miss, [self])
+                traceback.clear_frames(miss.__traceback__)  # the frames may view evicted files
             finally:
-                self.file_cache.end(self, going)
-            if remote is not None:
-                chunks.append(await remote[0].fetch(remote[1]))
+                cache.end(self, attempt)
+            for file, blocks in own.items():
+                missed.setdefault(file, set()).update(blocks)
+            retained += [await source.fetch(sorted(blocks)) for source, blocks in foreign.items()]
 
     async def warm(self, files: Sequence[CachedFile[Any]]) -> None:
-        """Prefetch the files that fit without evicting others. Raises the same errors as `read`."""
+        """Open and fill the files that fit without evicting others. Raises the same errors as `read`."""
         self.file_cache.end(self, await self.file_cache.bring(self, files, only_if_free=True))
+
+    async def open_sparse(self, files: Sequence[CachedFile[Any]]) -> None:
+        """Like `warm`, but fetch only what opening needs, and skip the files that would come whole."""
+        cache = self.file_cache
+        if blocks := {file: set[int]() for file in files if cache.opens_sparse(file)}:
+            cache.end(self, await cache.bring(self, list(blocks), only_if_free=True, blocks=blocks))
+
+
+def _split_miss(
+    miss: CacheMissError, segments: Sequence[CachedSegmentFiles]
+) -> tuple[dict[CachedFile[Any], set[int]], dict[Any, set[int]]]:
+    """Return the missed blocks by cached file, and those of other sources, such as a copy that has been evicted."""
+    owners = {file.sparse: file for files in segments for file in (*files.dropped, *files.all)}
+    own: dict[CachedFile[Any], set[int]] = {}
+    foreign = {}
+    for source, blocks in miss.blocks.items():
+        if isinstance(source, CachedFile):
+            source.miss_count += 1
+            own.setdefault(source, set())
+        elif source in owners:
+            own[owners[source]] = blocks
+        else:
+            foreign[source] = blocks
+    return own, foreign
 
 
 class FileCache:
@@ -199,7 +242,7 @@ class FileCache:
     def __init__(self, runtime: Runtime, objects: ObjectStore, on_full: Callable[[], None] = lambda: None) -> None:
         self._on_full = on_full
         self.resident_bytes = 0
-        """Total size of the files that occupy cache space."""
+        """The cache space that files occupy or have reserved."""
         self.copied_bytes = 0
         """Total size of the files that are copied into process memory instead of being mapped."""
         self._runtime = runtime
@@ -207,7 +250,7 @@ class FileCache:
         self._lender = objects if isinstance(objects, PinningStore) else None
         self._near: dict[CachedFile[Any], None] = {}
         """Files that occupy cache space (resident, being fetched or being evicted), in insertion order."""
-        self.chunk_cache = VectorChunkCache(budget=runtime.memory)
+        self._block_cache = objects if is_block_cache(objects) else None
         self._admission_lock = asyncio.Lock()
         self._changed = asyncio.Event()
 
@@ -247,82 +290,116 @@ class FileCache:
                 if file.is_used:
                     file.is_used = False
                     file.usage.note(now_s)
+                    self._settle_charge(file)  # Another role of this process may have filled it.
             self._changed.set()
 
+    @contextmanager
+    def reading(self, segments: Sequence[CachedSegmentFiles]) -> Iterator[None]:
+        """Register a read of these segments, which may call `try_fetch`. Its overdraft is repaid when it ends."""
+        attempts = [self.begin(files) for files in segments]
+        before_bytes = self.resident_bytes
+        try:
+            yield
+        finally:
+            for files, attempt in zip(segments, attempts, strict=True):
+                self.end(files, attempt)
+            if before_bytes <= self.bytes_max < self.resident_bytes:
+                self._evict_bytes(0, {})
+
+    async def scrub(self, file: CachedFile[Any], bytes_per_s: int) -> None:
+        """Verify what this machine has of an open file. Raises CorruptedError, and then removes a cached copy."""
+        try:
+            if file.sparse is not None and self._objects.local_path(file.ref.key) is None:
+                await file.sparse.scrub(bytes_per_s)
+            else:
+                await verify_file(self._runtime, self._objects, file.ref, bytes_per_s)
+        except CorruptedError:
+            if self._block_cache is not None:
+                await self._block_cache.discard(file.ref.key)
+            raise
+
     # --- fetching ---------------------------------------------------------------------------------------------------
+    async def try_fetch(self, segments: Sequence[CachedSegmentFiles], miss: CacheMissError) -> bool:
+        """Fetch what a read inside `reading` has missed. Return False instead of waiting for space."""
+        demand, foreign = _split_miss(miss, segments)
+        if foreign or self._admission_lock.locked() or any(map(self._is_leaving, demand)):
+            return False
+        needed_bytes = self._total_growth(demand)
+        if needed_bytes <= self.bytes_max:
+            self._evict_bytes(needed_bytes, demand, spared=segments)
+        if not self._can_overdraw(needed_bytes):
+            return False
+        await self._fetch_all(demand)
+        return True
+
     async def bring(
-        self, files: CachedSegmentFiles, needed: Sequence[CachedFile[Any]], *, only_if_free: bool = False
+        self,
+        files: CachedSegmentFiles,
+        needed: Sequence[CachedFile[Any]],
+        *,
+        only_if_free: bool = False,
+        blocks: _Demand | None = None,
     ) -> _ReadAttempt:
-        """Fetch and pin the files (with `only_if_free`, those that fit) and register a read of their segment."""
+        """Fetch and pin the files (with `only_if_free`, those that fit) and register a read of their segment.
+
+        Of a sparse file, only its `blocks` are fetched if they are given.
+        """
+        demand = blocks or dict.fromkeys(needed)
         async with self._admission_lock:
             if only_if_free:
-                needed = self._fitting(needed)
+                demand = self._fitting(demand)
             else:
-                await self._free_space(needed)
-                needed[-1].miss_count += 1
-            going = _ReadAttempt(needed)
-            files.works.add(going)
-            # Files that were dropped from the segment but that this read needs are evicted again when it ends.
-            files.dropped += [file for file in needed if file not in files.all and file not in files.dropped]
-            for file in needed:
-                file.holder_count += 1
-            coming = [self._fetch(file) for file in needed if file.value is None]
+                await self._free_space(demand)
+        attempt = _ReadAttempt(list(demand))
+        files.works.add(attempt)
+        for file in demand:
+            file.holder_count += 1
         try:
-            for outcome in coming:
-                await asyncio.shield(outcome)
+            await self._fetch_all(demand)
         except BaseException:
-            self.end(files, going)
+            self.end(files, attempt)
             raise
-        return going
+        return attempt
 
-    def _fitting(self, needed: Sequence[CachedFile[Any]]) -> Sequence[CachedFile[Any]]:
-        free, found = self.bytes_max - self.resident_bytes, []
-        for file in needed:
-            if file not in self._near and file.value is None and file.size_bytes <= free:
-                free -= file.size_bytes
-                found.append(file)
-        return found
+    def opens_sparse(self, file: CachedFile[Any]) -> bool:
+        """Return whether opening the file now is expected to fetch only a part of it."""
+        if self._block_cache is None or file.open_lazily is None or not file.may_be_sparse:
+            return False
+        return self._objects.local_path(file.ref.key) is None
 
-    async def _free_space(self, requested: Sequence[CachedFile[Any]]) -> None:
-        while True:
-            needed = sum(file.size_bytes for file in requested if file not in self._near and file.value is None)
-            lacking = self.resident_bytes + needed - self.bytes_max
-            others = any(file not in requested for file in self._near)
-            if not any(map(self._is_leaving, requested)) and (lacking <= 0 or not others):
-                return
-            leaving_bytes = sum(file.size_bytes for file in self._near if self._is_leaving(file))
-            if lacking > leaving_bytes and self._evict_one(requested):
-                continue
-            self._changed.clear()
-            await self._changed.wait()
+    async def _fetch_all(self, demand: _Demand) -> None:
+        """Reserve the space before the first await, and fetch."""
+        demand = {file: blocks for file, blocks in demand.items() if file.absent_bytes}
+        for file, blocks in demand.items():
+            self._charge(file, self._growth(file, blocks))
+            file.fetch_count += 1
+            if file not in file.files.all and file not in file.files.dropped:
+                file.files.dropped.append(file)  # It is evicted again when the read ends.
+        try:
+            fetches = [partial(self._fetch, file, blocks) for file, blocks in demand.items()]
+            await run_concurrently(fetches, min(len(fetches), FILES_AT_ONCE))
+        finally:
+            for file in demand:
+                file.fetch_count -= 1
+                self._settle_charge(file)
 
-    def _is_leaving(self, file: CachedFile[Any]) -> bool:
-        return file in self._near and file in file.files.leaving
-
-    def _evict_one(self, needed: Sequence[CachedFile[Any]]) -> bool:
-        """Evict one file that is not in `needed`. Return False if none is evictable."""
-
-        def may_leave(file: CachedFile[Any]) -> bool:
-            return self._is_evictable(file) and file not in needed
-
-        found = choose_victim(list(self._near), may_leave, self._runtime.clock.monotonic_s())
-        if found is not None:
+    async def _fetch(self, file: CachedFile[Any], blocks: set[int] | None) -> None:
+        """Open the file and fetch its blocks. If it needs more than its reserved space, the read misses it again."""
+        try:
+            if file.value is None and not self._is_leaving(file):
+                if file.coming is None:
+                    file.coming = create_detached_future()
+                    # In its own task, because this caller may be cancelled while others wait.
+                    self._runtime.tasks.spawn(self._open(file, file.coming), name=f"open {file.ref.key}")
+                await asyncio.shield(file.coming)
+            if file.value is not None and file.sparse is not None:
+                await (file.sparse.fill() if blocks is None else file.sparse.fetch(blocks))
+        except DiskFullError:
+            if not file.may_be_sparse and file.sparse is None:
+                raise
+            file.may_be_sparse = False  # The disk cache serves a whole file from memory.
             self._on_full()
-            self._remove(found)
-        return found is not None
-
-    def _is_evictable(self, file: CachedFile[Any]) -> bool:
-        return file.value is not None and not file.holder_count
-
-    def _fetch(self, file: CachedFile[Any]) -> asyncio.Future[None]:
-        """Start or join the download. It has its own task because the first requester may be cancelled."""
-        if file.coming is None:
-            file.coming = create_detached_future()
-            file.usage.note(self._runtime.clock.monotonic_s(), 0)
-            self._near[file] = None
-            self.resident_bytes += file.size_bytes
-            self._runtime.tasks.spawn(self._open(file, file.coming), name=f"open {file.ref.key}")
-        return file.coming
+            self._remove(file)
 
     async def _open(self, file: CachedFile[Any], outcome: asyncio.Future[None]) -> None:
         try:
@@ -332,13 +409,22 @@ class FileCache:
         finally:
             file.coming = None
             if file.value is None or file.stays:
-                self._free(file)
+                self._unpin(file)
+            self._settle_charge(file)
             self.evict_dropped(file.files)
-            self._changed.set()
             settle(outcome, OutcomeUnknownError(f"opening {file.ref.key} was interrupted"))
 
     async def _on_open(self, file: CachedFile[Any]) -> None:
+        if self._block_cache is not None and self.opens_sparse(file):
+            file.sparse = await self._block_cache.lend_sparse(file.ref)
+            if file.sparse is not None:
+                file.is_lent = True
+                await self._open_sparse(file, file.sparse)
+                return
+            file.may_be_sparse = self._objects.local_path(file.ref.key) is not None
         if self._lender is not None:
+            if file.charged_bytes < file.size_bytes:
+                return
             data = await self._lender.lend(file.ref)
             file.is_lent = True
         elif file.open_lazily is None:
@@ -350,20 +436,131 @@ class FileCache:
                 return
         file.value = await file.open(data)
 
+    async def _open_sparse(self, file: CachedFile[Any], sparse: SparseCopy) -> None:
+        assert file.open_lazily is not None
+        while file.value is None:
+            await sparse.fetch(file.opening_blocks)
+            try:
+                file.value = await file.open_lazily(sparse.data, sparse)
+            except CacheMissError as miss:
+                file.opening_blocks |= miss.blocks[sparse]
+                needed_bytes = self._growth(file, miss.blocks[sparse])
+                if not self._can_overdraw(needed_bytes):
+                    return
+                self._charge(file, needed_bytes)
+
     async def prefetch_hottest(self, done_without: Iterable[CachedFile[Any]]) -> bool:
-        """Fetch the most requested optional file if it fits or the policy prefers it. Return whether it was fetched."""
+        """Fill the most requested optional file if it fits or the policy prefers it. Return whether it was filled."""
         now_s = self._runtime.clock.monotonic_s()
-        non_resident = [file for file in done_without if file.value is None and file not in self._near]
-        wished = max(non_resident, key=lambda file: file.usage.count(now_s), default=None)
-        if wished is None or wished.usage.count(now_s) < PREFETCH_USES_MIN:
+        incomplete = [file for file in done_without if file.absent_bytes and file.size_bytes <= self.bytes_max]
+        idle = [file for file in incomplete if not file.fetch_count and not self._is_leaving(file)]
+        hottest = max(idle, key=lambda file: file.usage.count(now_s), default=None)
+        if hottest is None or hottest.usage.count(now_s) < PREFETCH_USES_MIN:
             return False
-        if self.resident_bytes + wished.size_bytes > self.bytes_max:
-            tenants = [*self._near, wished]
-            leaving = choose_victim(tenants, lambda file: file is wished or self._is_evictable(file), now_s)
-            if leaving is wished:
+        staying = [*(file for file in self._near if file is not hottest), hottest]
+        lacking_bytes = self.resident_bytes + self._growth(hottest, None) - self.bytes_max
+        while lacking_bytes > 0:
+            victim = choose_victim(
+                staying,
+                lambda file: file is hottest or self._is_evictable(file),
+                now_s,
+                lambda file: file.size_bytes if file is hottest else file.charged_bytes,
+            )
+            if victim is None or victim is hottest:
                 return False
-        self.end(wished.files, await self.bring(wished.files, [wished]))
+            staying.remove(victim)
+            lacking_bytes -= victim.charged_bytes
+        self.end(hottest.files, await self.bring(hottest.files, [hottest]))
         return True
+
+    # --- space ------------------------------------------------------------------------------------------------------
+    def _growth(self, file: CachedFile[Any], blocks: set[int] | None) -> int:
+        """Return the space that the file needs for these blocks, beyond what it is charged."""
+        if blocks is not None and file.sparse is not None:
+            needed_bytes = BLOCK_BYTES * file.sparse.count_absent(blocks)
+        else:
+            needed_bytes = self._opened_bytes(file, blocks)
+        return min(needed_bytes, file.absent_bytes, file.size_bytes - file.charged_bytes)
+
+    def _opened_bytes(self, file: CachedFile[Any], blocks: set[int] | None) -> int:
+        """Return the space that the file would take if it were opened now for these blocks."""
+        if blocks is None or not self.opens_sparse(file):
+            return file.size_bytes
+        return file.size_bytes - tail_start(file.ref) + BLOCK_BYTES * len(blocks | file.opening_blocks)
+
+    def _total_growth(self, demand: _Demand) -> int:
+        return sum(self._growth(file, blocks) for file, blocks in demand.items())
+
+    def _can_overdraw(self, needed_bytes: int) -> bool:
+        return not needed_bytes or self.resident_bytes + needed_bytes <= self.bytes_max * (1 + OVERDRAFT_SHARE)
+
+    def _charge(self, file: CachedFile[Any], added_bytes: int) -> None:
+        if file not in self._near:
+            file.usage.note(self._runtime.clock.monotonic_s(), 0)
+            self._near[file] = None
+        file.charged_bytes += added_bytes
+        self.resident_bytes += added_bytes
+
+    def _settle_charge(self, file: CachedFile[Any]) -> None:
+        """After the file's last fetch, replace its reservation by the space that it takes."""
+        if file.fetch_count or file.coming is not None or file not in self._near or self._is_leaving(file):
+            return
+        if file.value is None or file.stays:
+            self._free(file)
+        else:
+            self._charge(file, file.size_bytes - file.absent_bytes - file.charged_bytes)
+            self._changed.set()
+
+    def _fitting(self, demand: _Demand) -> _Demand:
+        free_bytes = self.bytes_max - self.resident_bytes
+        fitting = {}
+        for file, blocks in demand.items():
+            needed_bytes = self._growth(file, blocks)
+            if needed_bytes and needed_bytes <= free_bytes and not self._is_leaving(file):
+                free_bytes -= needed_bytes
+                fitting[file] = blocks
+        return fitting
+
+    async def _free_space(self, demand: _Demand) -> None:
+        while True:
+            needed_bytes = self._total_growth(demand)
+            self._evict_bytes(needed_bytes, demand)
+            fits = self.resident_bytes + needed_bytes <= self.bytes_max
+            is_alone = all(file in demand for file in self._near)
+            if (fits or is_alone) and not any(map(self._is_leaving, demand)):
+                if fits or sum(self._opened_bytes(file, blocks) for file, blocks in demand.items()) > self.bytes_max:
+                    return
+                # The blocks of earlier reads are in the way, and can go only with their file.
+                bloated = max(self._near, key=lambda file: file.charged_bytes - self._opened_bytes(file, demand[file]))
+                if self._is_evictable(bloated):
+                    self._on_full()
+                    self._remove(bloated)
+                    continue
+            self._changed.clear()
+            await self._changed.wait()
+
+    def _evict_bytes(self, needed_bytes: int, demand: _Demand, spared: Sequence[CachedSegmentFiles] = ()) -> None:
+        """Evict files outside `demand` until this much will be free, or the policy chooses a `spared` segment's."""
+
+        def may_leave(file: CachedFile[Any]) -> bool:
+            return self._is_evictable(file) and file not in demand
+
+        lacking_bytes = self.resident_bytes + needed_bytes - self.bytes_max
+        if lacking_bytes > 0:
+            lacking_bytes -= sum(file.charged_bytes for file in self._near if self._is_leaving(file))
+        while lacking_bytes > 0:
+            victim = choose_victim(list(self._near), may_leave, self._runtime.clock.monotonic_s(), _CHARGED_BYTES)
+            if victim is None or victim.files in spared:
+                return
+            lacking_bytes -= victim.charged_bytes
+            self._on_full()
+            self._remove(victim)
+
+    def _is_leaving(self, file: CachedFile[Any]) -> bool:
+        return file in self._near and file in file.files.leaving
+
+    def _is_evictable(self, file: CachedFile[Any]) -> bool:
+        return file.value is not None and not file.holder_count and not file.fetch_count
 
     # --- eviction ---------------------------------------------------------------------------------------------------
     def evict(self, file: CachedFile[Any]) -> None:
@@ -396,7 +593,12 @@ class FileCache:
 
     def _free(self, file: CachedFile[Any]) -> None:
         del self._near[file]
-        self.resident_bytes -= file.size_bytes
+        self.resident_bytes -= file.charged_bytes
+        file.charged_bytes = 0
+        self._unpin(file)
+
+    def _unpin(self, file: CachedFile[Any]) -> None:
+        file.sparse = None
         if self._lender is not None and file.is_lent:
             file.is_lent = False
             self._lender.give_back(file.ref)

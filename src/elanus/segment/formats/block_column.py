@@ -12,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.chunked_numpy import distinct
 from elanus.base.limits import MIB
 from elanus.model.columns import Column, Mask, Rows, Values, concatenate
@@ -87,7 +88,8 @@ class BlockColumn(Column):
         numbers = numbers[order]
         offsets = rows[order] - self.bounds[numbers]
         starts = [0, *(np.flatnonzero(numbers[1:] != numbers[:-1]) + 1).tolist(), len(rows)]
-        parts = [self._block(numbers.item(start)).take(offsets[start:stop]) for start, stop in pairwise(starts)]
+        blocks = map_gathering_misses(self._block, map(numbers.item, starts[:-1]))
+        parts = [block.take(offsets[start:stop]) for block, (start, stop) in zip(blocks, pairwise(starts), strict=True)]
         if len(parts) == 1:
             return parts[0]
         inverse = np.empty(len(rows), np.int64)
@@ -105,7 +107,8 @@ class BlockColumn(Column):
         rows = np.sort(rows)
         starts = rows.searchsorted(self.bounds)
         numbers = distinct(self.bounds.searchsorted(rows, "right") - 1).tolist()
-        return [(self._block(one), rows[starts[one] : starts[one + 1]] - self.bounds[one]) for one in numbers]
+        offsets = [rows[starts[number] : starts[number + 1]] - self.bounds[number] for number in numbers]
+        return list(zip(map_gathering_misses(self._block, numbers), offsets, strict=True))
 
     def _block(self, number: int) -> Column:
         cache, count = self.cache, len(self.bounds) - 1

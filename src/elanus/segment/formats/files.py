@@ -26,6 +26,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB, MIB
 from elanus.model.columns import STRING, Batch, Column, Rows, Values, from_arrow, to_arrow
@@ -62,6 +63,8 @@ BLOCK_BYTES: Final = 256 * KIB
 BLOCK_ROWS_MAX: Final = 16384
 INCLUDED_ROW_BYTES_MAX: Final = 64
 """An uncompressed copy of a wider column would cost too much disk."""
+FETCHED_COLUMN_BYTES_MAX: Final = 64 * KIB
+"""A column that compresses to this size costs a read of one row little more than a block of its copy would."""
 ROW_ADDRESSED_BYTES_MIN: Final = 256 * KIB
 """A smaller column costs little to decode and to cache."""
 CHUNKS_MAX: Final = 32768
@@ -111,18 +114,46 @@ def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
 
 def choose_included(data: SegmentData, primary_id: int) -> dict[int, Values]:
     """Return the columns for the key index to include: large ones of numbers or short strings, without nulls."""
-    columns = dict(data.batch.columns)
-    if data.timestamps.min() < data.timestamps.max():  # Otherwise the manifest has them.
-        columns[TIMESTAMP_ID] = Column(data.timestamps)
+    columns = _narrow_columns(data, primary_id)
     return {
         field_id: column.values
         for field_id, column in columns.items()
-        if field_id != primary_id
-        and not isinstance(column, StackedVectors)
-        and WHOLE_BYTES_MAX < column.nbytes <= INCLUDED_ROW_BYTES_MAX * len(column)
-        and column.valid is None
-        and (column.values.ndim == 1 if isinstance(column.values, np.ndarray) else column.values.type == STRING)
+        if column.nbytes > WHOLE_BYTES_MAX and column.valid is None
     }
+
+
+def choose_costly_to_fetch(data: SegmentData, primary_id: int, parquet: pa.Buffer) -> dict[int, Column]:
+    """Return further narrow columns to include: those that lie in several row groups, or compress badly.
+
+    In a bucket, a filter on the former would take a request for each row group, and a get all bytes of the latter.
+    """
+    scalars = _scalars_of(memoryview(parquet))
+    decoder = _Decoder(scalars.file, "", scalars.names, None)
+    may_have_nulls = _version_of(scalars.metadata) == str(ROW_ADDRESSED_FORMAT)  # Earlier readers ignore the bitmap.
+    chosen = {}
+    for field_id, column in _narrow_columns(data, primary_id).items():
+        if field_id in scalars.names and (column.valid is None or may_have_nulls):
+            size_bytes = next(decoder.chunks(field_id)).total_compressed_size
+            if scalars.file.num_row_groups > 1 or size_bytes > FETCHED_COLUMN_BYTES_MAX:
+                chosen[field_id] = column
+    return chosen
+
+
+def _narrow_columns(data: SegmentData, primary_id: int) -> dict[int, Column]:
+    """Return the columns of numbers and short strings, except the key."""
+    columns = dict(data.batch.columns)
+    if data.timestamps.min() < data.timestamps.max():  # Otherwise the manifest has them.
+        columns[TIMESTAMP_ID] = Column(data.timestamps)
+    return {field_id: column for field_id, column in columns.items() if field_id != primary_id and _is_narrow(column)}
+
+
+def _is_narrow(column: Column) -> bool:
+    if isinstance(column, StackedVectors) or column.nbytes > INCLUDED_ROW_BYTES_MAX * len(column):
+        return False
+    values = column.values
+    if isinstance(values, np.ndarray):
+        return values.ndim == 1
+    return values.type == STRING and bool(pc.max(pc.binary_length(values)).as_py())
 
 
 def choose_row_addressed(data: SegmentData, schema: CollectionSchema) -> dict[int, Column]:
@@ -248,16 +279,22 @@ def open_vectors(data: memoryview | bytes, name: str) -> Column:
 
 
 def open_unverified_vectors(data: memoryview, name: str, verifier: BlockVerifier) -> Column:
-    """Like `open_vectors`. Dense vectors without nulls are verified as they are read, and others now."""
+    """Like `open_vectors`. Dense vectors are verified as they are read, and others now."""
     verifier.verify(0, _ARROW_HEAD_BYTES)
     array = _open_single_column(data, name, "vector")
-    if array.null_count or not pa.types.is_fixed_size_list(array.type):
+    if not pa.types.is_fixed_size_list(array.type):
         verifier.verify(0, len(data))
         return from_arrow(array)
-    return mapped_column(from_arrow(array).values, verifier)
+    if array.null_count:
+        bitmap = np.frombuffer(array.buffers()[0], np.uint8)
+        verifier.verify(0, verifier.offset_of(bitmap) + bitmap.nbytes)
+    column = from_arrow(array)
+    return mapped_column(column.values, verifier, column.valid)
 
 
-def open_texts(data: memoryview | bytes, name: str) -> pa.Array | CompressedTexts:
+def open_texts(
+    data: memoryview | bytes, name: str, verifier: BlockVerifier | None = None
+) -> pa.Array | CompressedTexts:
     """Return the values of a text file as a view of `data`."""
     try:
         with pa.ipc.open_file(pa.py_buffer(data)) as reader:
@@ -265,8 +302,10 @@ def open_texts(data: memoryview | bytes, name: str) -> pa.Array | CompressedText
     except pa.ArrowInvalid as error:
         raise CorruptedError(f"{name}: not a text file: {error}") from error
     if _version_of(metadata) != COMPRESSED_TEXT_VERSION:
+        if verifier is not None:
+            verifier.verify(0, len(data))
         return _open_single_column(data, name, "text")
-    return CompressedTexts(data, np.array([*map(int, metadata[_BOUNDS_KEY].split())], np.int64))
+    return CompressedTexts(data, np.array([*map(int, metadata[_BOUNDS_KEY].split())], np.int64), verifier)
 
 
 def _open_single_column(data: memoryview | bytes, name: str, kind: str) -> pa.Array:
@@ -307,8 +346,7 @@ class _Scalars:
         return column
 
 
-@cache_small_files
-def _scalars_of(data: memoryview | bytes) -> _Scalars:
+def _open_scalars(data: memoryview | bytes) -> _Scalars:
     """Open a scalar file. A small file is decoded in full, so that the shared result is never modified."""
     # Without buffering, the reader has no state, so threads may share it.
     file = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data)), pre_buffer=False)
@@ -320,6 +358,9 @@ def _scalars_of(data: memoryview | bytes) -> _Scalars:
     if len(data) <= SMALL_BYTES:
         scalars.read(list(names))
     return scalars
+
+
+_scalars_of: Final = cache_small_files(_open_scalars)
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,13 +383,17 @@ class _Decoder:
         name = self.names[field_id]
         blocks = range(self.file.num_row_groups) if block is None else [block] if isinstance(block, int) else block
         if self.verifier is not None:
-            for chunk in self.chunks(field_id, blocks):
-                start = chunk.dictionary_page_offset if chunk.has_dictionary_page else chunk.data_page_offset
-                self.verifier.verify(start, start + chunk.total_compressed_size)
+            self.verifier.verify_spans(map(_span_of, self.chunks(field_id, blocks)))
         try:
             return from_arrow(self.file.read_row_groups(blocks, columns=[name], use_threads=False).column(name))
         except (pa.ArrowInvalid, OSError) as error:
             raise CorruptedError(f"{self.file_name}: {error}") from error
+
+
+def _span_of(chunk: pq.ColumnChunkMetaData) -> tuple[int, int]:
+    """Return where one block of a column starts and stops in the file."""
+    start = chunk.dictionary_page_offset if chunk.has_dictionary_page else chunk.data_page_offset
+    return start, start + chunk.total_compressed_size
 
 
 def _range_of(chunk: pq.ColumnChunkMetaData) -> ValueRange | None:
@@ -369,8 +414,11 @@ class ScalarFile:
     """
 
     def __init__(self, data: memoryview | bytes, name: str, verifier: BlockVerifier | None = None) -> None:
+        if verifier is not None and len(data) <= SMALL_BYTES:  # It is decoded at once.
+            verifier.verify(0, len(data))
         try:
-            self._scalars = _scalars_of(data)
+            # The cache of small files holds copies, which would not show the blocks that arrive later.
+            self._scalars = _scalars_of(data) if verifier is None or verifier.is_complete else _open_scalars(data)
         except (pa.ArrowInvalid, OSError) as error:
             raise CorruptedError(f"{name}: not a scalar file: {error}") from error
         self._decoder = _Decoder(self._scalars.file, name, self._scalars.names, verifier)
@@ -418,6 +466,11 @@ class ScalarFile:
         self._whole_bytes += column.nbytes
         return column
 
+    @property
+    def has_key_index(self) -> bool:
+        """Whether the file stores the index of its keys."""
+        return self._key_index is not None
+
     def key_index(self, primary_id: int, *, may_view: bool = True) -> KeyIndex:
         """Return the index of the key column: the stored one if there is one and the result `may_view` the file."""
         stored = self._key_index if may_view else None
@@ -434,9 +487,7 @@ class ScalarFile:
 
     def block_column(self, field_id: int, size_bytes: int) -> BlockColumn | None:
         """Return the column of about `size_bytes` as blocks, or None if it is only decoded as a whole."""
-        if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2 or field_id in self._scalars.columns:
-            return None
-        if field_id in self.included:
+        if self._decodes_whole(size_bytes) or field_id in self._scalars.columns or field_id in self.included:
             return None
         column = self._by_block.get(field_id)
         if column is None:
@@ -444,6 +495,12 @@ class ScalarFile:
             decode, may_have_nulls = partial(self._decoder.decode, field_id), file.schema_arrow.field(name).nullable
             column = self._by_block[field_id] = BlockColumn(self.block_bounds, size_bytes, may_have_nulls, decode)
         return column
+
+    def _decodes_whole(self, size_bytes: int) -> bool:
+        """Return whether a column of this size is decoded at once. That may take a request for each absent block."""
+        verifier = self._decoder.verifier
+        is_local = verifier is None or verifier.is_complete
+        return len(self.block_bounds) <= 2 or (is_local and size_bytes <= WHOLE_BYTES_MAX)
 
     def is_decoded(self, field_id: int) -> bool:
         """Return whether the whole column is cached, or mapped and verified."""
@@ -456,7 +513,7 @@ class ScalarFile:
         """Estimate the cost of decoding that taking this many rows of a column that is not decoded would cause."""
         if isinstance(included := self.included.get(field_id), MappedColumn):
             return included.verify_us(row_count)
-        if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2:
+        if self._decodes_whole(size_bytes):
             return DECODED_BYTE_US * size_bytes
         column = self._by_block.get(field_id)
         return decode_us(self.block_bounds, size_bytes, row_count) if column is None else column.decode_us(row_count)
@@ -502,9 +559,12 @@ class ScalarFile:
         """Return the rows that `$deleted_at` marks. Only blocks with a mark are decoded, and none is cached."""
         if not self.has(_DELETED_AT_ID) or self.is_decoded(_DELETED_AT_ID):
             return RowDeletes.of_marks(self.deleted_at())
-        parts = [RowDeletes.of_marks(None)]
-        for block, bounds in enumerate(map(_range_of, self._decoder.chunks(_DELETED_AT_ID))):
-            if bounds is None or bounds.lowest != TIMESTAMP_MAX:
-                rows, timestamps = RowDeletes.of_marks(np.asarray(self._decoder.decode(_DELETED_AT_ID, block).values))
-                parts.append(RowDeletes(rows + self.block_bounds[block], timestamps))
+
+        def read_marks(block: int) -> RowDeletes:
+            rows, timestamps = RowDeletes.of_marks(np.asarray(self._decoder.decode(_DELETED_AT_ID, block).values))
+            return RowDeletes(rows + self.block_bounds[block], timestamps)
+
+        ranges = map(_range_of, self._decoder.chunks(_DELETED_AT_ID))
+        marked = [block for block, bounds in enumerate(ranges) if bounds is None or bounds.lowest != TIMESTAMP_MAX]
+        parts = [RowDeletes.of_marks(None), *map_gathering_misses(read_marks, marked)]
         return RowDeletes(*map(np.concatenate, zip(*parts, strict=True)))

@@ -6,25 +6,27 @@ Like a covering index, it also includes the segment's large, narrow columns, so 
 In format 4 it is also the only place of the *row-addressed* columns: wide strings and JSON, with one offset per row.
 
 A binary search may cross blocks that are not verified. Its result is right all the same if the keys on both sides of
-it are intact, since it has compared those, so only they are verified.
+it are intact, since it has compared those, so only they are verified. It must not cross absent blocks, so in a sparse
+copy it stays between two *fence keys*. A file without those has all its keys fetched.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.limits import KIB
 from elanus.base.sorted_search import make_string_reader
-from elanus.index.file import ALIGNMENT, Section, read_array, read_trailer_as, write_arrays
+from elanus.index.file import ALIGNMENT, FOOTER, Section, read_array, read_trailer_as, write_arrays
 from elanus.index.scalars.extract import pack_bits, unpack_bits
 from elanus.model.columns import BINARY, STRING, Column, Rows, Values
-from elanus.objects.block_checksums import BlockVerifier, body_bytes, split_footer
+from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier, body_bytes, split_footer
 from elanus.objects.store import Content, size_of
 from elanus.segment.formats.mapped_column import MappedColumn, mapped_column
 from elanus.segment.key_filter import Words, build_filter
@@ -38,8 +40,8 @@ BISECT_US: Final = 8.0
 """Cost of one binary search for a string in Python."""
 _BISECTED_KEYS_MAX: Final = 4
 """Up to this many strings, searching for each is cheaper than calling Arrow."""
-_TRAILER_BYTES: Final = 4 * KIB
-"""What is verified of the trailer. Its own checksum covers a longer one."""
+_FENCED_KEYS_MAX: Final = 256
+"""A lookup of more keys fetches the whole key column."""
 _NO_COLUMNS: Final[Mapping[int, Values]] = {}
 _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
 
@@ -103,42 +105,72 @@ def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> tuple[Ke
     """Return the index in a scalar file, or None if it has none, and its other columns. Raises CorruptedError."""
     end = body_bytes(data)
     if verifier is not None:
-        verifier.verify(max(0, end - _TRAILER_BYTES), end)
+        verifier.verify(max(0, end - FOOTER.size), end)
     if not end or bytes(data[end - len(MAGIC) : end]) != MAGIC:
         return None, {}
+    if verifier is not None:
+        verifier.verify(max(0, end - FOOTER.size - FOOTER.unpack(data[end - FOOTER.size : end])[0]), end)
     trailer = read_trailer_as(data[:end], _Trailer, MAGIC)
     arrays = {name: read_array(data[trailer.start : end], trailer, name) for name in trailer.sections}
+    has_fences = verifier is not None and not verifier.is_complete and trailer.fence_rows > 0
+    if verifier is not None:
+        verifier.verify_spans(_opening_spans(arrays, verifier, has_fences))
 
     def open_column(prefix: str, kind: pa.DataType = STRING) -> Column:
-        if (numbers := arrays.get(f"{prefix}keys")) is not None:
-            return mapped_column(numbers, verifier)
-        offsets, text = arrays[f"{prefix}offsets"], arrays[f"{prefix}text"]
-        if verifier is not None:  # Arrow validates the first and the last offset.
-            ends = verifier.offset_of(offsets) + np.array([0, offsets.nbytes - offsets.itemsize])
-            verifier.verify_ranges(ends, ends + offsets.itemsize)
-        buffers = [None, *map(pa.py_buffer, (offsets, text))]
-        row_count, valid = len(offsets) - 1, None
-        if (bitmap := arrays.get(f"{prefix}valid")) is not None:
-            valid = unpack_bits(mapped_column(bitmap, verifier).values, row_count)
-        return mapped_column(pa.Array.from_buffers(kind, row_count, buffers), verifier, valid)
+        values = arrays.get(f"{prefix}keys")
+        if values is None:
+            offsets, text = arrays[f"{prefix}offsets"], arrays[f"{prefix}text"]
+            values = pa.Array.from_buffers(kind, len(offsets) - 1, [None, *map(pa.py_buffer, (offsets, text))])
+        bitmap = arrays.get(f"{prefix}valid")
+        valid = None if bitmap is None else unpack_bits(bitmap, len(values))
+        return mapped_column(values, None if prefix == "fence." else verifier, valid)
 
     words = Column(arrays["filter"]) if verifier is None else MappedColumn(arrays["filter"], verifier)
     others = {
         field_id: open_column(f"{field_id}.", BINARY if field_id in trailer.binary_ids else STRING)
         for field_id in trailer.field_ids
     }
-    return KeyIndex(open_column(""), trailer.has_duplicates, words), others
+    fences = _Fences(KeyIndex(open_column("fence.")), trailer.fence_rows) if has_fences else None
+    return KeyIndex(open_column(""), trailer.has_duplicates, words, fences), others
+
+
+def _opening_spans(
+    arrays: Mapping[str, np.ndarray], verifier: BlockVerifier, has_fences: bool
+) -> Iterator[tuple[int, int]]:
+    """Yield the byte ranges that opening the columns reads."""
+    for name, array in arrays.items():
+        start = verifier.offset_of(array)
+        stop = start + array.nbytes
+        if name.startswith("fence."):
+            if has_fences and array.size:
+                yield start, stop
+        elif name.endswith("valid"):
+            yield start, stop
+        elif name.endswith("offsets"):  # Arrow validates the first and the last.
+            yield start, start + array.itemsize
+            yield stop - array.itemsize, stop
+
+
+class _Fences(NamedTuple):
+    """The index of every `rows`-th key."""
+
+    keys: KeyIndex
+    rows: int
 
 
 class KeyIndex:
     """A segment's ascending keys. Threads may share it. Every method raises CorruptedError if it meets damage."""
 
-    def __init__(self, column: Column, repeats: bool | None = None, words: Column | None = None) -> None:
+    def __init__(
+        self, column: Column, repeats: bool | None = None, words: Column | None = None, fences: _Fences | None = None
+    ) -> None:
         self.column = column
         self.has_duplicates = has_duplicates(column.values) if repeats is None else repeats
         self._words = words
         self._mapped = column if isinstance(column, MappedColumn) else None
         self._keys = column.values if self._mapped is None else self._mapped.unverified.values
+        self._fences = fences
+        self._may_be_absent = self._mapped is not None and self._mapped.absent_bytes > 0
         self._positions = range(len(column))
         self._text_at = None if isinstance(self._keys, np.ndarray) else make_string_reader(self._keys)
 
@@ -160,16 +192,22 @@ class KeyIndex:
         if len(probes) == 1:
             start, stop = self.span_of(probes.item() if self._text_at is None else probes[0].as_py())
             return _NOTHING if start == stop else (np.zeros(stop - start, np.int64), np.arange(start, stop))
-        if self._text_at is not None:
+        if self._may_be_absent and mapped is not None and not mapped.is_verified:
+            if len(probes) <= min(_FENCED_KEYS_MAX, mapped.nbytes // BLOCK_BYTES):
+                return self._find_each(probes)
+        elif self._text_at is not None:
             is_few = len(probes) <= _BISECTED_KEYS_MAX
             if is_few or (mapped is not None and BISECT_US * len(probes) < mapped.verify_us(len(mapped))):
-                spans = np.array([self.span_of(key) for key in probes.tolist()], np.int64).reshape(-1, 2)
-                return pairs_between(spans[:, 0], spans[:, 1])
+                return self._find_each(probes)
         elif mapped is not None and not mapped.is_verified:
             left, right = keys.searchsorted(probes), keys.searchsorted(probes, "right")
             mapped.verify_rows(np.concatenate([left - 1, left, right - 1, right]).clip(0, len(keys) - 1))
             return pairs_between(left, right)
         return find_rows(self.column.values, probes)
+
+    def _find_each(self, probes: Values) -> tuple[Rows, Rows]:
+        spans = np.array(map_gathering_misses(self.span_of, probes.tolist()), np.int64).reshape(-1, 2)
+        return pairs_between(spans[:, 0], spans[:, 1])
 
     def span_of(self, key: Key) -> tuple[int, int]:
         """Return the rows [start, stop) that have this key."""
@@ -190,13 +228,28 @@ class KeyIndex:
 
     def _position(self, key: Key, *, after_equal: bool) -> int:
         """Return where the key would be inserted, and verify the keys on both sides."""
+        start, stop = self._find_window(key, after_equal) if self._may_be_absent else (0, len(self._positions))
         if isinstance(key, str):
-            position = (bisect_right if after_equal else bisect_left)(self._positions, key.encode(), key=self._text_at)
+            bisect = bisect_right if after_equal else bisect_left
+            position = bisect(self._positions, key.encode(), start, stop, key=self._text_at)
         else:
-            position = int(self._keys.searchsorted(key, "right" if after_equal else "left"))
+            position = start + int(self._keys[start:stop].searchsorted(key, "right" if after_equal else "left"))
         if self._mapped is not None:
             self._mapped.verify_span(max(position - 1, 0), min(position + 1, len(self._positions)))
         return position
+
+    def _find_window(self, key: Key, after_equal: bool) -> tuple[int, int]:
+        """Return present rows [start, stop) within which the key would be inserted. Raises CacheMissError."""
+        mapped, fences, count = self._mapped, self._fences, len(self._positions)
+        assert mapped is not None
+        if fences is None or mapped.is_verified:
+            _ = mapped.values
+            self._may_be_absent = False
+            return 0, count
+        fence = fences.keys._position(key, after_equal=after_equal)
+        start, stop = max(fence - 1, 0) * fences.rows, min(fence * fences.rows + 1, count)
+        mapped.verify_span(start, stop)
+        return start, stop
 
     def _key_at(self, position: int) -> Key:
         """Return a key that has been verified."""

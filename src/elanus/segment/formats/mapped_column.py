@@ -1,6 +1,7 @@
 """Columns that view a mapped file whose blocks are verified on first use.
 
 Taking rows verifies only their blocks. Code that does not know these classes reads `values`, which verifies them all.
+In a sparse copy, verifying an absent block raises `CacheMissError`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.limits import MIB
 from elanus.index.contract import Floats
 from elanus.index.vectors import WIDENING_NS, Stored, Vectors, as_float32
@@ -23,6 +25,9 @@ _FEW_ROWS: Final = 24
 _ROWS_PER_BLOCK_MAX: Final = 4
 """Taking more rows than this for each of a column's blocks verifies them all."""
 _OFFSET_BYTES: Final = 8
+_NO_ROWS: Final = np.empty(0, np.int64)
+FETCHED_BYTE_NS: Final = 3.0
+"""Cost of reading one byte from the object store. It steers the planner towards plans that read few vectors."""
 
 
 def mapped_column(values: Values, verifier: BlockVerifier | None, valid: Mask | None = None) -> Column:
@@ -30,7 +35,7 @@ def mapped_column(values: Values, verifier: BlockVerifier | None, valid: Mask | 
     if verifier is None:
         return Column(values, valid)
     column = MappedColumn(values, verifier, valid)
-    return Column(column.values, valid) if column.nbytes <= EAGER_BYTES_MAX else column
+    return Column(column.values, valid) if column.nbytes <= EAGER_BYTES_MAX and not column.absent_bytes else column
 
 
 class MappedColumn(Column):
@@ -79,8 +84,15 @@ class MappedColumn(Column):
 
     @property
     def is_verified(self) -> bool:
-        """Whether `values` has been read."""
+        """Whether all blocks are verified."""
+        if "values" not in self.__dict__ and self.verifier.is_verified(self.start, self.stop):
+            _ = self.values
         return "values" in self.__dict__
+
+    @property
+    def absent_bytes(self) -> int:
+        """About how much of the column is only in the object store."""
+        return 0 if "values" in self.__dict__ else self.verifier.absent_bytes(self.start, self.stop)
 
     @property
     def nbytes(self) -> int:
@@ -103,8 +115,8 @@ class MappedColumn(Column):
         if self.verifier.is_verified(self.start, self.stop):
             _ = self.values
         elif len(rows) <= _FEW_ROWS:
-            for row in rows.tolist():
-                self.verify_span(row % len(self), row % len(self) + 1)
+            count = len(self)
+            map_gathering_misses(lambda row: self.verify_span(row % count, row % count + 1), rows.tolist())
         elif len(rows) * BLOCK_BYTES >= _ROWS_PER_BLOCK_MAX * self.nbytes:
             _ = self.values
         else:
@@ -120,6 +132,8 @@ class MappedColumn(Column):
         return self.unverified.take(rows)
 
     def slice(self, start: int, stop: int) -> Column:
+        if start >= stop:
+            return self.unverified.take(_NO_ROWS)
         self.verify_span(min(start, len(self)), min(stop, len(self)))
         return self.unverified.slice(start, stop)
 
@@ -148,13 +162,26 @@ class MappedVectors(Vectors):
         """Whether kernels may read `values` in place of the rows that `take` would copy."""
         return self.column.is_verified and self.values.dtype == np.float32
 
-    @cached_property
+    @property
+    def absent_bytes(self) -> int:
+        """About how much of the column is only in the object store."""
+        return self.column.absent_bytes
+
+    @property
+    def is_local(self) -> bool:
+        return not self.column.absent_bytes
+
+    @property
     def widening_ns(self) -> float:
         dtype = self.column.unverified.values.dtype
-        return WIDENING_NS[dtype.kind][dtype.itemsize]
+        fetched_ns = FETCHED_BYTE_NS * dtype.itemsize * self.absent_bytes / self.column.nbytes
+        return float(WIDENING_NS[dtype.kind][dtype.itemsize] + fetched_ns)
 
     def prefetch(self, rows: Rows) -> None:
+        """Raises one CacheMissError for all of these rows that are absent."""
         column = self.column
+        if not column.verifier.is_complete:
+            column.verify_rows(rows)
         for start in (column.start + rows * column.row_bytes).tolist():
             column.verifier.prefetch(start, start + column.row_bytes)
 

@@ -6,9 +6,11 @@ from typing import Generic, NoReturn, Protocol, TypeVar
 
 from elanus.base.errors import InvariantError
 from elanus.index.columns.whole_query_scan import ScoredVectors
+from elanus.index.declaration import DENSE_TYPES
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Column
 from elanus.model.schema import FieldSchema
+from elanus.segment.formats.mapped_column import MappedColumn, MappedVectors
 from elanus.segment.vector_columns import searchable
 
 T = TypeVar("T")
@@ -80,5 +82,9 @@ class VectorFile:
     def searchable(self, field: FieldSchema) -> Vectors | ScoredVectors:
         """Return the searchable form, created on first use and cached while the file is open."""
         if self._searchable is None:
-            self._searchable = searchable(self.column.values, field)
+            column = self.column
+            if isinstance(column, MappedColumn) and field.data_type in DENSE_TYPES and not column.is_verified:
+                self._searchable = MappedVectors(column)
+            else:
+                self._searchable = searchable(column.values, field)
         return self._searchable

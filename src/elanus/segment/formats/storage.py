@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Container, Sequence
+from collections.abc import Awaitable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
 from elanus.index.inverted_index.text_builds import has_full_text
 from elanus.model.channel import Position
-from elanus.model.columns import Batch, Column
+from elanus.model.columns import NUMPY_DTYPES, Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef, Manifest, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
@@ -25,19 +26,18 @@ from elanus.objects.block_checksums import BlockVerifier
 from elanus.objects.checksums import (
     map_verified,
     read_verified,
-    write_file,
     write_mappable,
     write_with_block_checksums,
 )
 from elanus.objects.store import ObjectStore
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
-from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deletes import Deletes, decode_deletes
 from elanus.segment.formats.deletion_vectors import read_deletion_vector
 from elanus.segment.formats.files import (
     TIMESTAMP_ID,
     ScalarFile,
     SegmentData,
+    choose_costly_to_fetch,
     choose_included,
     choose_row_addressed,
     encode_segment,
@@ -93,9 +93,7 @@ async def write_segment(
         scalars = await write_mappable(runtime, objects, key, memoryview(files.scalars))
     else:
         indexed = await runtime.compute.run_background(
-            lambda: add_key_index(
-                memoryview(files.scalars), keys.values, choose_included(data, schema.primary.field_id) | row_addressed
-            )
+            _index_scalars, data, schema.primary.field_id, files.scalars, row_addressed
         )
         scalars = await write_with_block_checksums(runtime, objects, key, indexed)
     vectors = {
@@ -138,6 +136,14 @@ async def write_segment(
     )
 
 
+def _index_scalars(
+    data: SegmentData, primary_id: int, parquet: pa.Buffer, row_addressed: Mapping[int, Column]
+) -> list[memoryview]:
+    """Return the buffers of the scalar file with its key index and the columns beside it."""
+    narrow = choose_included(data, primary_id) | choose_costly_to_fetch(data, primary_id, parquet)
+    return add_key_index(memoryview(parquet), data.batch.columns[primary_id].values, {**narrow, **row_addressed})
+
+
 def _without_virtual(data: SegmentData, schema: CollectionSchema) -> tuple[SegmentData, CollectionSchema]:
     """Leave out the large virtual columns, which a reader of the files derives from the schema."""
     columns = {field_id: column for field_id, column in data.batch.columns.items() if not is_large_virtual(column)}
@@ -161,7 +167,8 @@ async def _write_text_files(
                 column = await _open_text_sources(runtime, objects, column, arrangement.read)
             copies = await runtime.compute.run_background(texts_of, column, arrangement.copied)
             key = paths.texts(directory, field_id, len(arrangement.files))
-            file = await write_file(runtime, objects, key, await runtime.compute.run_background(encode_texts, copies))
+            encoded = await runtime.compute.run_background(encode_texts, copies)
+            file = await write_mappable(runtime, objects, key, encoded)
             texts[field_id] += (TextFile(file, len(copies), copies.nbytes),)
     return (replace(data, batch=Batch(data.batch.row_count, columns)), texts) if texts else (data, texts)
 
@@ -230,35 +237,33 @@ async def load_segment(
     Vectors of the fields in `in_memory` are copied into process memory when they are fetched. Raises the same errors as
     `CachedSegmentFiles.read`.
     """
-    run_io, remote_rows = runtime.compute.run_io, dict[int, RemoteRows]()
-
-    def opened_vectors_of(field_id: int, data: memoryview) -> VectorFile:
-        file = entry.vectors[field_id]
-        opened = open_vector_file(file, data, is_copied=field_id in in_memory)
-        values = opened.column.values
-        if files.file_cache.is_limited and isinstance(values, np.ndarray) and field_id not in remote_rows:
-            remote_rows[field_id] = RemoteRows(
-                objects, files.file_cache.chunk_cache, file, memoryview(opened.data), values
-            )
-        return opened
+    run_io = runtime.compute.run_io
 
     def add_vectors(field_id: int, file: FileRef) -> CachedFile[VectorFile]:
         def open_lazily(data: memoryview, verifier: BlockVerifier) -> VectorFile:
             return VectorFile(open_unverified_vectors(data, file.key, verifier), data)
 
-        is_copied, open_ = field_id in in_memory, partial(run_io, opened_vectors_of, field_id)
+        is_copied, open_ = (
+            field_id in in_memory,
+            partial(run_io, partial(open_vector_file, file, is_copied=field_id in in_memory)),
+        )
         return files.add(file, open_, stays=is_copied, open_lazily=None if is_copied else partial(run_io, open_lazily))
 
     def open_scalars(data: memoryview, verifier: BlockVerifier | None = None) -> Awaitable[ScalarFile]:
         return run_io(ScalarFile, data, entry.scalars.key, verifier)
 
-    def shelved(one: TextFile) -> TextSource:
-        return TextSource(files.add(one.file, lambda data: run_io(open_texts, data, one.file.key)), one)
+    def add_texts(texts: TextFile) -> TextSource:
+        def open_(data: memoryview, verifier: BlockVerifier | None = None) -> Awaitable[Any]:
+            return run_io(open_texts, data, texts.file.key, verifier)
+
+        return TextSource(files.add(texts.file, open_, open_lazily=open_), texts)
 
     scalars = files.add(entry.scalars, open_scalars, open_lazily=open_scalars)
-    texts = {field_id: tuple(map(shelved, own)) for field_id, own in entry.texts.items()}
+    texts = {field_id: tuple(map(add_texts, own)) for field_id, own in entry.texts.items()}
     vectors = {field_id: add_vectors(field_id, file) for field_id, file in entry.vectors.items()}
-    return await files.read(lambda: run_io(SealedSegment, entry, schema, scalars, vectors, remote_rows, texts))
+    dense = [entry.vectors.get(field.field_id) for field in schema.fields if field.data_type in NUMPY_DTYPES]
+    await files.open_sparse([file for file in files.all if file.ref in (entry.scalars, *dense, *entry.text_files)])
+    return await files.read(partial(run_io, partial(SealedSegment, entry, schema, scalars, vectors, texts=texts)))
 
 
 def open_vector_file(file: FileRef, data: memoryview, *, is_copied: bool = False) -> VectorFile:

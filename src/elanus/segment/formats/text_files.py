@@ -14,6 +14,7 @@ A chunk is a compressed record batch of an Arrow IPC file. A long value gets its
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -25,9 +26,11 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.limits import KIB, MIB
-from elanus.model.columns import Column, Rows
+from elanus.model.columns import Column, Mask, Rows
 from elanus.model.segment import TextFile
+from elanus.objects.block_checksums import BlockVerifier, footer_bytes
 from elanus.segment.formats.open_files import FileHandle, ResidentFile
 
 CHUNK_BYTES: Final = 64 * KIB
@@ -43,12 +46,30 @@ def chunk_bounds(texts: pa.Array) -> Rows:
     return np.flatnonzero(begins)
 
 
-class CompressedTexts:
-    """The values of a text file, decompressed on demand."""
+def _batch_spans(data: memoryview | bytes) -> tuple[Rows, Rows]:
+    """Return where the record batches of an Arrow IPC file start and stop, which pyarrow does not expose.
 
-    def __init__(self, data: memoryview | bytes, bounds: Rows) -> None:
+    The footer is a FlatBuffers table, whose fourth field is the vector of these locations.
+    """
+    footer = bytes(data[-footer_bytes(data) :])
+    (table,) = struct.unpack_from("<I", footer)
+    vtable = table - struct.unpack_from("<i", footer, table)[0]
+    field = table + struct.unpack_from("<6H", footer, vtable)[-1]  # after two sizes and three other fields
+    vector = field + struct.unpack_from("<I", footer, field)[0]
+    (count,) = struct.unpack_from("<I", footer, vector)
+    location = np.dtype([("start", "<i8"), ("header_bytes", "<i4"), ("body_bytes", "<i8")], align=True)
+    batches = np.frombuffer(footer, location, count, vector + 4)
+    return batches["start"], batches["start"] + batches["header_bytes"] + batches["body_bytes"]
+
+
+class CompressedTexts:
+    """The values of a text file, decompressed on demand. With a `verifier`, they are verified by chunk."""
+
+    def __init__(self, data: memoryview | bytes, bounds: Rows, verifier: BlockVerifier | None = None) -> None:
         self._data = data
         self._bounds = bounds
+        self._verifier = verifier
+        self._starts, self._stops = _batch_spans(data)
 
     def __len__(self) -> int:
         return int(self._bounds[-1])
@@ -62,6 +83,9 @@ class CompressedTexts:
         order = np.argsort(chunks, kind="stable")
         chunks, inner = chunks[order], (requested - self._bounds[chunks])[order]
         groups = [0, *(np.flatnonzero(np.diff(chunks)) + 1).tolist(), len(chunks)]
+        if self._verifier is not None and not self._verifier.is_verified(0, len(self._data)):
+            distinct = chunks[groups[:-1]]
+            self._verifier.verify_ranges(self._starts[distinct], self._stops[distinct])
         # Open a reader per call: Arrow does not document its readers as thread-safe.
         options = pa.ipc.IpcReadOptions(use_threads=False)
         with pa.ipc.open_file(pa.py_buffer(self._data), options=options) as reader:
@@ -105,14 +129,22 @@ class TextLocatorColumn(Column):
     """
 
     sources: Sequence[TextSource]
-    positions: Rows
+    locators: Column
 
     def __init__(self, sources: Sequence[TextSource], positions: Column) -> None:
-        self.__dict__.update(sources=sources, positions=np.asarray(positions.values))  # Column is frozen
-        object.__setattr__(self, "valid", positions.valid)
+        self.__dict__.update(sources=sources, locators=positions)  # Column is frozen
+
+    @property
+    def positions(self) -> Rows:
+        """All locators."""
+        return np.asarray(self.locators.values)
+
+    @property
+    def valid(self) -> Mask | None:
+        return self.locators.valid
 
     def __len__(self) -> int:
-        return len(self.positions)
+        return len(self.locators)
 
     @property
     def values(self) -> pa.Array:
@@ -124,10 +156,10 @@ class TextLocatorColumn(Column):
         )
         owners = positions >> _TEXT_BITS
         sources = (*self.sources, _empty())
-        parts = [
-            sources[number].opened.get().take(pa.array(positions[owners == number] & _TEXT_MASK))
-            for number in np.unique(owners).tolist()
-        ]
+        parts = map_gathering_misses(
+            lambda number: sources[number].opened.get().take(pa.array(positions[owners == number] & _TEXT_MASK)),
+            np.unique(owners).tolist(),
+        )
         if len(parts) < 2:
             return parts[0] if parts else pa.array([], pa.large_string())
         order = np.empty(len(positions), np.int64)
@@ -141,9 +173,7 @@ class TextLocatorColumn(Column):
 
     def select_locators(self, rows: Rows) -> TextLocatorColumn:
         """Select these rows, in the given order, without reading their values."""
-        return TextLocatorColumn(
-            self.sources, Column(self.positions[rows], None if self.valid is None else self.valid[rows])
-        )
+        return TextLocatorColumn(self.sources, self.locators.take(rows))
 
     def take(self, rows: Rows) -> Column:
         """Read the values of these rows, in the given order."""

@@ -68,6 +68,8 @@ class _Content:
     """How many bytes at the end of `data` are preallocated, and not appended."""
     synced_ahead: bytes = b""
     """The durable bytes after the first `synced`, which appends may have overwritten since."""
+    hole_bytes: int = 0
+    """How many bytes of a sparse file take no space."""
 
     @property
     def end(self) -> int:
@@ -158,6 +160,23 @@ class _AppendFile:
             raise
 
 
+class _SparseFile:
+    """A `SparseFile` on the in-memory disk."""
+
+    def __init__(self, disk: ForgettingDisk, content: _Content, path: str) -> None:
+        self._disk = disk
+        self._content = content
+        self._path = path
+        self.data = memoryview(content.data).toreadonly()
+
+    def write_at(self, offset: int, data: bytes) -> None:
+        with self._disk.call("append", self._path):
+            if self._disk._free_bytes() < len(data):
+                raise DiskFullError(f"no room on the disk for {len(data)} bytes")
+            self._content.data[offset : offset + len(data)] = data
+            self._content.hole_bytes -= len(data)
+
+
 class _ReadFile:
     """An open file, which stays readable after it is renamed or removed."""
 
@@ -232,6 +251,12 @@ class ForgettingDisk:
                 raise FileExistsError(path)
             directory.seen[name] = _Content()
             return _AppendFile(self, directory.seen[name], path)
+
+    def create_sparse(self, path: str, size_bytes: int) -> _SparseFile:
+        content = self.create(path)._content
+        content.data = bytearray(size_bytes)
+        content.hole_bytes = size_bytes
+        return _SparseFile(self, content, path)
 
     def read(self, path: str, offset: int = 0, length: int | None = None) -> bytes:
         self._powered()
@@ -367,4 +392,4 @@ class ForgettingDisk:
         if self.capacity_bytes >= UNBOUNDED:
             return UNBOUNDED
         contents = {id(one): one for directory in self._directories.values() for one in directory.seen.values()}
-        return max(0, self.capacity_bytes - sum(len(one.data) for one in contents.values()))
+        return max(0, self.capacity_bytes - sum(len(one.data) - one.hole_bytes for one in contents.values()))

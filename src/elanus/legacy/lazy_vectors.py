@@ -1,4 +1,4 @@
-"""Lazy vector columns, whose file may not be resident.
+"""The lazy vector columns of release 0.2.0, which read through a `FileHandle`.
 
 Metadata is available without the file. Access to the values fetches the file, or only the requested rows where they can
 be read separately (`remote_rows`). The classes are drop-in replacements for `Column` and `Vectors`, so a search that an
@@ -16,9 +16,9 @@ import numpy as np
 from elanus.index.contract import Floats
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.vectors import WIDENING_NS, Stored, Vectors, as_float32
+from elanus.legacy.remote_rows import RemoteRows
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values
 from elanus.model.schema import FieldSchema
-from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.formats.open_files import FileHandle, VectorFile
 from elanus.segment.reader import missing_column
 

@@ -1,4 +1,4 @@
-"""Range reads of a few rows from a vector file that is not resident.
+"""The range reads of release 0.2.0, as a source of blocks for `CachedSegmentFiles.read`.
 
 A chunk is a run of consecutive rows. Chunk checksums are computed while the whole, verified file is resident, and every
 range read is checked against them. A chunk lives as long as a reader holds it; a bounded LRU cache retains recently
@@ -15,8 +15,9 @@ from weakref import WeakValueDictionary
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.cache_miss import CacheMissError
 from elanus.base.crc32 import crc32
-from elanus.base.errors import Action, CorruptedError, ElanusError
+from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB, MIB
 from elanus.base.lru import LruCache
 from elanus.base.process.memory_budget import MemoryBudget
@@ -24,6 +25,8 @@ from elanus.index.vectors import Stored
 from elanus.model.columns import Rows
 from elanus.model.segment import FileRef
 from elanus.objects.store import ObjectStore
+from elanus.segment.cache.file_cache import FileNotResidentError
+from elanus.segment.sealed import NO_TEXTS, SealedSegment
 
 CHUNK_BYTES: Final = 16 * KIB
 """Chunk size. Nearest neighbours are rarely adjacent in a file, so larger chunks would waste reads."""
@@ -54,14 +57,11 @@ class VectorChunkCache(LruCache[VectorChunk, VectorChunk]):
                 self.put(chunk, chunk, chunk.values.nbytes)
 
 
-class RowsNotResidentError(ElanusError):
+class RowsNotResidentError(CacheMissError):
     """Cache miss: the requested rows are not in memory. `file_cache.CachedSegmentFiles.read` handles it."""
 
-    code = 2
-    action = Action.RETRY
-
     def __init__(self, rows: RemoteRows, numbers: Sequence[int]) -> None:
-        super().__init__(f"{len(numbers)} chunks of {rows.file.key} are not cached")
+        super().__init__(f"{len(numbers)} chunks of {rows.file.key} are not cached", {rows: set(numbers)})
         self.rows = rows
         self.numbers = numbers
 
@@ -123,3 +123,22 @@ class RemoteRows:
             raise CorruptedError(f"{self.file.key} is damaged at byte {start}")
         # A concurrent read may have fetched the chunk meanwhile and hold that instance.
         return self._chunks.setdefault(number, VectorChunk(np.frombuffer(data, self._dtype).reshape(count, -1)))
+
+
+NO_ROWS: Final[dict[int, RemoteRows]] = {}
+NOT_RESIDENT: Final = (FileNotResidentError, RowsNotResidentError)
+chunk_cache = property(lambda self: vars(self).setdefault("_chunk_cache", VectorChunkCache()))
+
+
+def init_sealed_segment(
+    self: SealedSegment,
+    entry: Any,
+    schema: Any,
+    scalars: Any,
+    vectors: Any,
+    remote_rows: Any = None,
+    texts: Any = NO_TEXTS,
+    far_rows: Any = None,
+) -> None:
+    """Take the released parameters. The vector files themselves now serve single rows."""
+    SealedSegment.__init__(self, entry, schema, scalars, vectors, texts=texts)

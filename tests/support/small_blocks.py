@@ -1,0 +1,27 @@
+"""Makes files of a few rows count as large, so that they are verified and cached by block."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from elanus.objects import block_checksums, checksums, sparse_copy
+from elanus.segment.cache import file_cache
+from elanus.segment.formats import files, key_index, mapped_column, storage
+
+
+def shrink_blocks(patch: Callable[[object, str, int], None], block_bytes: int) -> None:
+    """Lower the limits through `patch`, which works like `setattr`."""
+    for module in (block_checksums, sparse_copy, file_cache, key_index, mapped_column):
+        patch(module, "BLOCK_BYTES", block_bytes)
+    for module, name, value in (
+        (checksums, "WHOLE_BYTES_MAX", 0),
+        (file_cache, "WHOLE_BYTES_MAX", 0),
+        (mapped_column, "EAGER_BYTES_MAX", 0),
+        (storage, "STORED_BYTES_MIN", 0),
+        (key_index, "FENCE_ROWS", 4),
+        (files, "SMALL_BYTES", 0),
+        (files, "ROW_ADDRESSED_BYTES_MIN", block_bytes),
+        (files, "FETCHED_COLUMN_BYTES_MAX", 2 * block_bytes),
+        (files, "_ARROW_HEAD_BYTES", 1024),
+    ):
+        patch(module, name, value)

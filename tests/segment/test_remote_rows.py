@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.legacy.remote_rows import CHUNK_BYTES, RemoteRows, RowsNotResidentError, VectorChunkCache
+from elanus.legacy.remote_rows import CHUNK_BYTES, RemoteRows, VectorChunkCache
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
+from elanus.segment.cache.file_cache import NOT_RESIDENT, CachedSegmentFiles, FileCache
 from elanus.testing.fakes.virtual_time import run
 
 VALUES = np.random.default_rng(1).normal(size=(700, 100)).astype(np.float16)
@@ -53,7 +53,7 @@ def test_fetched_rows_match_stored_rows(asked: list[list[int]], kept_pieces: int
 def test_damaged_chunk_is_never_returned() -> None:
     async def scenario(runtime: Runtime) -> None:
         far = await stored(VectorChunkCache(), damage=len(HEAD) + 5)
-        with pytest.raises(RowsNotResidentError) as away:
+        with pytest.raises(NOT_RESIDENT) as away:
             far.take(np.array([0, 699]))
         first, last = away.value.numbers
         with pytest.raises(CorruptedError, match="v is damaged"):

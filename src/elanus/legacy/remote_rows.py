@@ -26,7 +26,6 @@ from elanus.model.columns import Rows
 from elanus.model.segment import FileRef
 from elanus.objects.store import ObjectStore
 from elanus.segment.cache.file_cache import FileNotResidentError
-from elanus.segment.sealed import NO_TEXTS, SealedSegment
 
 CHUNK_BYTES: Final = 16 * KIB
 """Chunk size. Nearest neighbours are rarely adjacent in a file, so larger chunks would waste reads."""
@@ -128,17 +127,3 @@ class RemoteRows:
 NO_ROWS: Final[dict[int, RemoteRows]] = {}
 NOT_RESIDENT: Final = (FileNotResidentError, RowsNotResidentError)
 chunk_cache = property(lambda self: vars(self).setdefault("_chunk_cache", VectorChunkCache()))
-
-
-def init_sealed_segment(
-    self: SealedSegment,
-    entry: Any,
-    schema: Any,
-    scalars: Any,
-    vectors: Any,
-    remote_rows: Any = None,
-    texts: Any = NO_TEXTS,
-    far_rows: Any = None,
-) -> None:
-    """Take the released parameters. The vector files themselves now serve single rows."""
-    SealedSegment.__init__(self, entry, schema, scalars, vectors, texts=texts)

@@ -57,7 +57,7 @@ class SealedSegment:
     """A loaded segment, which is also its own `SegmentReader`.
 
     If its files can be evicted, callers must read it inside `CachedSegmentFiles.read`. `texts` has the source files
-    of TEXT fields, by field id.
+    of TEXT fields, by field id. `remote_rows` is ignored, since the vector files themselves serve single rows.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class SealedSegment:
         schema: CollectionSchema,
         scalars: FileHandle[ScalarFile],
         vectors: Mapping[int, FileHandle[VectorFile]],
-        *,
+        remote_rows: object = None,
         texts: Mapping[int, Sequence[TextSource]] = NO_TEXTS,
     ) -> None:
         opened = scalars.get()

@@ -167,6 +167,8 @@ class SealedReader:
         execution, cache = self._execution, self._loaded.file_cache
         viewed = list(map(self._files_of, segments)) if cache.is_limited else []
         fetch = partial(self._fetch, segments)
+        if started and None in map(_PLANS, segments):  # A file that it views may have been evicted since.
+            started.pop().abandon()
         with cache.reading(viewed):
             while True:
                 try:

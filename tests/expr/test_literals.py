@@ -90,3 +90,9 @@ def test_filters_that_differ_in_literals_are_parsed_once() -> None:
 )
 def test_two_bounds_of_one_field_are_a_range(text: str, kind: type) -> None:
     assert type(parse_filter(text, SCHEMA).root) is kind
+
+
+def test_text_matches_share_a_parse_tree() -> None:
+    shape, values = split_literals("""TEXT_MATCH(a, 'x, y)') or phrase_match(b,"z", 2) or c like "_match(d, 'e')" """)
+    assert shape == """TEXT_MATCH(a, {_literal0}) or phrase_match(b, {_literal1}, 2) or c like "_match(d, 'e')" """
+    assert list(values.values()) == ["x, y)", "z"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
@@ -27,4 +28,5 @@ def test_short_text_fast_path_matches_columnar_path(text: str, analyzer: Analyze
     among = analyzer.tokens(pa.array(["one, two", text, "three"], pa.large_string()))
     assert told(alone, 0) == told(among, 1)
     assert analyzer.terms(text) == [term for term, *_ in told(among, 1)]
+    assert list(analyzer.locate_terms(text)[1]) == among.take(np.array([1])).positions.tolist()
     assert few_counts(analyzer.terms(text)) == term_counts(among)[1].as_py()

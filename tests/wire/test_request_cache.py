@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Any
 
 import msgspec
@@ -169,3 +170,17 @@ def test_requests_of_one_shape_keep_their_own_principals() -> None:
         query = messages().QueryRequest(collection_name="principals", expr="id > 0", rls_principal=principal)
         assert request_cache.search(search, "").principal == principal
         assert request_cache.query(query.SerializeToString(), "").principal == principal
+
+
+def test_searches_of_one_shape_may_differ_in_the_kind_of_their_queries() -> None:
+    groups = [
+        queries(21, b"word"),
+        queries(21, b"two", b"texts"),
+        queries(104, floats(0, 1)),
+        queries(101, floats(1, 2)),
+        queries(101, floats(1)),
+    ]
+    for number, ordered in enumerate(permutations(groups, 3)):
+        for group in ordered * 2:
+            data = part(collection_name=f"kinds {number}") + group
+            assert outcome(request_cache.search, data) == outcome(decode_data.search, data)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from functools import cached_property, lru_cache
+from functools import cached_property
 from itertools import chain
 from typing import Final
 
@@ -17,7 +17,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.functions.contract import FieldFunction, Services
-from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, pack_sparse_queries
+from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, hash_term, pack_sparse_queries
 from elanus.model.channel import hash_keys
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
@@ -134,14 +134,9 @@ class MultiTermCounter(TermCounter):
         return super()._tokens(texts, inputs, params)
 
 
-@lru_cache(maxsize=1 << 14)
-def _dimension(term: str) -> int:
-    return int(hash_keys(pa.array([term], pa.large_string()))[0]) % PADDING
-
-
 def few_counts(terms: Sequence[str]) -> bytes:
     """Return the same sparse vector as `term_counts` for one text. Faster for a few terms."""
-    counts = Counter(map(_dimension, terms))
+    counts = Counter(map(hash_term, terms))
     return struct.pack(f"<{'If' * len(counts)}", *chain.from_iterable(sorted(counts.items())))
 
 

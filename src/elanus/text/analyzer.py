@@ -46,6 +46,7 @@ class Analyzer:
         """`parameters` distinguishes this analyzer from others built from the same components."""
         self._tokenizer = tokenizer
         self._filter = chain_filters(filters) if filters else None
+        self._only_lowercases = list(filters) == [lowercase]
         self._parameters = parameters
         self.waits = tokenizer.waits
         self.is_remote = tokenizer.is_remote
@@ -60,7 +61,11 @@ class Analyzer:
         return found if self._filter is None else found.rewritten(self._filter.apply(found.terms))
 
     def terms(self, text: str) -> list[str]:
-        """Return the terms of one text in order.
+        """Return the terms of one text in order."""
+        return self.locate_terms(text)[0]
+
+    def locate_terms(self, text: str) -> tuple[list[str], Sequence[int]]:
+        """Return the terms of one text in order, and their positions.
 
         For a short text such as a query this is much faster than `tokens`, because filter results are cached per word.
         """
@@ -68,16 +73,19 @@ class Analyzer:
         if short_words is None or len(text) > SHORT_BYTES or not text.isascii():
             tokens = self.tokens([text])
             terms = tokens.terms.to_pylist()
-            return [terms[number] for number in tokens.term_numbers.tolist()]
-        found = short_words(text)
+            return [terms[number] for number in tokens.term_numbers.tolist()], tokens.positions.tolist()
+        split = short_words(text)
         if self._filter is None:
-            return found
-        known = self._known
-        made = {word: known[word] for word in found if word in known}
-        if len(made) < len(found) and (new := [word for word in dict.fromkeys(found) if word not in made]):
-            made |= self._filtered(self._filter, new)
-        check_expansion(len(found), sum([len(made[word]) for word in found]))
-        return [term for word in found for term in made[word]]
+            return split, range(len(split))
+        if self._only_lowercases:
+            return list(map(str.lower, split)), range(len(split))
+        cached = self._known
+        by_word = {word: cached[word] for word in split if word in cached}
+        if len(by_word) < len(split) and (new := [word for word in dict.fromkeys(split) if word not in by_word]):
+            by_word |= self._filtered(self._filter, new)
+        check_expansion(len(split), sum([len(by_word[word]) for word in split]))
+        positions = [position for position, word in enumerate(split) for _ in by_word[word]]
+        return [term for word in split for term in by_word[word]], positions
 
     def _filtered(self, filter_: TokenFilter, words: Sequence[str]) -> dict[str, list[str]]:
         """Filter these distinct words, cache the results, and return the terms of each."""

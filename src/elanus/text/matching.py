@@ -136,8 +136,5 @@ def fuzzy_match(analyzer: Analyzer, text: str, edits_max: int) -> TextTest:
 
 def phrase(analyzer: Analyzer, text: str, slop: int = 0) -> Phrase:
     """Build a `phrase_match` predicate from the query text."""
-    tokens = analyzer.tokens([text])
-    terms = tokens.terms.to_pylist()
-    return Phrase(
-        tuple(terms[number] for number in tokens.term_numbers.tolist()), tuple(tokens.positions.tolist()), slop
-    )
+    terms, positions = analyzer.locate_terms(text)
+    return Phrase(tuple(terms), tuple(positions), slop)

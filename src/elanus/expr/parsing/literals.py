@@ -13,10 +13,12 @@ _SCALARS: Final = re.compile(_SCALAR)
 _TOKENS: Final = re.compile(
     rf"""{_STRING}
     | (?: ([=!<>]=|[<>]) [ ]* ({_SCALAR}) | ([ ](?:in|IN)) [ ]* \[ [ ]* ({_SCALAR} (?:,[ ]*{_SCALAR})*) [ ]* \] )
-      (?= [ ]* (?:\Z|\)|&&|\|\|) | [ ]+ (?:and|or|AND|OR) [ (] )""",
+      (?= [ ]* (?:\Z|\)|&&|\|\|) | [ ]+ (?:and|or|AND|OR) [ (] )
+    | ((?i:_match) \( \w+ ,) [ ]* ({_STRING}) (?=[,)])""",
     re.VERBOSE,
 )
-"""A string, which is skipped; or an operator and its whole right-hand side, if that is a literal or a list of them."""
+"""A string, which is skipped; or an operator and its whole right-hand side, if that is a literal or a list of them;
+or the field and the query of a text match."""
 
 
 def split_literals(text: str) -> tuple[str, dict[str, Any]]:
@@ -29,7 +31,9 @@ def split_literals(text: str) -> tuple[str, dict[str, Any]]:
         return text, values
 
     def replace(match: re.Match[str]) -> str:
-        comparison, scalar, membership, listed = match.groups()
+        comparison, scalar, membership, listed, matched_field, query = match.groups()
+        if query:
+            comparison, scalar = matched_field, query
         if not (scalar or listed):
             return match[0]
         name = f"{_NAME}{len(values)}"

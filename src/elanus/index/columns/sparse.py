@@ -11,6 +11,7 @@ which no vector can have.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -24,6 +25,7 @@ from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import InvariantError
 from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Floats, Rows
+from elanus.model.channel import HASHED_BYTES_MAX
 from elanus.model.types import Metric
 
 ENTRY_BYTES: Final = 8
@@ -149,11 +151,17 @@ class UnreadSparseVectors(SparseVectors):
         raise InvariantError("a search of postings tried to read the sparse vectors")
 
 
+def hash_term(term: str) -> int:
+    """Return a term's dimension in the output of a BM25 function."""
+    return zlib.crc32(term.encode()[:HASHED_BYTES_MAX]) % PADDING
+
+
 def query_terms(query: np.ndarray) -> tuple[Dimensions, Floats]:
     """Return the dimensions and weights of one query, without padding."""
-    pairs = query.view("<u4").reshape(-1, 2)
-    pairs = pairs[pairs[:, 0] != PADDING]
-    return pairs[:, 0], np.ascontiguousarray(pairs[:, 1]).view(np.float32)
+    values = query.view("<u4")
+    if len(values) and values.item(-2) == PADDING:
+        values = values[: 2 * np.count_nonzero(values[::2] != PADDING)]
+    return values[::2].copy(), values[1::2].copy().view(np.float32)
 
 
 def pack_sparse_queries(queries: Sequence[bytes]) -> npt.NDArray[np.uint32]:

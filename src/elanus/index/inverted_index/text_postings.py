@@ -6,7 +6,6 @@ and then their lists.
 
 from __future__ import annotations
 
-import zlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import cached_property, partial
@@ -20,7 +19,7 @@ from elanus.base.cache_miss import FileBlocks
 from elanus.base.jit import Kernel
 from elanus.expr.binding.bound_tree import MatchText, RowLeaf
 from elanus.expr.execution.index_lookup import Lookup
-from elanus.index.columns.sparse import PADDING, Dimensions
+from elanus.index.columns.sparse import Dimensions, hash_term
 from elanus.index.compiled.text_postings import Bm25Options, TermEntries, best_documents, mark_phrase, unpack_lists
 from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows, SearchParams
 from elanus.index.file import read_trailer
@@ -48,7 +47,6 @@ from elanus.index.scalars.file import VALID
 from elanus.index.scalars.postings import SCATTER_COST
 from elanus.index.scalars.text_index import FUZZY_EFFORT, FUZZY_ROW_EFFORT_MAX, WORDS
 from elanus.index.sections import ByteRange, SectionReader
-from elanus.model.channel import HASHED_BYTES_MAX
 from elanus.text.edit_distance import find_similar_terms
 from elanus.text.matching import COMPILED_MIN, FuzzyMatch, Phrase, TermMatch
 
@@ -238,7 +236,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         if not isinstance(leaf, MatchText) or leaf.analyzer.version != self._analyzer_version:
             return None
         test = leaf.test
-        terms = self._find_terms(list(map(_hash_term, test.terms)))
+        terms = self._find_terms(list(map(hash_term, test.terms)))
         cost = MASK_COST * self.row_count + 2 * sum(term.cost_ns for term in terms)
         if isinstance(test, Phrase) and len(terms) > 1:
             row_estimate = min(term.frequency for term in terms)
@@ -260,7 +258,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
 
     def _open_terms(self, terms: Sequence[str], *, with_positions: bool = False) -> TermEntries:
         """Return the entries of the terms that occur, with their lists verified."""
-        candidates = self._find_entries(list(map(_hash_term, terms)))
+        candidates = self._find_entries(list(map(hash_term, terms)))
         candidates = [numbers[1:] or numbers for numbers in candidates]  # The first of several is their sum.
         ranges = []
         for numbers in filter(None, candidates):
@@ -314,7 +312,3 @@ class TextPostings(InvertedIndex[WeightedEntries]):
     def _match_similar(self, test: FuzzyMatch) -> Bools:
         terms: pa.Array = self._file.read_strings("terms")
         return self._match_terms(terms.take(find_similar_terms(terms, test.words, test.edits_max)).to_pylist(), 1)
-
-
-def _hash_term(term: str) -> int:
-    return zlib.crc32(term.encode()[:HASHED_BYTES_MAX]) % PADDING

@@ -1,9 +1,9 @@
 """Cache of decoded searches and queries, by their shape.
 
 A request's *shape* is all of it except what clients vary from call to call: the filter text, the principal, the
-guarantee timestamp, a search's query vector and a query's template values. Protobuf takes those out, and the remaining
+guarantee timestamp, a search's queries and a query's template values. Protobuf takes those out, and the remaining
 bytes are the cache key. Requests of one shape share all other values, which must therefore not be modified. A search
-with several vectors, with texts or by primary keys is not cached.
+by primary keys is not cached.
 
 Most searches differ from a recent one in the vector alone, and most queries in the filter. Comparing the bytes around
 it spares them protobuf too.
@@ -44,6 +44,8 @@ class _Shape:
 
     request: Any = None
     head: bytes = b""
+    """Empty unless the search has one dense vector."""
+    group_bytes: int = 0
 
 
 def search(data: bytes, database: str) -> SearchRequest:
@@ -67,18 +69,23 @@ def _search_by_shape(data: bytes, database: str) -> SearchRequest:
     rest = message.SerializeToString()
     if len(rest) > CACHED_REQUEST_BYTES_MAX:
         return decode_data.search(data, database)
-    shape = _shape("Search", rest, len(group), database)
+    shape = _shape("Search", rest, database)
     known: SearchRequest | None = shape.request
-    if known is None or not group.startswith(shape.head):
+    if known is None or (shape.head and (len(group) != shape.group_bytes or not group.startswith(shape.head))):
         request = decode_data.search(data, database)
-        is_dense = request.ids is None and request.queries.dtype != object and len(request.queries) == 1
-        if is_dense and (start := _vector_start(group)):
-            no_queries = np.empty((0, 0), request.queries.dtype)
-            shape.request = replace(request, queries=no_queries, filter="")
-            shape.head = group[:start]
+        if request.ids is None:
+            shape.request = replace(request, queries=np.empty((0, 0), request.queries.dtype), filter="")
+            is_one_vector = request.queries.dtype != object and len(request.queries) == 1
+            shape.head = group[: _vector_start(group)] if is_one_vector else b""
+            shape.group_bytes = len(group)
         return request
-    vector = np.frombuffer(group[len(shape.head) :], known.queries.dtype)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
+    if not shape.head:
+        queries, kind = decode_data.placeholders(group)
+        return replace(
+            known, filter=text, principal=principal, consistency=consistency, queries=queries, query_type=kind
+        )
+    vector = np.frombuffer(group[len(shape.head) :], known.queries.dtype)
     request = replace(known, filter=text, principal=principal, consistency=consistency, queries=vector[None])
     # Bytes that occur only once are the field that protobuf has read.
     if len(text) <= CACHED_REQUEST_BYTES_MAX and (start := data.find(group)) == data.rfind(group):
@@ -109,7 +116,7 @@ def query(data: bytes, database: str) -> QueryRequest:
     rest = message.SerializeToString()
     if len(rest) > CACHED_REQUEST_BYTES_MAX:
         return decode_data.query(data, database)
-    shape = _shape("Query", rest, 0, database)
+    shape = _shape("Query", rest, database)
     known: QueryRequest | None = shape.request
     if known is None:
         request = decode_data.query(data, database)
@@ -125,7 +132,7 @@ def query(data: bytes, database: str) -> QueryRequest:
 
 
 @lru_cache(maxsize=CACHED_REQUESTS_MAX)
-def _shape(call: str, rest: bytes, group_bytes: int, database: str) -> _Shape:
+def _shape(call: str, rest: bytes, database: str) -> _Shape:
     """Return the cache entry under this key, which is empty at first."""
     return _Shape()
 

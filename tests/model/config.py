@@ -9,7 +9,7 @@ from dataclasses import dataclass
 @dataclass(frozen=True, kw_only=True)
 class Config:
     deployment: str
-    """`standalone`, `embedded` or `cluster`, which no seed chooses because it needs etcd."""
+    """`standalone` or `embedded`. No seed chooses `cluster`, or `bucket`: one server on MinIO with a tiny cache."""
     keys: str
     """`distinct`, `repeated`, `unique`, `automatic` or `stable`."""
     has_text_keys: bool

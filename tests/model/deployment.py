@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -15,9 +17,10 @@ from pymilvus import MilvusClient
 
 import elanus
 from tests.model.config import Config
-from tests.support import servers
+from tests.support import servers, services, small_blocks
 
 WAIT_S_MAX = 240.0
+SMALL_BLOCKS = (sys.executable, "-m", small_blocks.__name__)
 
 
 class Deployment:
@@ -31,6 +34,7 @@ class Deployment:
         self._config = config
         self._token = "root:Milvus" if config.settings.get("access.enabled") == "true" else ""
         self._running = ExitStack()
+        self._minio: services.Service | None = None
 
     def start(self, *, read_only: bool = False) -> None:
         directory, running = self.home / "data", self._running
@@ -55,9 +59,30 @@ class Deployment:
         flags = [f"--set={name}={value}" for name, value in settings.items()]
         if self._config.deployment == "cluster":
             return f"http://{self._running.enter_context(servers.cluster(directory, *flags))}"
-        server = servers.LocalServer(directory, "--processes", processes, *flags, anew=processes != "1")
+        if self._config.deployment == "bucket":
+            server = self._serve_bucket(directory, flags)
+        else:
+            server = servers.LocalServer(directory, "--processes", processes, *flags, anew=processes != "1")
         self._running.callback(_kill, server)
         return server.wait_ready().uri
+
+    def _serve_bucket(self, cache: Path, flags: list[str]) -> servers.LocalServer:
+        self._minio = self._minio or services.start_minio(self.home)
+        url = f"s3://{services.BUCKET}/store"
+        flags = [f"--cache={cache}", f"--set=cluster.cache_bytes_max={1 << 20}", *flags]
+        with (
+            patch.dict(os.environ, services.s3_environment(self._minio.port)),
+            patch.object(servers, "ELANUS", SMALL_BLOCKS),
+        ):
+            return servers.LocalServer(url, "--processes", "1", *flags, anew=True)
+
+    def close(self) -> None:
+        """Stop the server and the services that it needs."""
+        try:
+            self.stop()
+        finally:
+            if self._minio is not None:
+                self._minio.kill()
 
     def stop(self) -> None:
         """Kill the server, or stop the embedded store's helper."""
@@ -67,7 +92,11 @@ class Deployment:
         return self.client._post(path, body, WAIT_S_MAX)
 
     def run_command(self, *words: str) -> None:
-        process = servers.elanus(*words, *(("--token", self._token) if self._token else ()))
+        words += ("--token", self._token) if self._token else ()
+        if self._config.deployment == "bucket":  # A restore reads the server's files.
+            process = subprocess.run([*SMALL_BLOCKS, *words], capture_output=True, text=True, timeout=WAIT_S_MAX)
+        else:
+            process = servers.elanus(*words)
         assert process.returncode == 0, process.stdout + process.stderr
 
 

@@ -143,7 +143,7 @@ def undelete(session: Session) -> None:
 @operation(2)
 def bulk_import(session: Session) -> None:
     config, post = session.config, session.deployment.post
-    if config.keys not in ("distinct", "repeated") or config.deployment == "cluster":
+    if config.keys not in ("distinct", "repeated") or config.deployment in ("cluster", "bucket"):
         return
     rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
     name = f"import/{session.next_serial()}.json"
@@ -317,7 +317,7 @@ def restart(session: Session) -> None:
     deployment = session.deployment
     session.rng.choice((compact, insert, delete_keys))(session)
     deployment.stop()
-    if session.config.deployment != "cluster" and session.rng.random() < 0.3:
+    if session.config.deployment not in ("cluster", "bucket") and session.rng.random() < 0.3:
         deployment.start(read_only=True)
         check_reads(session)
         deployment.stop()

@@ -32,7 +32,7 @@ def run_model(home: Path, seed: int, step_count: int, config: Config) -> None:
             step(session)
             check_reads(session)
     finally:
-        deployment.stop()
+        deployment.close()
 
 
 def main() -> None:

@@ -1,5 +1,6 @@
 """Real servers and clients agree with the model, with features in random combination."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,13 @@ CI_SEEDS = (0, 1, 2, 3, 19)
 )
 def test_the_server_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 40, choose_config(seed))
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=() if seed == 0 else pytest.mark.soak) for seed in range(30)]
+)
+def test_a_server_on_a_bucket_with_a_tiny_cache_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
+    run_model(tmp_path, seed, 30, replace(choose_config(seed), deployment="bucket"))
 
 
 def test_a_difference_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
+from unittest import mock
 
+from elanus.app.entry_point import main
 from elanus.objects import block_checksums, checksums, sparse_copy
+from elanus.objects.cache import CachedObjectStore
 from elanus.segment.cache import file_cache
 from elanus.segment.formats import files, key_index, mapped_column, storage
+
+TINY_CACHE_BYTES = 100_000
 
 
 def shrink_blocks(patch: Callable[[object, str, int], None], block_bytes: int) -> None:
@@ -25,3 +31,9 @@ def shrink_blocks(patch: Callable[[object, str, int], None], block_bytes: int) -
         (files, "_ARROW_HEAD_BYTES", 1024),
     ):
         patch(module, name, value)
+
+
+if __name__ == "__main__":  # The `elanus` command, with a cache that is smaller than its setting allows.
+    shrink_blocks(setattr, 256)
+    with mock.patch.object(CachedObjectStore, "lent_bytes_max", TINY_CACHE_BYTES):
+        sys.exit(main())

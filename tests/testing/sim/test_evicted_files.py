@@ -5,11 +5,26 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
 import pytest
 
+from elanus.base.errors import ElanusError
+from elanus.model.schema import FieldSchema
 from elanus.model.segment import FileRef
+from elanus.model.types import DataType
+from elanus.objects.sparse_copy import SparseCopy
+from elanus.segment.cache.file_cache import CachedFile, FileCache
+from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.testing.fakes.small_cache import CachingRoles, OverwritingCache
-from elanus.testing.sim.run import play
+from elanus.testing.sim.run import make_cluster, play
+from elanus.testing.sim.scenario import VirtualCluster, simulate
+from tests.nodes.node_calls import ID, Client
+from tests.support.small_blocks import shrink_blocks
 from tests.testing.sim.mutants import many, with_indexes
 
 
@@ -26,3 +41,103 @@ def test_nothing_is_lost_under_constant_eviction(monkeypatch: pytest.MonkeyPatch
     cluster = many(CachingRoles, with_indexes("flush"))
     assert play(cluster.plan(1), cluster.make).failure == ""
     assert len(left) > 100
+
+
+@pytest.mark.extended
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("seed", range(1, 41))
+def test_nothing_is_lost_while_files_are_cached_by_block(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    shrink_blocks(monkeypatch.setattr, 64)
+    cluster = many(CachingRoles, with_indexes("flush"))
+    assert play(cluster.plan(seed), cluster.make).failure == ""
+
+
+VECTORS = np.random.default_rng(1).random((600, 32), np.float32)
+WIDE = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "32"})
+
+
+class SparseRoles(CachingRoles):
+    """Roles whose cache holds about one of the scenario's three segments."""
+
+    cache_bytes_max = 40_000
+
+
+async def read_by_block(cluster: VirtualCluster) -> None:
+    """Read rows concurrently from a slow bucket, and then from one whose vector files are damaged."""
+    client, bucket, rng = Client(cluster, fields=(ID, WIDE)), cluster.shape.bucket, random.Random(1)
+    await client.create(load=False)
+    for number, keys in enumerate(np.split(np.arange(len(VECTORS)), 3)):
+        await client.create_partition(f"p{number}")  # They are never merged.
+        await client.insert(
+            [{"id": key, "vector": VECTORS[key].tolist()} for key in keys.tolist()], partition=f"p{number}"
+        )
+    await client.flush()
+    await client.load()
+
+    async def get(keys: Sequence[int]) -> None:
+        expected = [{"id": key, "vector": VECTORS[key].tolist()} for key in sorted(keys)]
+        assert await client.rows(f"id in {list(keys)}") == expected, "wrong rows"
+
+    async def get_and_search() -> None:
+        for _ in range(6):
+            keys = rng.sample(range(len(VECTORS)), 4)
+            await asyncio.gather(get(keys), get(keys))
+            hits = await client.search(VECTORS[keys[0]].tolist(), 1, filter=f"id in {keys}" * rng.randrange(2))
+            assert [key for key, _ in hits] == keys[:1], "wrong rows"
+
+    for name in ("query-1", "query-2"):
+        bucket.faults(name).slow_s = 0.05
+    await asyncio.gather(*(get_and_search() for _ in range(3)))
+    bucket.damaged.update({key: "flipped" for key in bucket.stored_keys() if key.endswith(".arrow")})
+    with pytest.raises(ElanusError, match="is damaged"):
+        await get(range(len(VECTORS)))
+    bucket.damaged.clear()
+    await cluster.sleep(70)  # The quarantine ends once the files are found intact.
+    await get(range(len(VECTORS)))
+
+
+def read_absent_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MappedColumn, "verify_rows", lambda *_: None)
+
+
+def read_blocks_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    fetch_run = SparseCopy._fetch_run
+
+    async def mark_first(copy: SparseCopy, run: range) -> None:
+        copy._is_pending[run.start : run.stop] = False
+        await fetch_run(copy, run)
+
+    monkeypatch.setattr(SparseCopy, "_fetch_run", mark_first)
+
+
+def keep_damaged_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SparseCopy, "_check", lambda *_: None)
+
+
+def free_files_under_readers(monkeypatch: pytest.MonkeyPatch) -> None:
+    remove = FileCache._remove
+
+    def remove_now(cache: FileCache, file: CachedFile[Any]) -> None:
+        works, file.files.works = file.files.works, set()
+        remove(cache, file)
+        file.files.works = works
+
+    monkeypatch.setattr(FileCache, "_remove", remove_now)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "mutate", [None, read_absent_rows, read_blocks_in_flight, keep_damaged_blocks, free_files_under_readers]
+)
+def test_missing_slow_damaged_and_evicted_blocks(mutate: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def play_seeds(count: int) -> None:
+        for seed in range(count):
+            simulate(read_by_block, seed=seed, make=make_cluster(SparseRoles))
+
+    shrink_blocks(monkeypatch.setattr, 256)
+    if mutate is None:
+        play_seeds(2)
+        return
+    mutate(monkeypatch)
+    with pytest.raises(AssertionError, match="wrong rows"):
+        play_seeds(8)

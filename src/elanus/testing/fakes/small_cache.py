@@ -6,12 +6,14 @@ here it yields zeros, so that the test fails.
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Final
 
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.model.segment import FileRef
 from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
+from elanus.objects.sparse_copy import SparseCopy
 
 CACHE_BYTES_MAX: Final = 12_000
 """Enough for about three segments of a few rows."""
@@ -29,8 +31,21 @@ class OverwritingCache(CachedObjectStore):
         copies.append(copies[0] if copies else bytearray(data))
         return memoryview(copies[0]).toreadonly()
 
+    @cached_property
+    def _sparse(self) -> dict[str, SparseCopy]:
+        return {}
+
+    async def lend_sparse(self, file: FileRef) -> SparseCopy | None:
+        copy = await super().lend_sparse(file)
+        self._sparse.update((name, partial.copy) for name, partial in self._partials.items())
+        return copy
+
     def give_back(self, file: FileRef) -> None:
         super().give_back(file)
+        for name in self._sparse.keys() - self._pins.keys():
+            if isinstance(mapped := self._sparse.pop(name).data.obj, bytearray):
+                mapped[:] = bytes(len(mapped))
+                self._verified.discard(name)  # The buffer is the simulated disk's file.
         copies = self.lent.get(file.key, [])
         copy = copies.pop() if copies else bytearray()
         if not copies:

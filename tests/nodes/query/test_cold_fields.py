@@ -251,7 +251,7 @@ def test_concurrent_reads_match_a_local_node(format_max: int, has_text_keys: boo
             nodes.compare(f"id in {list(map(as_key, range(3 * MB, 3 * MB + 70_000, 201)))}", *fields),
             nodes.compare("title like 'ab%' and price is not null", *fields),
             nodes.compare("shelf == 7", *fields, vector=nearest()),
-            nodes.compare("", BODY, vector=nearest()),
+            nodes.compare("", BODY, vector=nearest(), profiled=True),
         )
         await nodes.cold.release((1, 2, 3), 0)
         assert nodes.cold._loaded.file_cache.resident_bytes == 0 and nodes.cache.disk_bytes <= cache_bytes

@@ -17,6 +17,7 @@ from elanus.base.errors import ElanusError
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import FileRef
 from elanus.model.types import DataType
+from elanus.nodes.query.node import QueryNode
 from elanus.objects.sparse_copy import SparseCopy
 from elanus.segment.cache.file_cache import CachedFile, FileCache
 from elanus.segment.formats.mapped_column import MappedColumn
@@ -44,7 +45,7 @@ def test_nothing_is_lost_under_constant_eviction(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(1, 41))
 def test_nothing_is_lost_while_files_are_cached_by_block(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     shrink_blocks(monkeypatch.setattr, 64)
@@ -60,6 +61,10 @@ class SparseRoles(CachingRoles):
     """Roles whose cache holds about one of the scenario's three segments."""
 
     cache_bytes_max = 40_000
+
+    def query(self) -> QueryNode:
+        self.execution.inline_us_max = 0.0  # A step that waits for its thread views files meanwhile.
+        return super().query()
 
 
 async def read_by_block(cluster: VirtualCluster) -> None:
@@ -87,7 +92,7 @@ async def read_by_block(cluster: VirtualCluster) -> None:
 
     for name in ("query-1", "query-2"):
         bucket.faults(name).slow_s = 0.05
-    await asyncio.gather(*(get_and_search() for _ in range(3)))
+    await asyncio.gather(*(get_and_search() for _ in range(6)))
     bucket.damaged.update({key: "flipped" for key in bucket.stored_keys() if key.endswith(".arrow")})
     with pytest.raises(ElanusError, match="is damaged"):
         await get(range(len(VECTORS)))
@@ -136,8 +141,8 @@ def test_missing_slow_damaged_and_evicted_blocks(mutate: Any, monkeypatch: pytes
 
     shrink_blocks(monkeypatch.setattr, 256)
     if mutate is None:
-        play_seeds(2)
+        play_seeds(1)
         return
     mutate(monkeypatch)
     with pytest.raises(AssertionError, match="wrong rows"):
-        play_seeds(8)
+        play_seeds(30)

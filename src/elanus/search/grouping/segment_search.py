@@ -31,6 +31,7 @@ from elanus.search.grouping.keys import cached_groups, group_values, row_groups,
 from elanus.search.grouping.reduce import Codes, group_codes, grouped_rows
 from elanus.search.merging.reduce import best_rows, key_ranks
 from elanus.search.plan.drivers import Steps
+from elanus.search.plan.filtering import take_fields
 from elanus.segment.reader import SegmentReader
 
 GROWTH: Final = 4
@@ -233,7 +234,7 @@ class GroupedSearch:
     def _as_hits(self, field_ids: Sequence[int], timestamp: int, seen: _Candidates) -> Hits:
         order = np.argsort(seen.queries, kind="stable")
         rows = seen.rows[order]
-        fields = {field_id: self.reader.column(field_id).take(rows) for field_id in field_ids}
+        fields = take_fields(self.reader, field_ids, rows)
         is_output = self.grouping.field_id in fields and not self.grouping.path and not self.grouping.further_field_ids
         return Hits(
             counts=np.bincount(seen.queries, minlength=len(self.vector.queries)).astype(np.int64),

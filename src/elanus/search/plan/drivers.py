@@ -313,7 +313,11 @@ def _in_context(context: Context, steps: Steps[None]) -> Steps[None]:
             cost_us, call = context.run(steps.send, result)
         except StopIteration:
             return
-        if isinstance(call, list):
-            result = yield cost_us, [partial(context.copy().run, one) for one in call]
-        else:
-            result = yield cost_us, partial(context.copy().run, call)
+        try:
+            if isinstance(call, list):
+                result = yield cost_us, [partial(context.copy().run, one) for one in call]
+            else:
+                result = yield cost_us, partial(context.copy().run, call)
+        except GeneratorExit:  # The plan was abandoned.
+            context.run(steps.close)
+            raise

@@ -295,7 +295,9 @@ def best_documents(
 # --- phrases --------------------------------------------------------------------------------------------------------
 
 
-def mark_phrase_numpy(words: Uints32, dense: Uints8, entries: TermEntries, offsets: Ints64, slop: int) -> Uints8:
+def mark_phrase_numpy(
+    words: Uints32, dense: Uints8, entries: TermEntries, terms: Ints64, offsets: Ints64, slop: int
+) -> Uints8:
     """NumPy fallback of `mark_phrase`: decode the positions in the rows that have all terms."""
     row_count = dense.shape[1]
     lists = [_decode_term(words, dense, entries, term) for term in range(len(entries))]
@@ -309,7 +311,7 @@ def mark_phrase_numpy(words: Uints32, dense: Uints8, entries: TermEntries, offse
         positions.append(_read_values(words, int(entry["position_bit"]), int(entry["position_bits"]), ordinals))
     bounds = np.cumsum([0, *map(len, texts)])
     occurrences = PhraseOccurrences(np.concatenate(texts), np.concatenate(positions).astype(np.uint32))
-    return texts_with_phrase_numpy(occurrences, PhraseQuery(bounds[:-1], bounds[1:], offsets, slop), row_count)
+    return texts_with_phrase_numpy(occurrences, PhraseQuery(bounds[terms], bounds[terms + 1], offsets, slop), row_count)
 
 
 @part
@@ -362,8 +364,13 @@ def _intersect(dense: Uints8, entries: TermEntries, starts: Ints64, rows: Ints32
 
 
 @kernel(mark_phrase_numpy)
-def mark_phrase(words: Uints32, dense: Uints8, entries: TermEntries, offsets: Ints64, slop: int) -> Uints8:
-    """Return 1 for each row with the phrase; see `text.matching.Phrase`. The rarest term should come first."""
+def mark_phrase(
+    words: Uints32, dense: Uints8, entries: TermEntries, terms: Ints64, offsets: Ints64, slop: int
+) -> Uints8:
+    """Return 1 for each row with the phrase; see `text.matching.Phrase`.
+
+    `entries` are its distinct terms, rarest first. Its word i is entries[terms[i]], at the position offsets[i].
+    """
     starts, rows, counts = unpack_lists(words, entries)
     common = _intersect(dense, entries, starts, rows)
     shape = (len(entries), len(common))
@@ -373,20 +380,22 @@ def mark_phrase(words: Uints32, dense: Uints8, entries: TermEntries, offsets: In
         _locate_in_packed(rows[begin:end], counts[begin:end], common, firsts[term], sizes[term])
         if entries[term]["dense"] >= 0:
             _locate_in_dense(dense[entries[term]["dense"]], common, firsts[term], sizes[term])
-    mask = np.zeros(dense.shape[1], np.uint8)
+    mask, skipped = np.zeros(dense.shape[1], np.uint8), np.empty(len(terms), np.int64)
     for at in range(len(common)):
-        # Each term in turn skips its occurrences left of the window, and may then push the window to the right.
-        right, term, inside_count = -(1 << 40), 0, 0
-        while inside_count < len(entries) and sizes[term, at]:
-            width = int(np.int64(entries[term]["position_bits"]))
-            bit = entries[term]["position_bit"] + firsts[term, at] * width
-            shifted = _read_value(words, bit, width) - offsets[term]
+        for word in range(len(terms)):
+            skipped[word] = 0
+        # Each word in turn skips its occurrences left of the window, and may then push the window to the right.
+        right, word, inside_count = -(1 << 40), 0, 0
+        while inside_count < len(terms) and skipped[word] < sizes[terms[word], at]:
+            entry = entries[terms[word]]
+            width = int(np.int64(entry["position_bits"]))
+            bit = entry["position_bit"] + (firsts[terms[word], at] + skipped[word]) * width
+            shifted = _read_value(words, bit, width) - offsets[word]
             if shifted < right - slop:
-                firsts[term, at] += 1
-                sizes[term, at] -= 1
+                skipped[word] += 1
                 continue
             inside_count = 1 if shifted > right else inside_count + 1
             right = max(right, shifted)
-            term = term + 1 if term + 1 < len(entries) else 0
-        mask[common[at]] = inside_count == len(entries)
+            word = word + 1 if word + 1 < len(terms) else 0
+        mask[common[at]] = inside_count == len(terms)
     return mask

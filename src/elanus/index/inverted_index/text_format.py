@@ -113,8 +113,10 @@ def encode_occurrences(
     terms, row_count = occurrences.terms.take(used), occurrences.text_count
     starts = np.append(occurrences.starts[used], len(occurrences.texts)).astype(np.int64)
     lists = _count_occurrences(hash_keys(terms) % np.uint32(PADDING), starts, occurrences.texts)
-    lengths = np.bincount(lists.rows, lists.counts, row_count)
-    entries, words, dense = _encode_lists(_prepend_collisions(lists), row_count)
+    lengths = np.zeros(row_count, np.uint32)
+    np.add.at(lengths, lists.rows, lists.counts)
+    lists = _prepend_collisions(lists)
+    entries, words, dense = _encode_lists(lists, row_count)
     del lists
     arrays = value_arrays("terms", terms)
     check(max(len(arrays["terms_bytes"]), len(occurrences.texts)) < 1 << 32, "the segment has too much text")
@@ -139,7 +141,9 @@ def _count_occurrences(dimensions: Dimensions, starts: Ints64, texts: Uints32) -
     is_first = _mark_changes(texts)
     is_first[starts[:-1]] = True
     firsts = np.flatnonzero(is_first)
-    counts = np.diff(firsts, append=len(texts)).astype(np.uint32)
+    counts = np.empty(len(firsts), np.uint32)
+    np.subtract(firsts[1:], firsts[:-1], out=counts[:-1], casting="unsafe")  # Without a copy of 64 bits.
+    counts[-1:] = len(texts) - firsts[-1:]
     return _Lists(dimensions, firsts.searchsorted(starts), texts[firsts], counts)
 
 

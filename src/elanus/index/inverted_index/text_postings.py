@@ -60,8 +60,8 @@ ROW_NS: Final = 0.1
 DENSE_NS: Final = 0.15
 PACKED_NS: Final = 3.0
 """The cost of a search per row, per row and dense term, and per packed posting."""
-PHRASE_COST: Final = 60.0
-"""The cost of a phrase per row of its rarest term, in numeric comparisons."""
+PHRASE_COST: Final = 30.0
+"""The cost of a phrase per word and row of its rarest term, in numeric comparisons."""
 WEIGHT_MIN: Final = 1e-20
 """A smaller weight could vanish in the kernel's float32 sums."""
 _NO_ROWS: Final[Rows] = np.empty(0, np.int64)
@@ -240,16 +240,17 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         cost = MASK_COST * self.row_count + 2 * sum(term.cost_ns for term in terms)
         if isinstance(test, Phrase) and len(terms) > 1:
             row_estimate = min(term.frequency for term in terms)
-            cost += PHRASE_COST * row_estimate
+            cost += PHRASE_COST * len(terms) * row_estimate
             mask = partial(self._match_phrase, test)
         elif isinstance(test, FuzzyMatch):
             row_estimate = self.row_count
             comparisons = FUZZY_EFFORT * len(test.words) * self.term_count
-            cost += SCATTER_COST * min(self.row_count + comparisons, FUZZY_ROW_EFFORT_MAX * self.row_count)
+            cost += SCATTER_COST * (self.row_count + comparisons)
             mask = partial(self._match_similar, test)
         else:
             row_estimate = min(self.row_count, sum(term.frequency for term in terms))
             mask = partial(self._match_terms, test.terms, test.count_min if isinstance(test, TermMatch) else 1)
+        cost = min(cost, SCATTER_COST * FUZZY_ROW_EFFORT_MAX * self.row_count)  # A scan would analyze the texts first.
         return Lookup(WORDS, cost, row_estimate, mask, lambda: self._valid)
 
     @cached_property
@@ -291,23 +292,24 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         return mask
 
     def _match_terms(self, terms: Sequence[str], count_min: int) -> Bools:
-        entries = self._open_terms(terms)
         if count_min <= 1:
-            return self._mark_rows(entries)
+            return self._mark_rows(self._open_terms(list(dict.fromkeys(terms))))
+        entries = self._open_terms(terms)
         counts = np.zeros(self.row_count, np.int32)
         for term in range(len(entries)):
             counts += self._mark_rows(entries[term : term + 1])
-        return counts >= min(count_min, len(entries) + 1)
+        return counts >= count_min
 
     def _match_phrase(self, phrase: Phrase) -> Bools:
-        entries = self._open_terms(phrase.terms, with_positions=True)
-        if len(entries) < len(phrase.terms):
+        numbers = {term: number for number, term in enumerate(dict.fromkeys(phrase.terms))}
+        entries = self._open_terms(list(numbers), with_positions=True)
+        if len(entries) < len(numbers):
             return np.zeros(self.row_count, np.bool_)
         order = entries["frequency"].argsort()
-        offsets = np.array(phrase.positions, np.int64)[order]
-        return self._run(mark_phrase, self._words, self._dense, entries.take(order), offsets, phrase.slop).view(
-            np.bool_
-        )
+        terms = order.argsort().take([numbers[term] for term in phrase.terms])
+        offsets = np.array(phrase.positions, np.int64)
+        mask = self._run(mark_phrase, self._words, self._dense, entries.take(order), terms, offsets, phrase.slop)
+        return mask.view(np.bool_)
 
     def _match_similar(self, test: FuzzyMatch) -> Bools:
         terms: pa.Array = self._file.read_strings("terms")

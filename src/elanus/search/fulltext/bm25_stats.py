@@ -32,16 +32,16 @@ from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 COUNTING_US: Final = 15.0
-"""Cost per segment whose statistics are already available."""
+TERM_US: Final = 3.0
+"""Cost per segment whose statistics are already available, and per term."""
 
 
 def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None) -> Step:
     """Return the step that counts one segment's statistics over its masked rows."""
     index = reader.index(request.field_id)
     texts = index.unread_vectors if isinstance(index, InvertedIndex) else _texts_of(reader, request.field_id)
-    return COUNTING_US + statistics_cost_us(index, texts, mask), partial(
-        term_statistics, index, texts, request.terms, mask
-    )
+    cost_us = COUNTING_US + TERM_US * len(request.terms) + statistics_cost_us(index, texts, mask)
+    return cost_us, partial(term_statistics, index, texts, request.terms, mask)
 
 
 def may_lack_terms(reader: SegmentReader, field_id: int) -> bool:

@@ -29,6 +29,8 @@ BLOCK_BYTES: Final = 32 * KIB
 VERIFIED_BYTE_US: Final = 0.0004
 """Cost of verifying one mapped byte that is in the page cache."""
 MAGIC: Final = b"ELNSCRC3"
+_FEW_ITEMS: Final = 16
+"""Up to this many, a loop is cheaper than array operations."""
 _LOCATOR: Final = struct.Struct("<Q8s")
 _LENGTH_OFFSETS: Final = {b"PAR1": 8, b"ARROW1": 10, b"ELNSIDX1": 16, b"ELNSSCL1": 16}
 """By a format's final magic: how far from the end it stores the length of the metadata before that point."""
@@ -159,6 +161,21 @@ class BlockVerifier:
     def verify_spans(self, spans: Iterable[tuple[int, int]]) -> None:
         """Like `verify` for each (start, stop). One CacheMissError names all absent blocks."""
         map_gathering_misses(lambda span: self.verify(*span), spans)
+
+    def are_verified(self, start: int, item_bytes: int, items: npt.NDArray[np.int64]) -> bool:
+        """Quickly test these items of an array at `start`. False may also mean that the test cannot tell."""
+        if len(items) <= _FEW_ITEMS:
+            find = self._pending.find
+            for item in items.tolist():
+                offset = start + item * item_bytes
+                if item < 0 or find(1, offset // BLOCK_BYTES, (offset + item_bytes - 1) // BLOCK_BYTES + 1) >= 0:
+                    return False
+            return True
+        if item_bytes > BLOCK_BYTES or items.item(items.argmin()) < 0:
+            return False
+        offsets = np.multiply(items, item_bytes, dtype=np.int64)
+        ends = np.concatenate((offsets + start, offsets + (start + item_bytes - 1)))
+        return not np.count_nonzero(self._is_pending.take(ends // BLOCK_BYTES, mode="clip"))
 
     def mark_verified(self) -> None:
         """Record that the whole file has been verified in another way."""

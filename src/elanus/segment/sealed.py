@@ -91,7 +91,7 @@ class SealedSegment:
         is_evictable = scalars.may_leave and opened.has_key_index
         self._key_index = None if is_evictable else opened.key_index(self.sorted_field_id)
         self._cached = {} if is_evictable else {self.sorted_field_id: self.key_column}
-        """Columns that view no evictable file: the key, and fields added after the segment was written."""
+        """Columns that view no evictable file: keys, vectors, and fields added after the segment was written."""
         self._searchable: dict[int, Vectors | ScoredVectors] = {}
         self._stored: dict[int, bool] = {}
         self._dropped: dict[int, FieldSchema] = {}
@@ -181,7 +181,7 @@ class SealedSegment:
         if cached is not None:
             return cached
         if (file := self._vectors.get(field_id)) is not None:
-            return file.get().column
+            return file.get().column if file.may_leave else self._cached.setdefault(field_id, file.get().column)
         if field_id == self.sorted_field_id:
             return self.key_column
         if self._is_stored(field_id):
@@ -218,7 +218,7 @@ class SealedSegment:
         for field_id in field_ids:
             if field_id in self._decoded_ids:
                 continue
-            if (mapped := self.unverified_column(field_id)) is not None:
+            if (mapped := self.unverified_column(field_id)) is not None and mapped.verifier.is_complete:
                 is_key = field_id == self.sorted_field_id
                 total_us += self.key_index.verify_us(row_count) if is_key else mapped.verify_us(row_count)
             elif not self._is_encoded(field_id) or scalars.is_decoded(field_id):

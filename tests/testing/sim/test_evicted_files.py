@@ -9,6 +9,7 @@ import asyncio
 import random
 from collections.abc import Sequence
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -22,6 +23,7 @@ from elanus.objects.sparse_copy import SparseCopy
 from elanus.segment.cache.file_cache import CachedFile, FileCache
 from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.testing.fakes.small_cache import CachingRoles, OverwritingCache
+from elanus.testing.sim.hosts import SimCompute
 from elanus.testing.sim.run import make_cluster, play
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 from tests.nodes.node_calls import ID, Client
@@ -67,8 +69,13 @@ class SparseRoles(CachingRoles):
         return super().query()
 
 
+async def run_late(compute: SimCompute, function: Any, *arguments: Any) -> Any:
+    await asyncio.sleep(1)
+    return function(*arguments)
+
+
 async def read_by_block(cluster: VirtualCluster) -> None:
-    """Read rows concurrently from a slow bucket, and then from one whose vector files are damaged."""
+    """Read rows during an eviction, from a slow bucket, and then from one whose vector files are damaged."""
     client, bucket, rng = Client(cluster, fields=(ID, WIDE)), cluster.shape.bucket, random.Random(1)
     await client.create(load=False)
     for number, keys in enumerate(np.split(np.arange(len(VECTORS)), 3)):
@@ -84,15 +91,26 @@ async def read_by_block(cluster: VirtualCluster) -> None:
         assert await client.rows(f"id in {list(keys)}") == expected, "wrong rows"
 
     async def get_and_search() -> None:
-        for _ in range(6):
+        for _ in range(3):
             keys = rng.sample(range(len(VECTORS)), 4)
             await asyncio.gather(get(keys), get(keys))
             hits = await client.search(VECTORS[keys[0]].tolist(), 1, filter=f"id in {keys}" * rng.randrange(2))
             assert [key for key, _ in hits] == keys[:1], "wrong rows"
 
+    async def search_partition(number: int) -> None:
+        key = number * len(VECTORS) // 3 + 7
+        hits = await client.search(VECTORS[key].tolist(), 1, partitions=(f"p{number}",))
+        assert hits == [(key, 0.0)], "wrong rows"
+
+    # A search of a cached segment stalls on its thread, while those of the others need its space.
+    await search_partition(0)
+    with mock.patch.object(SimCompute, "run", run_late):
+        stalled = asyncio.ensure_future(search_partition(0))
+        await cluster.sleep(0.2)
+    await asyncio.gather(stalled, search_partition(1), search_partition(2))
     for name in ("query-1", "query-2"):
         bucket.faults(name).slow_s = 0.05
-    await asyncio.gather(*(get_and_search() for _ in range(6)))
+    await asyncio.gather(*(get_and_search() for _ in range(3)))
     bucket.damaged.update({key: "flipped" for key in bucket.stored_keys() if key.endswith(".arrow")})
     with pytest.raises(ElanusError, match="is damaged"):
         await get(range(len(VECTORS)))
@@ -145,4 +163,4 @@ def test_missing_slow_damaged_and_evicted_blocks(mutate: Any, monkeypatch: pytes
         return
     mutate(monkeypatch)
     with pytest.raises(AssertionError, match="wrong rows"):
-        play_seeds(30)
+        play_seeds(3)

@@ -79,7 +79,7 @@ class CachedFile(Generic[T]):
     __slots__ = (
         *("coming", "files", "holder_count", "is_lent", "is_used", "miss_count"),
         *("open", "open_lazily", "ref", "stays", "usage", "value"),
-        *("charged_bytes", "fetch_count", "may_be_sparse", "opening_blocks", "sparse"),
+        *("charged_bytes", "fetch_count", "may_be_sparse", "may_leave", "opening_blocks", "sparse"),
     )
 
     def __init__(self, files: CachedSegmentFiles, ref: FileRef, open: Opener[T], *, stays: bool) -> None:
@@ -88,6 +88,8 @@ class CachedFile(Generic[T]):
         self.open = open
         self.open_lazily: LazyOpener[T] | None = None
         self.stays = stays
+        self.may_leave = files.file_cache.is_limited and not stays
+        """Whether the file can be evicted."""
         self.usage = Usage(0.0)
         self.is_used = False
         self.is_lent = False
@@ -116,11 +118,6 @@ class CachedFile(Generic[T]):
             raise FileNotResidentError(self)
         self.is_used = True
         return value
-
-    @property
-    def may_leave(self) -> bool:
-        """Whether the file can be evicted."""
-        return self.files.file_cache.is_limited and not self.stays
 
     @property
     def collection_id(self) -> int:

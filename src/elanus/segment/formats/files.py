@@ -481,7 +481,9 @@ class ScalarFile:
         if (whole := self._scalars.columns.get(field_id)) is not None:
             return whole
         if (included := self.included.get(field_id)) is not None:
-            return included.unverified if isinstance(included, MappedColumn) and included.is_verified else included
+            if isinstance(included, MappedColumn) and included.is_verified:
+                included = self.included[field_id] = included.unverified
+            return included
         column = self.block_column(field_id, size_bytes)
         return self.column(field_id) if column is None else column if column.cache.whole is None else column.cache.whole
 

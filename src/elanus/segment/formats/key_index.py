@@ -221,8 +221,8 @@ class KeyIndex:
         first = 0 if start is None else self._position(start.key, after_equal=not start.is_inclusive)
         if first + count >= len(self._positions):
             return np.arange(first, len(self._positions)), None
-        if self._mapped is not None:
-            self._mapped.verify_span(first + count - 1, first + count)
+        if (mapped := self._mapped) is not None:
+            mapped.verify_span(first + count - 1, first + count)
         last = self._key_at(first + count - 1)
         return np.arange(first, self._position(last, after_equal=True)), last
 
@@ -234,17 +234,19 @@ class KeyIndex:
             position = bisect(self._positions, key.encode(), start, stop, key=self._text_at)
         else:
             position = start + int(self._keys[start:stop].searchsorted(key, "right" if after_equal else "left"))
-        if self._mapped is not None:
-            self._mapped.verify_span(max(position - 1, 0), min(position + 1, len(self._positions)))
+        if (mapped := self._mapped) is not None and not self._may_be_absent:  # A window is verified already.
+            mapped.verify_span(max(position - 1, 0), min(position + 1, len(self._positions)))
         return position
 
     def _find_window(self, key: Key, after_equal: bool) -> tuple[int, int]:
         """Return present rows [start, stop) within which the key would be inserted. Raises CacheMissError."""
         mapped, fences, count = self._mapped, self._fences, len(self._positions)
-        assert mapped is not None
+        if mapped is None:  # Another thread has found it complete.
+            return 0, count
         if fences is None or mapped.is_verified:
             _ = mapped.values
             self._may_be_absent = False
+            self.column, self._mapped = mapped.unverified, None
             return 0, count
         fence = fences.keys._position(key, after_equal=after_equal)
         start, stop = max(fence - 1, 0) * fences.rows, min(fence * fences.rows + 1, count)

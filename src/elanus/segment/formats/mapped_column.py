@@ -85,9 +85,12 @@ class MappedColumn(Column):
     @property
     def is_verified(self) -> bool:
         """Whether all blocks are verified."""
-        if "values" not in self.__dict__ and self.verifier.is_verified(self.start, self.stop):
-            _ = self.values
-        return "values" in self.__dict__
+        if "values" in self.__dict__:
+            return True
+        if not self.verifier.is_verified(self.start, self.stop):
+            return False
+        _ = self.values
+        return True
 
     @property
     def absent_bytes(self) -> int:
@@ -100,7 +103,7 @@ class MappedColumn(Column):
 
     def verify_us(self, row_count: int) -> float:
         """Estimate the cost of verification that taking this many scattered rows would cause now."""
-        pending_bytes = 0 if self.is_verified else self.verifier.pending_bytes(self.start, self.stop)
+        pending_bytes = 0 if "values" in self.__dict__ else self.verifier.pending_bytes(self.start, self.stop)
         return VERIFIED_BYTE_US * pending_bytes * min(1.0, row_count * BLOCK_BYTES / self.nbytes)
 
     def verify_span(self, start: int, stop: int) -> None:
@@ -114,9 +117,10 @@ class MappedColumn(Column):
         """Verify these rows."""
         if self.verifier.is_verified(self.start, self.stop):
             _ = self.values
+        elif self.offsets is None and self.verifier.are_verified(self.start, self.row_bytes, rows):
+            return
         elif len(rows) <= _FEW_ROWS:
-            count = len(self)
-            map_gathering_misses(lambda row: self.verify_span(row % count, row % count + 1), rows.tolist())
+            map_gathering_misses(self._verify_row, rows.tolist())
         elif len(rows) * BLOCK_BYTES >= _ROWS_PER_BLOCK_MAX * self.nbytes:
             _ = self.values
         else:
@@ -125,6 +129,10 @@ class MappedColumn(Column):
             self.verifier.verify_ranges(starts, starts + self.row_bytes * (1 if offsets is None else 2))
             if offsets is not None:
                 self.verifier.verify_ranges(self.text_start + offsets[rows], self.text_start + offsets[rows + 1])
+
+    def _verify_row(self, row: int) -> None:
+        row = row if row >= 0 else row + len(self)
+        self.verify_span(row, row + 1)
 
     def take(self, rows: Rows) -> Column:
         if "values" not in self.__dict__:

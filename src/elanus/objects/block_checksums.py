@@ -177,6 +177,20 @@ class BlockVerifier:
         ends = np.concatenate((offsets + start, offsets + (start + item_bytes - 1)))
         return not np.count_nonzero(self._is_pending.take(ends // BLOCK_BYTES, mode="clip"))
 
+    def are_strings_verified(
+        self, start: int, offsets: npt.NDArray[np.int64], text_start: int, items: list[int]
+    ) -> bool:
+        """Like `are_verified`, for a few strings whose `offsets` lie at `start`, and count from `text_start`."""
+        pending, offset_at = self._pending, offsets.item
+        for item in items:
+            position = start + 8 * item
+            if item < 0 or pending.find(1, position // BLOCK_BYTES, (position + 15) // BLOCK_BYTES + 1) >= 0:
+                return False
+            first = (text_start + offset_at(item)) // BLOCK_BYTES
+            if pending.find(1, first, (text_start + offset_at(item + 1) - 1) // BLOCK_BYTES + 1) >= 0:
+                return False
+        return True
+
     def mark_verified(self) -> None:
         """Record that the whole file has been verified in another way."""
         self._is_pending[:] = False

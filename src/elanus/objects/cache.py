@@ -30,6 +30,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import math
 import re
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
@@ -42,6 +43,7 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
 from elanus.base.lru import LruCache
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime, SparseFiles, is_absolute
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
@@ -69,6 +71,8 @@ _FETCH_BYTES: Final = 4 * MIB
 _FETCHES_AT_ONCE: Final = 8
 """Concurrent range requests per object. Each range is buffered in memory until it is written."""
 _CHECK_BYTES: Final = 8 * MIB
+_DESCRIPTORS_SHARE: Final = 1 / 4
+"""Incomplete copies may hold this share of the process's file descriptors. Further files are fetched whole."""
 _PINNED_SHARE: Final = 15 / 16
 """Fraction of the limit that may be pinned. The rest is for occasional reads."""
 
@@ -119,6 +123,7 @@ class CachedObjectStore:
         self._small: LruCache[str, bytes] = LruCache(bytes_max=limits.memory_bytes_max, budget=runtime.memory)
         self._fetching: dict[str, asyncio.Future[memoryview]] = {}
         self._partials: dict[str, _Partial] = {}
+        self._partials_max = _DESCRIPTORS_SHARE * (SYSTEM.descriptors_max() or math.inf)
         window = TransferWindow(bytes_max=runtime.memory.buffer_bytes(WINDOW_BYTES_MAX))
         self._source = BlockSource(runtime, remote, window, self._count_blocks)
         self.disk_bytes = 0
@@ -253,7 +258,8 @@ class CachedObjectStore:
 
     async def lend_sparse(self, file: FileRef) -> SparseCopy | None:
         name = _name(file.key)
-        if name not in self._partials and name not in self._copies and isinstance(self._files, SparseFiles):
+        is_new = name not in self._partials and name not in self._copies
+        if is_new and len(self._partials) < self._partials_max and isinstance(self._files, SparseFiles):
             await self._add_partial(self._files, file, name)
         partial = self._partials.get(name)
         if partial is None:

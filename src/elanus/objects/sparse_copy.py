@@ -207,7 +207,7 @@ class BlockCache(ObjectStore, PinningStore, Protocol):
         """Fetch the object's tail, and pin its sparse copy until a matching `give_back`.
 
         Returns None, with no pin, if `lend` must be used: the object is cached whole or has no block checksums, or the
-        disk has no sparse files.
+        machine cannot open a sparse file.
         """
         ...
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import Any
 from unittest import mock
 
@@ -153,14 +154,8 @@ def free_files_under_readers(monkeypatch: pytest.MonkeyPatch) -> None:
     "mutate", [None, read_absent_rows, read_blocks_in_flight, keep_damaged_blocks, free_files_under_readers]
 )
 def test_missing_slow_damaged_and_evicted_blocks(mutate: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    def play_seeds(count: int) -> None:
-        for seed in range(count):
-            simulate(read_by_block, seed=seed, make=make_cluster(SparseRoles))
-
     shrink_blocks(monkeypatch.setattr, 256)
-    if mutate is None:
-        play_seeds(1)
-        return
-    mutate(monkeypatch)
-    with pytest.raises(AssertionError, match="wrong rows"):
-        play_seeds(3)
+    if mutate is not None:
+        mutate(monkeypatch)
+    with nullcontext() if mutate is None else pytest.raises(AssertionError, match="wrong rows"):
+        simulate(read_by_block, make=make_cluster(SparseRoles))

@@ -120,7 +120,9 @@ class MappedColumn(Column):
         elif self.offsets is None and self.verifier.are_verified(self.start, self.row_bytes, rows):
             return
         elif len(rows) <= _FEW_ROWS:
-            map_gathering_misses(self._verify_row, rows.tolist())
+            listed, offsets = rows.tolist(), self.offsets
+            if offsets is None or not self.verifier.are_strings_verified(self.start, offsets, self.text_start, listed):
+                map_gathering_misses(self._verify_row, listed)
         elif len(rows) * BLOCK_BYTES >= _ROWS_PER_BLOCK_MAX * self.nbytes:
             _ = self.values
         else:

@@ -190,7 +190,7 @@ def test_vectors(count: int, share_max: float) -> None:
     ("kind", "params"), [("IVF_FLAT", {}), ("IVF_SQ8", {}), ("IVF_PQ", {"m": 2, "nbits": 4})], ids=["flat", "sq8", "pq"]
 )
 def test_ivf_lists(kind: str, params: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("elanus.index.inverted_file.list_ranges._CHUNK_BYTES", BLOCK_BYTES)
+    monkeypatch.setattr("elanus.index.inverted_file.list_ranges._HEADERS_BYTES", 0)
     vectors = np.random.default_rng(0).random((4000, 4), np.float32)
     file = checksummed(build(ResolvedIndex(kind, Metric.L2, {"nlist": 32, **params}, needs_file=True), vectors, 1))
 

@@ -109,7 +109,7 @@ def append_array(
     """Insert a section for `read_array` before the trailer of a faiss index's file. faiss does not read that far."""
     size = sum(part.nbytes for part in file[:-1])
     padding = -size % array.itemsize
-    sections = {name: Section(array.dtype.str, array.shape, size + padding)}
+    sections = {**trailer.sections, name: Section(array.dtype.str, array.shape, size + padding)}
     body = [*file[:-1], memoryview(bytes(padding)), array.view(np.uint8).data]
     return write_parts(body, msgspec.structs.replace(trailer, sections=sections))
 
@@ -200,6 +200,13 @@ def read_array(data: memoryview, trailer: Sectioned, name: str) -> npt.NDArray[A
 def read_trailer(data: memoryview) -> Trailer:
     """Read the trailer of a vector index file. Raises CorruptedError if it is invalid."""
     return read_trailer_as(data, Trailer, MAGIC)
+
+
+def verify_trailer(data: memoryview, verify: Callable[[int, int], None]) -> None:
+    """Verify what `read_trailer` reads of a nested file."""
+    end = len(data) - FOOTER.size
+    verify(end, len(data))
+    verify(max(0, end - FOOTER.unpack(data[end:])[0]), end)
 
 
 def read_trailer_as(data: memoryview, kind: type[T], magic: bytes) -> T:

@@ -25,6 +25,7 @@ from elanus.index.contract import (
     VectorIndex,
 )
 from elanus.index.file import INNER_BYTES, Trailer, read_array, read_trailer, split_nested, write_nested
+from elanus.index.inverted_file.ivf import IvfIndex
 from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.vectors import OwnVectors
 from elanus.model.types import Metric
@@ -96,6 +97,10 @@ class NullableIndex:
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         return self._inner.cost_us(self._among_non_null(k), params)
+
+    def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
+        """Estimate the wait for the object store of this many queries."""
+        return self._inner.fetch_us(k, params, query_count) if isinstance(self._inner, IvfIndex) else 0.0
 
     def _among_non_null(self, count: int) -> int:
         """Return the expected number of non-null rows among `count` rows."""

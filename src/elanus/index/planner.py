@@ -22,6 +22,9 @@ A cost model with measured constants picks the cheaper strategy. A width that pr
 step, but only while that is estimated to be cheaper than brute force, so a search costs at most a small multiple of
 brute force. If the index returns too few rows (a graph may have unreachable nodes), brute force is the fallback.
 
+Bytes that are only in the object store count too, and outweigh the rest. So a selective filter on a cold segment
+fetches the blocks of its rows instead of much of the index.
+
 The graph kernel (`index.native`) has both strategies built in. Its walk widens itself until it is as wide as the rank
 of its k-th passing row requires, and its scan reads the index's codes.
 """
@@ -39,8 +42,10 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
 from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.inverted_file.ivf import IvfIndex
 from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
+from elanus.index.nullable import NullableIndex
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
 from elanus.index.rescoring import CodedVectors
 from elanus.index.scan.brute_force import (
@@ -401,7 +406,7 @@ def plan_kernel(
     if not index.scores_exactly and not vectors.is_local:
         return None  # The kernel may read any vector, whereas the general path fetches only those of the candidates.
     graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
-    rank, alone_us = k * index.row_count / passing, min(graph.scan_us(k, passing), cost_us(vectors, passing, 1))
+    rank, alone_us = k * index.row_count / passing, min(graph.scan_us(k, passing), _scan_us(vectors, passing, 1))
     if params.get(EXACT) or graph.walk_us(k, int(rank)) >= alone_us:  # No walk is narrower than the rank.
         return _plan_kernel_scan(index, graph, vectors, request, mask)
     if _is_nearly_all(mask):
@@ -412,7 +417,7 @@ def plan_kernel(
     expected = int(ef + per_rank * (rank - k))
     walk_us = graph.walk_us(k, expected)
     is_alone = count == 1 or _plans_per_query(index, request, mask)
-    if walk_us >= alone_us or (not is_alone and count * walk_us >= cost_us(vectors, passing, count)):
+    if walk_us >= alone_us or (not is_alone and count * walk_us >= _scan_us(vectors, passing, count)):
         return _plan_kernel_scan(index, graph, vectors, request, mask)
     widths = Widths.fixed(ef)
     if mask is not None:
@@ -513,7 +518,28 @@ def _exact_us(vectors: Vectors | ScoredVectors, request: VectorSearch, mask: Row
     if isinstance(vectors, CodedVectors):
         return vectors.scan_us(mask) * len(request.queries)
     passing = len(vectors) if mask is None else mask.count
-    return cost_us(vectors, passing, len(request.queries))
+    return _scan_us(vectors, passing, len(request.queries))
+
+
+def _scan_us(vectors: Vectors, passing: int, query_count: int) -> float:
+    return cost_us(vectors, passing, query_count) + vectors.fetch_us(passing)
+
+
+def _fetch_us(
+    index: VectorIndex, vectors: Vectors | ScoredVectors, query_count: int, reach: _PostFilterAttempt
+) -> float:
+    """Estimate an attempt's wait for the object store.
+
+    Beside complete vectors the index counts as present, or scans would win every time and it would never arrive.
+    """
+    if not isinstance(vectors, Vectors) or vectors.is_local:
+        return 0.0
+    wait_us = 0.0
+    if isinstance(index, IvfIndex | InterimIndex | NullableIndex):
+        wait_us += index.fetch_us(reach.width, reach.params, query_count)
+    if not index.scores_exactly:
+        wait_us += vectors.fetch_us(query_count * index.candidates(reach.width, reach.params))
+    return wait_us
 
 
 def _index_us(
@@ -523,10 +549,11 @@ def _index_us(
     count = index.candidates(reach.width, reach.params)
     if reach.is_calibrated and (2 * reach.width > index.row_count or count > index.row_count):
         return math.inf
+    fetch_us = _fetch_us(index, vectors, len(request.queries), reach)
     if index.scores_exactly or isinstance(vectors, CodedVectors):
-        return index.cost_us(reach.width, reach.params) * len(request.queries)
+        return index.cost_us(reach.width, reach.params) * len(request.queries) + fetch_us
     scoring = pairs_cost_us(vectors, count) if isinstance(vectors, Vectors) else 0.0
-    return (index.cost_us(count, reach.params) + scoring) * len(request.queries)
+    return (index.cost_us(count, reach.params) + scoring) * len(request.queries) + fetch_us
 
 
 # --- ranges ---------------------------------------------------------------------------------------------------------

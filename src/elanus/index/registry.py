@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.errors import InvariantError
 from elanus.base.runtime.interfaces import ReadFile
@@ -31,7 +32,7 @@ from elanus.index.declaration import DENSE_TYPES, FLOAT_METRICS, FLOAT_TYPES
 from elanus.index.errors import IndexParameterError, IndexTypeNotServedError, SearchParameterError, as_build_error
 from elanus.index.extensions import find_extension
 from elanus.index.faiss_factory import FaissFactoryIndex
-from elanus.index.file import read_trailer
+from elanus.index.file import read_trailer, split_nested, verify_trailer
 from elanus.index.framing import FramedIndexType, strip_frame
 from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
@@ -336,9 +337,20 @@ def has_plain_lists(index_type: str) -> bool:
     return isinstance(_BY_FILE.get(index_type), IvfFlat | IvfSq8 | IvfPq)
 
 
-def load_unverified(data: memoryview, verify: Verify) -> VectorIndex:
-    """Like `load`, for a file of which only the trailer is verified. Raises CorruptedError, and so may its searches."""
+def load_unverified(data: memoryview, verify: Verify, blocks: FileBlocks | None = None) -> VectorIndex:
+    """Like `load`, for a file of which only the trailer is verified. Raises CorruptedError, and so may its searches.
+
+    With the `blocks` that `verify` belongs to, the planner prices the lists that are absent.
+    """
+    trailer = read_trailer(data)
+    if is_nullable_index(trailer):
+        inner, _ = split_nested(data, trailer)
+        verify(len(inner), len(data))
+        verify_trailer(inner, verify)
+        return NullableIndex(data, lambda inner: load_unverified(inner, verify, blocks))
     unverified = UnverifiedLists.find(data, verify)
+    if unverified is not None:
+        unverified.blocks = blocks
     index = load(data)
     if isinstance(index, IvfIndex):
         index.unverified = unverified

@@ -13,6 +13,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.index.contract import BestRows, Floats, RowMask, Rows
 from elanus.index.inverted_file.ivf import NPROBE, IvfIndex
 from elanus.index.scan.brute_force import best_of, score_all, search_rows
@@ -39,13 +40,23 @@ class CodedVectors(Vectors):
     def __len__(self) -> int:
         return len(self.stored)
 
+    @property
+    def is_local(self) -> bool:
+        return self.stored.is_local
+
+    def _rows_us(self, row_count: int) -> float:
+        return READ_ROW_US * row_count + self.stored.fetch_us(row_count)
+
+    def _lists_us(self) -> float:
+        return self.index.cost_us(1, _ALL_LISTS) + self.index.fetch_us(1, _ALL_LISTS, 1)
+
     def scan_us(self, mask: RowMask | None) -> float:
         """Estimate the cost of `scan` for one query."""
-        return min(self.index.cost_us(1, _ALL_LISTS), READ_ROW_US * (len(self) if mask is None else mask.count))
+        return min(self._lists_us(), self._rows_us(len(self) if mask is None else mask.count))
 
     def scan(self, queries: Floats, k: int, mask: RowMask | None) -> BestRows:
         """Return the top k of all passing rows: by their codes, or by their vectors if they are few."""
-        if mask is None or self.scan_us(mask) < READ_ROW_US * mask.count:
+        if mask is None or self._lists_us() < self._rows_us(mask.count):
             return self.index.search(queries, k, mask, _ALL_LISTS)
         self.stored.prefetch(mask.rows)
         return search_rows(self.stored, queries, k, self.index.metric, mask.rows)
@@ -62,20 +73,23 @@ def rescore(
     bounds = np.cumsum([0, *(one.rows.shape[1] for one in estimates)])
     estimated, rows = (np.concatenate(part, axis=1) for part in zip(*estimates, strict=True))  # (q, all candidates)
     scores, is_best = np.empty_like(estimated), np.zeros(rows.shape, np.bool_)
-    for line, query in enumerate(queries):
+
+    def rescore_query(line: int) -> None:
         is_unread = rows[line] >= 0
         guesses = np.where(is_unread, sign * estimated[line], -np.inf)  # Larger is better.
         # Each column's best candidate is read too, in case its codes are worse than the others'.
         due = np.union1d(np.argsort(-guesses)[: max(FIRST_ROWS_MIN, FIRST_ROWS_PER_HIT * k)], bounds[:-1])
         read = due[:0]
         while len(due := due[is_unread[due]]):
-            scores[line, due] = _score(columns, rows[line, due], due.searchsorted(bounds), query, metric)
+            scores[line, due] = _score(columns, rows[line, due], due.searchsorted(bounds), queries[line], metric)
             is_unread[due], read = False, np.concatenate([read, due])
             exact = sign * scores[line, read]
             cutoff = np.sort(exact)[-k:][0]
             is_best[line, read] = exact >= cutoff
             with np.errstate(invalid="ignore"):  # Scores that overflowed rule nothing out.
                 due = np.flatnonzero(~(guesses + np.abs(exact - guesses[read]).max() < cutoff))
+
+    map_gathering_misses(rescore_query, range(len(queries)))
     found = {}
     for position in np.flatnonzero(np.logical_or.reduceat(is_best.any(axis=0), bounds[:-1])).tolist():
         own = (one[:, bounds[position] : bounds[position + 1]] for one in (scores, rows, is_best))
@@ -90,8 +104,7 @@ def _score(columns: Sequence[Vectors], rows: Rows, bounds: Rows, query: Floats, 
     for first in range(0, len(rows), step):
         spans = zip(columns, pairwise(bounds.clip(first, first + step).tolist()), strict=True)
         reads = [(column, rows[start:stop]) for column, (start, stop) in spans if start < stop]
-        for column, some in reads:
-            column.prefetch(some)
+        map_gathering_misses(lambda read: read[0].prefetch(read[1]), reads)
         vectors = Vectors(np.concatenate([column.take(some) for column, some in reads]))
         parts.append(score_all(vectors, query, metric, np.arange(len(vectors))))
     worst = -np.inf if metric.larger_is_better else np.inf

@@ -24,6 +24,8 @@ from elanus.model.types import Metric
 
 SAFE_SQUARE_MIN: Final = 1e-30
 SAFE_SQUARE_MAX: Final = 1e30
+FETCHED_BYTE_US: Final = 0.003
+"""The cost of one byte from the object store, among concurrent requests."""
 BLOCK_FLOATS: Final = 1 << 18
 """Floats widened at a time: one megabyte, which stays in the CPU cache."""
 WIDENING_NS: Final = {"f": {4: 0.0, 2: 0.7}, "u": {2: 0.4}, "i": {1: 0.2}}
@@ -166,6 +168,10 @@ class Vectors:
     def is_local(self) -> bool:
         """Whether `take` needs nothing from the object store."""
         return True
+
+    def fetch_us(self, row_count: float) -> float:
+        """Estimate the wait for the object store if this many scattered rows are read."""
+        return 0.0
 
     def prefetch(self, rows: Rows) -> None:
         """Start reading these rows from disk, all at once and without those around them. `take` reads one by one."""

@@ -62,6 +62,8 @@ class IndexFile(msgspec.Struct, frozen=True, omit_defaults=True):
     version: int = 1
     match_index_id: int | None = None
     match_field_id: int | None = None
+    code_bytes: int = 0
+    """The size of the codes in a graph's file that serve searches until the rest of it is cached."""
 
 
 class ValueRange(msgspec.Struct, frozen=True, array_like=True):
@@ -199,7 +201,9 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     def rescoring_file(self, index: IndexFile) -> FileRef | None:
         """Return the vector file that every search of a graph reads, if the graph is too small to hold a copy."""
         vectors = self.vectors.get(index.field_id) if index.resolved_type == "HNSW" else None
-        return vectors if vectors is not None and index.file.size_bytes < vectors.size_bytes else None
+        return (
+            vectors if vectors is not None and index.file.size_bytes - index.code_bytes < vectors.size_bytes else None
+        )
 
     def staged_rows(self, field_id: int) -> int:
         """Return the number of rows that a function's staged outputs cover."""

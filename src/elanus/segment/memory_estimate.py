@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.index.registry import answers_alone, is_readable, resident_bytes
-from elanus.model.segment import SegmentEntry
+from elanus.model.segment import FileRef, SegmentEntry
 
 DECODED_RATIO: Final = 2
 """Assumed ratio of decoded size to file size for entries that do not record `scalar_bytes`."""
@@ -19,11 +19,19 @@ VECTORS_ON_DISK: Final = frozenset({"DISKANN", "IVF_RABITQ"})
 
 def footprint(entry: SegmentEntry) -> int:
     """Return the bytes of memory that a node needs to serve this segment."""
+    return sum(size_bytes for _, size_bytes in file_footprints(entry))
+
+
+def file_footprints(entry: SegmentEntry) -> list[tuple[FileRef, int]]:
+    """Return the files that count towards `footprint`, each with its share."""
     scalars = entry.scalar_bytes or DECODED_RATIO * entry.scalars.size_bytes
     readable = [one for one in entry.indexes if is_readable(one)]
-    indexes = sum(resident_bytes(one.resolved_type, one.file.size_bytes, one.params) for one in readable)
+    indexes = [
+        (index.file, resident_bytes(index.resolved_type, index.file.size_bytes - index.code_bytes, index.params))
+        for index in readable
+    ]
     alone = {
         one.field_id for one in readable if answers_alone(one.resolved_type) or one.resolved_type in VECTORS_ON_DISK
     }
-    vectors = sum(file.size_bytes for field_id, file in entry.vectors.items() if field_id not in alone)
-    return scalars + vectors + indexes
+    vectors = [(file, file.size_bytes) for field_id, file in entry.vectors.items() if field_id not in alone]
+    return [(entry.scalars, scalars), *vectors, *indexes]

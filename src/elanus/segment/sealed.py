@@ -22,6 +22,7 @@ from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
 from elanus.index.declaration import DENSE_TYPES
+from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.vectors import Vectors
 from elanus.model.channel import ORIGIN, Position
@@ -76,7 +77,8 @@ class SealedSegment:
         self.schema = schema
         self.deletes_through = ORIGIN if entry.deletion_vectors else entry.deletes_through
         """Nothing is claimed until `fold_deletes` has read the deletion vectors."""
-        self.indexes: Mapping[int, FileHandle[VectorIndex]] = {}
+        self.indexes: Mapping[int, FileHandle[VectorIndex | ColdGraph]] = {}
+        self._has_used_codes = False
         self.interim = InterimHeads()
         self.scalar_indexes: tuple[BuiltScalar, ...] = ()
         self.shreds = ShredCache(entry.row_count)
@@ -164,15 +166,18 @@ class SealedSegment:
 
     @property
     def decoded_bytes(self) -> int:
-        """Size of the decoded columns and JSON paths; see `cache.column_cache`."""
+        """Size of the decoded columns, JSON paths and stored codes; see `cache.column_cache`."""
         scalars = self._scalars.value
         by_chunk = sum([one.nbytes for one in list(self._chunk_shreds.values())]) if self._chunk_shreds else 0
-        return self.shreds.nbytes + by_chunk + (0 if scalars is None else scalars.decoded_bytes)
+        codes = sum(cold.codes.decoded_bytes for cold in self._cold_graphs()) if self._has_used_codes else 0
+        return self.shreds.nbytes + by_chunk + codes + (0 if scalars is None else scalars.decoded_bytes)
 
     def forget_decoded(self) -> None:
-        """Drop the decoded columns and JSON paths, except for the keys."""
+        """Drop what `decoded_bytes` counts, except for the keys."""
         self.shreds, self._decoded_ids = ShredCache(self.row_count), self._constant_ids()
         self._chunk_shreds = {}
+        for cold in self._cold_graphs():
+            cold.codes.forget_decoded()
         if self._scalars.value is not None:
             self._scalars.value.forget()
 
@@ -287,7 +292,26 @@ class SealedSegment:
             if built is not None:
                 built.request()
             return self.interim.index(field_id, self.vectors(field_id)) if self.interim.has(field_id) else None
-        return built.get()
+        index = built.get()
+        if not isinstance(index, ColdGraph):
+            return index
+        if (graph := index.graph) is not None:
+            return graph
+        vectors = self.vectors(field_id)
+        assert isinstance(vectors, Vectors)
+        if self.interim.has(field_id):
+            return self.interim.index(field_id, vectors)
+        self._has_used_codes = True
+        return index.index_of_codes(vectors)
+
+    @property
+    def awaits_index(self) -> bool:
+        """Whether a vector index is not open, or is searched by its stored codes."""
+        is_open = all(file.value is not None for file in self.indexes.values())
+        return not is_open or any(cold.graph is None for cold in self._cold_graphs())
+
+    def _cold_graphs(self) -> list[ColdGraph]:
+        return [index for file in self.indexes.values() if isinstance(index := file.value, ColdGraph)]
 
     def can_search_without_index(self, field_id: int) -> bool:
         """Return whether the interim index and range reads can serve the field while its index is not resident."""

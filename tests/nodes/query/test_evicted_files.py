@@ -316,7 +316,7 @@ def test_search_works_without_files_that_do_not_fit_cache(degree: int, monkeypat
         node = world.process.query[1]
         segments = list(node._loaded.segments.values())
         (field_id,) = segments[0].entry.vectors
-        assert sum(segment.can_search_without_index(field_id) for segment in segments) >= 2
+        assert any(segment.can_search_without_index(field_id) for segment in segments)
         for _ in range(3):
             for number in range(0, len(vectors), 500):
                 found = await client.search_rows(vectors[number].tolist(), 5, output_fields=("vector",))
@@ -324,8 +324,9 @@ def test_search_works_without_files_that_do_not_fit_cache(degree: int, monkeypat
                 assert [one["id"] for one in found] == np.argsort(squares, kind="stable")[:5].tolist()
                 assert found[0]["vector"] == vectors[number].tolist()
             await world.sleep(2)
+        # Building those codes evicted other graphs, whose segments got theirs after repeated misses.
+        assert sum(segment.can_search_without_index(field_id) for segment in segments) >= 2
         assert any(file.sparse and file.absent_bytes for file in node._loaded.file_cache._near), "rows were read alone"
-        # The larger graph would leave no space for the blocks that the other segments rescore.
-        assert any(segment.indexes[field_id].value is not None for segment in segments) == (degree == 8)
+        assert any(segment.indexes[field_id].value is not None for segment in segments)
 
     run(scenario, Options(compacts=False), parts=RoomyRoles)

@@ -8,7 +8,7 @@ import pytest
 
 from elanus.base.errors import QuarantinedError
 from elanus.model.errors import ReadTimeoutError
-from elanus.nodes.query import node
+from elanus.nodes.query import warmup
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.delegator import READ_WAIT_S
 from elanus.objects import block_checksums, checksums
@@ -33,7 +33,7 @@ def all_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
         (storage, "STORED_BYTES_MIN", 0),
         (files, "SMALL_BYTES", 0),
         (files, "_ARROW_HEAD_BYTES", 1024),
-        (node, "DEFERRED_BYTES_MIN", 0),
+        (warmup, "DEFERRED_BYTES_MIN", 0),
     ):
         monkeypatch.setattr(module, name, value)
 

@@ -216,7 +216,7 @@ def _node_summary(one: NodeReport) -> NodeSummary:
         up_s=0 if process is None else process.up_s,
         memory=MemoryUse(used_bytes=0 if process is None else process.resident_bytes),
         segments=0 if loaded is None else len(loaded.segments),
-        segment_bytes=0 if loaded is None else loaded.memory_bytes,
+        segment_bytes=0 if loaded is None else loaded.resident_bytes,
     )
 
 

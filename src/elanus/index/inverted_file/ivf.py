@@ -40,7 +40,7 @@ from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, training_rows
-from elanus.index.vectors import prepare
+from elanus.index.vectors import FETCHED_BYTE_US, prepare
 from elanus.model.types import Metric
 
 NPROBE_DEFAULT: Final = 8
@@ -259,6 +259,14 @@ class IvfIndex:
         read = self.row_count * self._nprobe(params) / self._list_count
         rows_ns = read * self._kind.row_ns(self.dimension, self._trailer.params)
         return SEARCH_US + (self._list_count * self.dimension * CENTROID_NS + rows_ns) / 1000
+
+    def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
+        """Estimate the wait for the object store of this many queries."""
+        unverified = self.unverified
+        if unverified is None:
+            return 0.0
+        unprobed_share = (1 - self._nprobe(params) / self._list_count) ** query_count
+        return FETCHED_BYTE_US * unverified.absent_bytes * (1 - unprobed_share)
 
     def _nprobe(self, params: SearchParams) -> int:
         value = params.get("nprobe", NPROBE_DEFAULT)

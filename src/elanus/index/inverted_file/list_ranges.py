@@ -1,4 +1,4 @@
-"""Finds the inverted lists in an IVF index file, so that each can be verified when a search first scans it.
+"""Finds the inverted lists of an IVF file, so that each can be fetched or verified when a search first scans it.
 
 faiss writes plain lists last: `ilar`, the list count, the code size, the lists' sizes, and then each list's codes and
 row numbers. The sizes are either all listed (`full`), or those above 0 are paired with their list's number (`sprs`).
@@ -12,16 +12,18 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.limits import MIB
+from elanus.base.cache_miss import FileBlocks, map_gathering_misses
+from elanus.base.limits import KIB
 from elanus.index.contract import Rows
 from elanus.index.file import read_trailer
 
 Verify = Callable[[int, int], None]
-"""Raises CorruptedError unless the file's bytes [start, stop) are intact."""
+"""Raises CorruptedError unless the file's bytes [start, stop) are intact, and CacheMissError if they are absent."""
 
 _HEADER: Final = struct.Struct("<4sQQ4sQ")
 _ID_BYTES: Final = 8
-_CHUNK_BYTES: Final = MIB
+_HEADERS_BYTES: Final = 4 * KIB
+_QUANTIZER_VECTORS: Final = 2
 
 
 class UnverifiedLists:
@@ -31,6 +33,13 @@ class UnverifiedLists:
         self._bounds = bounds
         self._verify = verify
         self._is_pending = np.diff(bounds) > 0
+        self.blocks: FileBlocks | None = None
+        """Set if the file may be partly cached."""
+
+    @property
+    def absent_bytes(self) -> int:
+        """About how much of the lists is only in the object store."""
+        return 0 if self.blocks is None else self.blocks.absent_bytes(self._bounds.item(0), self._bounds.item(-1))
 
     @classmethod
     def find(cls, data: memoryview, verify: Verify) -> UnverifiedLists | None:
@@ -38,20 +47,28 @@ class UnverifiedLists:
         trailer = read_trailer(data)
         list_count = int(trailer.params.get("nlist", 0))
         marker = struct.pack("<4sQ", b"ilar", list_count)
-        for start in range(0, len(data), _CHUNK_BYTES):
-            verify(start, start + _CHUNK_BYTES + _HEADER.size)
-            position = bytes(data[start : start + _CHUNK_BYTES + len(marker) - 1]).find(marker)
+        # Each step may take a round trip, so the first covers the centroids, SQ8's ranges and the lists' sizes.
+        start, stop = 0, (list_count + _QUANTIZER_VECTORS) * (4 * trailer.dimension + _ID_BYTES) + _HEADERS_BYTES
+        while list_count and start < len(data):
+            verify(start, stop + _HEADER.size)
+            position = bytes(data[start : stop + len(marker) - 1]).find(marker)
             if position >= 0 and (bounds := _bounds(data, start + position, trailer.row_count, verify)) is not None:
                 verify(bounds.item(-1), len(data))
                 return cls(bounds, verify)
+            start, stop = stop, 2 * stop
+        verify(0, len(data))
         return None
 
     def verify(self, numbers: Rows) -> bool:
-        """Verify these lists, and return whether none is left. Raises CorruptedError."""
-        for number in np.unique(numbers[self._is_pending[numbers]]).tolist():
-            self._verify(self._bounds.item(number), self._bounds.item(number + 1))
-            self._is_pending[number] = False
+        """Verify these lists, and return whether none is left. Raises CorruptedError, or one CacheMissError."""
+        map_gathering_misses(self._verify_list, np.unique(numbers[self._is_pending[numbers]]).tolist())
+        if self.blocks is not None and self.blocks.is_verified(0, self._bounds.item(-1)):
+            return True
         return not self._is_pending.any()
+
+    def _verify_list(self, number: int) -> None:
+        self._verify(self._bounds.item(number), self._bounds.item(number + 1))
+        self._is_pending[number] = False
 
 
 def _bounds(data: memoryview, position: int, row_count: int, verify: Verify) -> Rows | None:

@@ -158,6 +158,8 @@ class ShortScan:
 
 def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
     """Return the top k among `rows`, which must be distinct and ascending."""
+    if not vectors.is_local:
+        vectors.prefetch(rows)
     return _search(_task(vectors, queries, k, metric, rows, None))
 
 
@@ -211,6 +213,8 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
     task = _task(vectors, queries, k, metric, None, None)
     present = np.flatnonzero(candidates >= 0)
     positions, rows = present // max(1, candidates.shape[1]), candidates.reshape(-1)[present]
+    if not vectors.is_local:
+        vectors.prefetch(rows)
     scores = score_column_pairs(task.queries, positions, vectors, rows, task.is_distance)
     scores = _without_nan(_to_scores(scores, vectors, rows, metric), task)
     if len(queries) == 1:

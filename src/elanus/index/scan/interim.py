@@ -14,6 +14,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.errors import check
 from elanus.index.contract import BestRows, Floats, RowMask, SearchParams
 from elanus.index.scan.brute_force import best_among, cost_us, rows_near, search_exact
@@ -101,7 +102,7 @@ class InterimIndex:
         """Search the head and the tail. With a mask it uses brute force; the planner does not pass one."""
         if mask is not None:
             return search_exact(self._vectors, queries, k, self.metric, mask)
-        found = [self._search_one(query[None], k) for query in queries]
+        found = map_gathering_misses(lambda query: self._search_one(query[None], k), queries)
         return BestRows(np.concatenate([one.scores for one in found]), np.concatenate([one.rows for one in found]))
 
     def _search_one(self, query: Floats, k: int) -> BestRows:
@@ -123,3 +124,7 @@ class InterimIndex:
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate the cost of searching the head and scanning the tail."""
         return self._head.cost_us(self._vectors, k) + _scan_us(self._vectors, self.row_count - self._head.row_count)
+
+    def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
+        """Estimate the wait for the object store of this many queries."""
+        return self._head.fetch_us(self._vectors, k, query_count)

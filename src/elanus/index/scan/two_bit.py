@@ -21,11 +21,13 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.index.contract import BestRows, Bytes, Floats, Rows
 from elanus.index.declaration import FLOAT_METRICS
+from elanus.index.file import map_faiss
 from elanus.index.scan import faiss_kernels
 from elanus.index.scan.brute_force import pairs_cost_us, search_exact
-from elanus.index.vectors import SAFE_SQUARE_MAX, SAFE_SQUARE_MIN, Vectors, normalize
+from elanus.index.vectors import FETCHED_BYTE_US, SAFE_SQUARE_MAX, SAFE_SQUARE_MIN, Vectors, normalize
 from elanus.model.types import Metric
 
 BOUNDARY: Final = 0.9816
@@ -39,6 +41,7 @@ SCANNED_FLOAT_NS: Final = 0.015
 SCANNED_ROW_NS: Final = 1.0
 CALL_US: Final = 100.0
 """Cost of one query. Measured on 60k x 384 on one core."""
+DECODED_BYTE_US: Final = 0.0002
 CANDIDATES_MIN: Final = 100
 CANDIDATES_ROOT: Final = 0.6
 """The first scan fetches this factor times sqrt(k * rows) candidates, or more if a calibration query needed more.
@@ -82,7 +85,6 @@ class TwoBitCodes:
         self.metric = metric
         self.row_count = len(vectors)
         self._row_count_in_all = self.row_count + (0 if before is None else before.row_count)
-        self._padding = -vectors.dimension % BYTE_NUMBERS
         sample = self._prepare(vectors.take(_spread(vectors, SAMPLE_ROWS)))
         self._ranges: Ranges = _ranges_of(sample) if before is None else before._ranges
         self.sampled_count = self.row_count
@@ -154,17 +156,32 @@ class TwoBitCodes:
         scanned = self.row_count * (vectors.dimension * SCANNED_FLOAT_NS + SCANNED_ROW_NS) / 1000
         return CALL_US + scanned + pairs_cost_us(vectors, math.ceil(count))
 
+    def fetch_us(self, vectors: Vectors, k: int, query_count: int) -> float:
+        """Estimate the wait for the object store of this many queries."""
+        return vectors.fetch_us(query_count * k * max(self._candidates_for_one, 1))
+
+    def serialize(self) -> tuple[Bytes, Floats]:
+        """Return the arrays for `StoredCodes`: faiss's index, and four numbers followed by the ranges (8, dim)."""
+        ranges = self._ranges
+        numbers = (self._slack, self._candidates_for_one, self._first_by_root, ranges.typical_length)
+        calibration = np.concatenate((numbers, ranges.mean, *ranges.borders, *ranges.levels), dtype=np.float32)
+        return faiss_kernels.library().serialize_index(self._scanner()), calibration
+
+    def _scanner(self) -> Any:
+        return self._scan
+
     def _limit(self, k: int) -> int:
         return min(self.row_count, max(2 * k, CANDIDATES_MIN, int(CANDIDATES_SHARE_MAX * self._row_count_in_all)))
 
     def _prepare(self, vectors: Floats) -> Floats:
         """Normalize the vectors for COSINE, and pad them to whole bytes of code."""
         values = normalize(vectors) if self.metric is Metric.COSINE else np.ascontiguousarray(vectors)
-        return np.pad(values, ((0, 0), (0, self._padding))) if self._padding else values
+        padding = -values.shape[1] % BYTE_NUMBERS
+        return np.pad(values, ((0, 0), (0, padding))) if padding else values
 
     def _search(self, queries: Floats, count: int) -> BestRows:
         """Return keys (smaller is better) and rows. If all codes are equal, keys may be infinite and rows -1."""
-        scores, rows = self._scan.search(queries, count)
+        scores, rows = self._scanner().search(queries, count)
         keys = -scores if self.metric.larger_is_better else scores
         keys[(rows < 0) | np.isnan(keys)] = np.inf
         return BestRows(keys, rows)
@@ -195,6 +212,54 @@ class TwoBitCodes:
         self._first_by_root = max(self._first_by_root, (int(inside.max()) + 1) / math.sqrt(first))
 
 
+class StoredCodes(TwoBitCodes):
+    """Serialized codes in a partly cached file. The first search fetches them, and faiss copies them to the heap."""
+
+    def __init__(self, metric: Metric, row_count: int, codes: Bytes, calibration: Floats, blocks: FileBlocks) -> None:
+        self.metric = metric
+        self.row_count = self._row_count_in_all = self.sampled_count = row_count
+        self.takes_more = False
+        self.size_bytes = codes.size
+        self._slack, self._candidates_for_one, self._first_by_root, typical_length = calibration[:4].tolist()
+        ranges = calibration[4:].reshape(2 * RANGES, -1).copy()
+        self._ranges = Ranges(ranges[0], ranges[1:RANGES], ranges[RANGES:], typical_length)
+        self._codes = codes
+        self._blocks = blocks
+        start = blocks.offset_of(codes)
+        self._span = (start, start + codes.size)
+        self._scan = None
+
+    @property
+    def decoded_bytes(self) -> int:
+        """The size of the copy on the heap."""
+        return 0 if self._scan is None else self.size_bytes
+
+    def detach(self) -> TwoBitCodes:
+        """Return a copy on the heap, which outlives the file. Raises CacheMissError."""
+        self._blocks.verify(*self._span)
+        scan = faiss_kernels.library().deserialize_index(self._codes)
+        codes = TwoBitCodes.__new__(TwoBitCodes)
+        vars(codes).update(vars(self), _scan=scan, _codes=None, _blocks=None)
+        return codes
+
+    def forget_decoded(self) -> None:
+        """Drop the copy on the heap."""
+        self._scan = None
+
+    def cost_us(self, vectors: Vectors, k: int) -> float:
+        return super().cost_us(vectors, k) + DECODED_BYTE_US * (self.size_bytes - self.decoded_bytes)
+
+    def fetch_us(self, vectors: Vectors, k: int, query_count: int) -> float:
+        return super().fetch_us(vectors, k, query_count) + FETCHED_BYTE_US * self._blocks.absent_bytes(*self._span)
+
+    def _scanner(self) -> Any:
+        scan = self._scan
+        if scan is None:  # Threads may race, and then decode twice.
+            self._blocks.verify(*self._span)
+            scan = self._scan = map_faiss(self._codes.data)[0]
+        return scan
+
+
 def can_be_coarse(vectors: Vectors, metric: Metric) -> bool:
     """Return whether two-bit codes are useful: enough dimensions, and norms away from the limits of float32."""
     is_wide, square = vectors.dimension >= DIMENSION_MIN, vectors.largest_square
@@ -216,8 +281,9 @@ def _out_of_distribution_queries(sample: Floats, count: int) -> Floats:
 
 
 def _spread(vectors: Vectors, count: int) -> Rows:
-    """Return `count` evenly spaced rows."""
-    return np.unique(np.linspace(0, len(vectors) - 1, min(count, len(vectors)), dtype=np.int64))
+    """Return `count` evenly spaced rows, if possible without zero vectors, which is how nulls are stored."""
+    rows = np.flatnonzero(vectors.squares) if vectors.squares.any() else np.arange(len(vectors))
+    return rows[np.unique(np.linspace(0, len(rows) - 1, min(count, len(rows)), dtype=np.int64))]
 
 
 def _ranges_of(sample: Floats) -> Ranges:

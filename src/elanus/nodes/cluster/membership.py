@@ -92,14 +92,21 @@ class Peers:
         """Return the zone of each node that has one."""
         return {node_id: record.zone for node_id, record in self.records.items() if record.zone}
 
-    async def call_while_member(self, tasks: Tasks, node_id: int, call: Coroutine[Any, Any, T]) -> T:
-        """Await a call to a node. Raises ReplyLostError if the node leaves first, so a paused node cannot block it."""
+    async def call_while_member(
+        self, tasks: Tasks, node_id: int, call: Coroutine[Any, Any, T], is_obsolete: Callable[[], bool] = lambda: False
+    ) -> T:
+        """Await a call to a node. Raises ReplyLostError if the node leaves first, so a paused node cannot block it.
+
+        It also does if the call `is_obsolete` after another change of the members.
+        """
         outcome: asyncio.Future[T] = create_detached_future()
 
         def look() -> None:
             there = any(node_id in nodes for nodes in (self.streaming, self.query, self.data, self.proxies))
             if not there:
                 settle(outcome, ReplyLostError(f"node {node_id} has left"))
+            elif is_obsolete():
+                settle(outcome, ReplyLostError(f"the call to node {node_id} was abandoned, as the members changed"))
 
         job = spawn_awaiting(tasks, settle_by(outcome, call), call, name=f"call to node {node_id}")
         leave = self.changes.subscribe(look)

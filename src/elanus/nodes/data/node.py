@@ -27,6 +27,7 @@ from elanus.functions.schema_functions import SchemaFunctions
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
+from elanus.index.graphs.cold_graph import append_codes, build_cold_codes, stored_code_bytes
 from elanus.index.inverted_index.text_builds import (
     build_compressed_postings,
     find_shared_match_index,
@@ -152,7 +153,8 @@ class DataNode:
             directory = paths.directory_of(task.entry.scalars.key)
             key = paths.index(directory, task.definition.index_id, task.token, resolved.index_type)
             is_read_by_block = has_plain_lists(resolved.index_type) or has_key_pages(resolved.index_type)
-            write = write_mappable if is_read_by_block else write_file
+            code_bytes = stored_code_bytes(resolved.index_type, parts)
+            write = write_mappable if is_read_by_block or code_bytes else write_file
             ref = await write(self._runtime, self._objects, key, list(parts))
             del parts
             await self._runtime.compute.run_io(release_memory)
@@ -164,6 +166,7 @@ class DataNode:
             file=ref,
             params={name: str(value) for name, value in resolved.params.items()},
             version=file_version(resolved.index_type, has_nulls=has_nulls),
+            code_bytes=code_bytes,
         )
 
     async def _build_postings(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> IndexFile:
@@ -206,7 +209,9 @@ class DataNode:
         compute, key = self._runtime.compute, (task.definition.index_id, task.entry.row_count.bit_length())
         has_column = field.data_type is DataType.FLOAT_VECTOR and non_null is None
         resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or (), has_column=has_column)
-        parts = await compute.run_background(progress.run, build, resolved, vectors, self._threads, non_null)
+        parts = await compute.run_background(
+            progress.run, _build_with_codes, resolved, vectors, self._threads, non_null
+        )
         self._calibrations.put(key, read_reusable_efforts(resolved, parts))
         if isinstance(vectors, MultiVectors):
             non_null = vectors.non_null
@@ -328,6 +333,15 @@ class DataNode:
         segment = await open_segment(self._runtime, self._objects, entry, schema, reads_texts=reads_texts)
         await fold_deletes(self._runtime, self._objects, segment, manifest, is_shared=False)
         return segment
+
+
+def _build_with_codes(
+    resolved: ResolvedIndex, vectors: Values | MultiVectors, threads: int, non_null: Mask | None
+) -> Sequence[memoryview]:
+    """Build a vector index and its cold form."""
+    codes = build_cold_codes(resolved, vectors)
+    parts = build(resolved, vectors, threads, non_null)
+    return parts if codes is None else append_codes(parts, codes)
 
 
 def builds_in_place(index_type: str) -> bool:

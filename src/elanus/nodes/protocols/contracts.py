@@ -581,6 +581,10 @@ class SegmentLoad(msgspec.Struct, frozen=True, kw_only=True):
     coordinator_term: int = 0
     load_id: int = 0
     """Changes when the collection is released and loaded again, and survives restarts."""
+    is_failover: bool = False
+    """Whether reads of the collection wait for this load, which therefore does not wait for warmup."""
+    cold_fields: tuple[int, ...] = ()
+    """The ids of the fields whose index has warmup disabled, also if it is not built yet."""
 
 
 class DeleteRange(msgspec.Struct, frozen=True, kw_only=True):
@@ -612,6 +616,13 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The deleted rows of each segment that has any."""
     loading: tuple[int, ...] = ()
     """The collections whose segments the node is loading."""
+    cold_bytes: int = 0
+    """The part of `memory_bytes` that stays in the object store, because it has no warmup and no read needed it."""
+
+    @property
+    def resident_bytes(self) -> int:
+        """What the node holds, or would hold if its cache were large enough for its warmup."""
+        return self.memory_bytes - self.cold_bytes
 
 
 class Query(SegmentReading, Protocol):

@@ -1,16 +1,17 @@
-"""Serves sealed segments whose index is not built or not resident: with an interim index, or quantized vectors."""
+"""Serves sealed segments whose index is not built, or is absent and has no cold form, and fetches hot files."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from elanus.base.errors import CorruptedError, UnforeseenError, suppress_transient
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
@@ -47,7 +48,7 @@ class InterimIndexes:
                 self._loaded.interims.forget_field(segment.entry.segment_id, field_id)
             elif built is not None:
                 self._loaded.interims.forget_field(segment.entry.segment_id, field_id)
-                if built.value is None:
+                if isinstance(built, CachedFile) and built.value is None and not _has_cold_form(built):
                     await self._code(segment, files, field_id, Metric(metric))
             elif self._has_interims and field_id in segment.entry.vectors and segment.deleted_count < segment.row_count:
                 size_bytes = segment.entry.vectors[field_id].size_bytes
@@ -85,24 +86,30 @@ class InterimIndexes:
             head = await self._runtime.compute.run_background(build_codes, vectors, metric) if is_dense else None
             segment.interim.end(field_id, head)
 
+    async def _retain_codes(self, segment: SealedSegment, field_id: int, index_file: CachedFile[Any]) -> None:
+        """Keep a graph's stored codes in memory, because its file is evicted again and again."""
+        index = index_file.get()
+        if isinstance(index, ColdGraph):
+            segment.interim.end(field_id, await self._runtime.compute.run_io(index.codes.detach))
+
     async def _improve(self) -> None:
         """Quantize fields with repeated cache misses, and make the most requested files resident."""
-        done_without = []
+        optional_files = []
         for segment_id, segment in list(self._loaded.segments.items()):
             for index in segment.entry.indexes:
-                near = segment.indexes.get(index.field_id)
-                if not isinstance(near, CachedFile) or segment_id not in self._loaded.files:
+                file = segment.indexes.get(index.field_id)
+                if not isinstance(file, CachedFile) or segment_id not in self._loaded.files:
                     continue
-                if near.miss_count >= MISSES_MIN:
-                    near.miss_count = 0
-                    await self._code(segment, self._loaded.files[segment_id], index.field_id, Metric(index.metric_type))
-                if segment.can_search_without_index(index.field_id):
-                    done_without.append(near)
-                vectors, files = segment.entry.rescoring_file(index), self._loaded.files.get(segment_id)
-                if vectors is not None and files is not None and near.value is not None:
-                    done_without += [file for file in files.all if file.ref == vectors]
-        while await self._loaded.file_cache.prefetch_hottest(done_without):
-            pass
+                if file.miss_count >= MISSES_MIN:
+                    file.miss_count = 0
+                    if not _has_cold_form(file):
+                        await self._code(segment, file.files, index.field_id, Metric(index.metric_type))
+                    elif index.code_bytes and not segment.interim.has(index.field_id):
+                        await file.files.read(partial(self._retain_codes, segment, index.field_id, file))
+                optional_files += _optional_files(segment, index.field_id, file)
+        while await self._loaded.file_cache.prefetch_hottest(optional_files):
+            for segment in self._loaded.segments.values():
+                self._loaded.forget_plans(segment)  # They were priced with that file absent.
 
     def improve_soon(self) -> None:
         """Start `_improve` in the background after a read, rate-limited. Failures are retried after a later read."""
@@ -112,6 +119,27 @@ class InterimIndexes:
             self._improving = self._runtime.tasks.spawn(
                 try_prefetch(self._runtime, self._improve), name="files of segments"
             )
+
+
+def _has_cold_form(index_file: CachedFile[Any]) -> bool:
+    """Return whether a search needs only some blocks of the file."""
+    return index_file.open_lazily is not None and index_file.may_be_sparse
+
+
+def _optional_files(segment: SealedSegment, field_id: int, index_file: CachedFile[Any]) -> list[CachedFile[Any]]:
+    """Return what would speed up a field's searches next: a graph, and then the vectors that rescore its candidates.
+
+    Inverted lists need no such help, since the searches themselves fetch those that are used.
+    """
+    index = index_file.value
+    if index_file.absent_bytes:
+        has_stand_in = isinstance(index, ColdGraph) or segment.can_search_without_index(field_id)
+        return [index_file] if has_stand_in else []
+    if isinstance(index, ColdGraph):
+        index = index.graph
+    if index is None or index.scores_exactly:
+        return []
+    return [file for file in index_file.files.all if file.ref == segment.entry.vectors.get(field_id)]
 
 
 async def try_prefetch(runtime: Runtime, work: Callable[[], Awaitable[None]]) -> None:

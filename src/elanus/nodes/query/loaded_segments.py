@@ -60,8 +60,8 @@ class LoadedSegments:
 
     def adopt_files(self, segment: SealedSegment, entry: SegmentEntry) -> None:
         """Record that the segment now uses the indexes, vectors and texts of `entry`."""
-        self.forget_plans(segment)
         if self.segments.get(entry.segment_id) is segment:
+            self.forget_plans(segment)
             self._count_vectors(_vector_bytes(entry) - _vector_bytes(segment.entry))
         segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
 
@@ -114,7 +114,7 @@ class LoadedSegments:
 
         That is so while an index waits to be fetched, and once it evicts files, which a plan would keep mapped.
         """
-        is_resident = not self._is_cache_full and all(index.value is not None for index in segment.indexes.values())
+        is_resident = not self._is_cache_full and not segment.awaits_index
         if is_resident or not self.file_cache.is_limited:
             segment.plans = {} if segment.plans is None else segment.plans
         elif segment.plans is not None:
@@ -128,9 +128,9 @@ class LoadedSegments:
                 self.update_plan_caching(segment)
 
     def _count_vectors(self, added_bytes: int) -> None:
-        """Account for vector files, and have searches planned again if the total has crossed the memory limit."""
+        """Account for vector files, and have searches planned again if the total has crossed a limit."""
         self._vector_bytes += added_bytes
-        exceeds = 0 < self._process_bytes_max < self._vector_bytes
+        exceeds = 0 < self._process_bytes_max < self._vector_bytes or self.file_cache.bytes_max < self._vector_bytes
         if exceeds != self._execution.vectors_exceed_memory:
             self._execution.vectors_exceed_memory = exceeds
             for segment in self.segments.values():

@@ -17,23 +17,23 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 from weakref import WeakValueDictionary
 
 import numpy as np
 
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.errors import CorruptedError, UnavailableError
-from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.expr import Filter
 from elanus.index.contract import VectorIndex
+from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.inverted_index.text_postings import TextPostings
 from elanus.index.native.graph import KernelSearchable
 from elanus.index.registry import (
@@ -48,20 +48,18 @@ from elanus.index.registry import (
 from elanus.index.registry import load as load_index
 from elanus.index.scalar_types import has_key_pages, open_key_pages
 from elanus.index.scalars.contract import ScalarIndex
-from elanus.index.scalars.default_indexes import is_default_index
 from elanus.model.errors import SegmentNotFoundError
-from elanus.model.index import Warmup
 from elanus.model.reads import Hits, QueryResult
-from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
-from elanus.model.types import Metric
+from elanus.model.segment import IndexFile, Manifest, SegmentEntry
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.local_segments import LocalSegments
 from elanus.nodes.protocols.reads import DECLINED, ReadOutcome, SegmentReads, run_reads_singly
-from elanus.nodes.query.interim_indexes import InterimIndexes, try_prefetch
+from elanus.nodes.query.interim_indexes import InterimIndexes
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.query.sealed_reader import SealedReader
+from elanus.nodes.query.warmup import Outage, Warmer
 from elanus.objects.block_checksums import BlockVerifier
 from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
@@ -76,11 +74,13 @@ from elanus.segment.sealed import BuiltScalar, SealedSegment
 
 LOADS_AT_ONCE: Final = 4
 """Segments opened concurrently, since their files come over the network."""
-DEFERRED_BYTES_MIN: Final = 16 * MIB
-"""An index of this size is large."""
+FAILOVER_LOADS_AT_ONCE: Final = 32
+"""More in a failover, which waits only for their footers."""
 LOADING_COLLECTIONS_MAX: Final = 256
 LOADING_PAUSE_S_MAX: Final = 5.0
 """A collection counts as loading for this long after a segment was added, while the next call may be on its way."""
+
+_OpenedIndex: TypeAlias = VectorIndex | ScalarIndex | ColdGraph
 
 
 class QueryNode(LocalSegments):
@@ -107,6 +107,7 @@ class QueryNode(LocalSegments):
         self._objects = objects
         self._loaded = LoadedSegments(runtime, objects, execution, process_bytes_max)
         self._interim_indexes = InterimIndexes(runtime, self._loaded, enabled=interim_indexes)
+        self._warmer = Warmer(runtime, self._loaded, self._interim_indexes)
         self._reader = SealedReader(runtime, execution, self._loaded, self._interim_indexes.improve_soon)
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """Per-segment locks, which exist only while a load holds or awaits them."""
@@ -124,13 +125,15 @@ class QueryNode(LocalSegments):
     async def load(self, load: SegmentLoad) -> None:
         self._terms.accept(load.coordinator_term)
         entries = load.manifest.segments
-        for start in range(0, len(entries), LOADS_AT_ONCE):
-            loads = [self._load(entry, load) for entry in entries[start : start + LOADS_AT_ONCE]]
+        outage = self._warmer.begin(load)
+        at_once = FAILOVER_LOADS_AT_ONCE if outage.done() else LOADS_AT_ONCE
+        for start in range(0, len(entries), at_once):
+            loads = [self._load(entry, load, outage) for entry in entries[start : start + at_once]]
             failed = [one for one in await asyncio.gather(*loads, return_exceptions=True) if one is not None]
             if failed:
                 raise failed[0]
 
-    async def _load(self, entry: SegmentEntry, load: SegmentLoad) -> None:
+    async def _load(self, entry: SegmentEntry, load: SegmentLoad, outage: Outage) -> None:
         segment_id = entry.segment_id
         async with self._loading.setdefault(segment_id, asyncio.Lock()), self._journaled(entry, load):
             known = self._loaded.segments.get(segment_id)
@@ -143,7 +146,7 @@ class QueryNode(LocalSegments):
                 segment = known or await load_segment(
                     self._runtime, self._objects, files, entry, load.schema, in_memory
                 )
-                await self._bring_up_to_date(segment, files, entry, load)
+                await self._bring_up_to_date(segment, files, entry, load, outage)
                 if self._loaded.files.get(segment_id) is not files:
                     raise UnavailableError(f"segment {segment_id} was released while it was being loaded")
                 self._loaded.publish(segment, load.manifest.version)
@@ -151,19 +154,21 @@ class QueryNode(LocalSegments):
                     self._loaded_s.put(files.collection_id, self._runtime.clock.monotonic_s())
             finally:
                 if segment_id not in self._loaded.segments:
+                    self._warmer.forget(segment_id)
                     self._loaded.files.pop(segment_id, None)
                     self._loaded.interims.forget(segment_id)
                     files.drop(files.all)
 
     async def advance(self, load: SegmentLoad, segment_ids: tuple[int, ...], since_version: int) -> tuple[int, ...]:
         self._terms.accept(load.coordinator_term)
+        outage = self._warmer.begin(load)
         missed = set(segment_ids)
 
         async def advance_one(segment_id: int) -> None:
             async with self._loading.setdefault(segment_id, asyncio.Lock()):
                 if self._loaded.manifest_versions.get(segment_id) == since_version:
                     segment, files = self._loaded.segments[segment_id], self._loaded.files[segment_id]
-                    await self._bring_up_to_date(segment, files, segment.entry, load)
+                    await self._bring_up_to_date(segment, files, segment.entry, load, outage)
                     if self._loaded.files.get(segment_id) is files:
                         self._loaded.manifest_versions[segment_id] = load.manifest.version
                         missed.discard(segment_id)
@@ -180,52 +185,19 @@ class QueryNode(LocalSegments):
         return self.crashes.running((subject,), "release the collection and load it to try again")
 
     async def _bring_up_to_date(
-        self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad
+        self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage
     ) -> None:
         segment.extend_schema(load.schema)
-        await self._load_indexes(segment, files, entry, load)
-        await files.warm(self._due(files, entry, load, Warmup.SYNC))
-        later = self._due(files, entry, load, Warmup.ASYNC)
-        if later:
-            self._runtime.tasks.spawn(
-                try_prefetch(self._runtime, lambda: files.warm(later)), name="files that may come later"
-            )
+        has_new_files = entry.segment_id not in self._loaded.segments or not _has_files(segment, entry)
+        if has_new_files:
+            await self._load_indexes(segment, files, entry, load, outage)
         await files.read(lambda: self._fold_deletes(segment, load.manifest))
-        await self._interim_indexes.build(segment, files, load.metrics)
-
-    def _due(
-        self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
-    ) -> Sequence[CachedFile[Any]]:
-        """Return the files to fetch at this warmup stage.
-
-        Without a cache limit, all are fetched synchronously except text files, indexed term vectors, and default and
-        deferred indexes.
-        """
-        if not self._loaded.file_cache.is_limited:
-            on_demand = {*entry.text_files, *self._deferred_indexes(files, entry, load), *_default_index_files(entry)}
-            on_demand.update(_indexed_term_vectors(entry))
-            return [file for file in files.all if file.ref not in on_demand] if when is Warmup.SYNC else ()
-        warmups = _warmups(entry, load)
-        return [file for file in files.all if warmups.get(file.ref, Warmup.SYNC) == when]
-
-    def _deferred_indexes(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> list[FileRef]:
-        """Return the index files that are opened on first use, so that a start does not read them.
-
-        Once a collection is being read, a new index is opened in advance, so that no search has to wait for it.
-        """
-        mapped = (one.file for one in entry.indexes if one.index_id not in load.in_memory)
-        large = [file for file in mapped if file.size_bytes >= DEFERRED_BYTES_MIN]
-        others = self._loaded.files.values() if large else ()
-        return [] if any(one.was_read and one.collection_id == files.collection_id for one in others) else large
+        await self._warmer.finish(segment, files, load, outage, has_new_files=has_new_files)
 
     async def _load_indexes(
-        self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad
+        self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage
     ) -> None:
         """Replace the segment's indexes with the entry's. The old ones serve until the new ones are warmed up."""
-        index_ids = tuple(sorted(one.index_id for one in entry.indexes))
-        has_same = entry.indexes == segment.entry.indexes and entry.data_files == segment.entry.data_files
-        if index_ids == segment.index_ids and has_same:
-            return
         known = {file.ref: file for file in files.all}
         readable = [one for one in entry.indexes if is_readable(one)]
         # Fields with an unreadable index are scanned until the coordinator has it rebuilt.
@@ -233,13 +205,12 @@ class QueryNode(LocalSegments):
             (one, known.get(one.file) or self._index_file(segment, files, one, one.index_id in load.in_memory))
             for one in readable
         ]
-        due = self._due(files, entry, load, Warmup.SYNC)
-        await files.warm([near for _, near in opened if near in due])
+        await self._warmer.warm(files, entry, load, outage)
         segment.indexes = {one.field_id: near for one, near in opened if not is_scalar(one.resolved_type)}
         segment.scalar_indexes = tuple(
             BuiltScalar(one, near) for one, near in opened if is_scalar(one.resolved_type) or one.match_field_id
         )
-        segment.index_ids = index_ids
+        segment.index_ids = tuple(sorted(index.index_id for index in entry.indexes))
         self._loaded.adopt_files(segment, entry)
         needed = {*entry.data_files, *(one.file for one in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in needed])
@@ -258,7 +229,7 @@ class QueryNode(LocalSegments):
         vectors = None if self._loaded.file_cache.is_limited else segment.unverified_column(index.field_id)
         vector_file = segment.entry.vectors.get(index.field_id)
 
-        async def opened(data: memoryview) -> VectorIndex | ScalarIndex:
+        async def opened(data: memoryview) -> _OpenedIndex:
             # Off the event loop, because the first call imports a library.
             if is_on_disk:
                 local = await open_local(self._runtime, self._objects, index.file)
@@ -271,14 +242,17 @@ class QueryNode(LocalSegments):
                 vectors.verifier.mark_verified()
             return loaded
 
-        def opened_lazily(data: memoryview, verifier: BlockVerifier) -> Awaitable[VectorIndex | ScalarIndex]:
+        def opened_lazily(data: memoryview, verifier: BlockVerifier) -> Awaitable[_OpenedIndex]:
+            if index.code_bytes:
+                return run_io(ColdGraph, data, verifier, load_index)
             if has_compressed_postings(index):
                 return run_io(TextPostings, data, verifier)
             if has_key_pages(kind):
                 return run_io(open_key_pages, data, verifier)
-            return run_io(load_unverified, data, verifier.verify)
+            return run_io(load_unverified, data, verifier.verify, verifier)
 
         is_read_by_block = has_plain_lists(kind) or has_key_pages(kind) or has_compressed_postings(index)
+        is_read_by_block |= index.code_bytes > 0 and self._loaded.file_cache.is_limited
         lazily = opened_lazily if is_read_by_block and not in_memory else None
         return files.add(index.file, opened, stays=in_memory and not is_on_disk, open_lazily=lazily)
 
@@ -291,6 +265,7 @@ class QueryNode(LocalSegments):
             except (CorruptedError, ObjectNotFoundError):
                 if file not in file.files.all:
                     continue  # It was replaced or released meanwhile.
+                self._warmer.forget(segment_id)
                 self._loaded.unload(segment_id)
                 raise
 
@@ -300,6 +275,7 @@ class QueryNode(LocalSegments):
 
     async def release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None:
         self._terms.accept(coordinator_term)
+        self._warmer.forget(*segment_ids)
         self._loaded.unload(*segment_ids)
 
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
@@ -357,32 +333,10 @@ class QueryNode(LocalSegments):
             memory_bytes=sum(footprint(segment.entry) for segment in self._loaded.segments.values()),
             memory_bytes_max=self._memory_bytes_max,
             deleted={one: count for one, segment in self._loaded.segments.items() if (count := segment.deleted_count)},
+            cold_bytes=self._warmer.cold_bytes(),
             loading=self._loading_collections(),
         )
 
 
-def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]:
-    """Return the warmup policy of each of the segment's files. Scalar fields, except texts, share one file."""
-    sharing = (field for field in load.schema.fields if not field.data_type.is_vector)
-    scalars = [field.field_id for field in sharing if field.field_id not in entry.texts]
-    soonest = min((load.field_warmup.get(one, Warmup.SYNC) for one in scalars), key=list(Warmup).index)
-    found: dict[FileRef, Warmup] = {entry.scalars: soonest}
-    found |= {file: load.field_warmup.get(field_id, Warmup.DISABLE) for field_id, file in entry.vectors.items()}
-    for field_id, texts in entry.texts.items():
-        found |= {one.file: load.field_warmup.get(field_id, Warmup.DISABLE) for one in texts}
-    found |= {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
-    for index in entry.indexes:
-        if (vectors := entry.rescoring_file(index)) is not None:
-            found[vectors] = min(found[vectors], found[index.file], key=list(Warmup).index)
-    return found | dict.fromkeys(_default_index_files(entry), Warmup.DISABLE)
-
-
-def _indexed_term_vectors(entry: SegmentEntry) -> list[FileRef]:
-    """Return the outputs of BM25 functions that no search reads, because they have postings."""
-    indexed_ids = {index.field_id for index in entry.indexes if index.metric_type == Metric.BM25}
-    return [file for field_id, file in entry.vectors.items() if field_id in indexed_ids]
-
-
-def _default_index_files(entry: SegmentEntry) -> list[FileRef]:
-    """Return the files that only a filter on their field opens, so that they delay no load."""
-    return [index.file for index in entry.indexes if is_default_index(index.index_id)]
+def _has_files(segment: SealedSegment, entry: SegmentEntry) -> bool:
+    return entry.indexes == segment.entry.indexes and entry.data_files == segment.entry.data_files

@@ -1,4 +1,4 @@
-"""The plan of a search whose vectors do not fit in memory: it rescores candidates after the merge of all segments."""
+"""The plan of a search whose vectors exceed the memory or the cache: it rescores after the merge of all segments."""
 
 from __future__ import annotations
 
@@ -79,10 +79,10 @@ class DiskSearchPlan(SegmentSearchPlan, kw_only=True):
 
 
 def _codes_of(target: SearchTarget) -> CodedVectors | None:
-    """Return the target's quantized vectors, if it has them and its original ones are on this machine."""
+    """Return the target's quantized vectors, if it has them."""
     index, vectors = target.vector_index, target.vectors
     if not isinstance(index, IvfIndex) or index.scores_exactly or index.metric is not target.metric:
         return None
-    if not isinstance(vectors, Vectors) or not vectors.is_local or target.lists is not None or not target.passing:
+    if not isinstance(vectors, Vectors) or target.lists is not None or not target.passing:
         return None
     return CodedVectors(index, vectors)

@@ -6,6 +6,7 @@ In a sparse copy, verifying an absent block raises `CacheMissError`.
 
 from __future__ import annotations
 
+import math
 from functools import cached_property
 from typing import Final
 
@@ -14,7 +15,7 @@ import numpy as np
 from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.limits import MIB
 from elanus.index.contract import Floats
-from elanus.index.vectors import WIDENING_NS, Stored, Vectors, as_float32
+from elanus.index.vectors import FETCHED_BYTE_US, WIDENING_NS, Stored, Vectors, as_float32
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.objects.block_checksums import BLOCK_BYTES, VERIFIED_BYTE_US, BlockVerifier
 
@@ -26,8 +27,6 @@ _ROWS_PER_BLOCK_MAX: Final = 4
 """Taking more rows than this for each of a column's blocks verifies them all."""
 _OFFSET_BYTES: Final = 8
 _NO_ROWS: Final = np.empty(0, np.int64)
-FETCHED_BYTE_NS: Final = 3.0
-"""Cost of reading one byte from the object store. It steers the planner towards plans that read few vectors."""
 
 
 def mapped_column(values: Values, verifier: BlockVerifier | None, valid: Mask | None = None) -> Column:
@@ -184,8 +183,12 @@ class MappedVectors(Vectors):
     @property
     def widening_ns(self) -> float:
         dtype = self.column.unverified.values.dtype
-        fetched_ns = FETCHED_BYTE_NS * dtype.itemsize * self.absent_bytes / self.column.nbytes
-        return float(WIDENING_NS[dtype.kind][dtype.itemsize] + fetched_ns)
+        return float(WIDENING_NS[dtype.kind][dtype.itemsize])
+
+    def fetch_us(self, row_count: float) -> float:
+        column = self.column
+        rows_per_block = row_count * (BLOCK_BYTES + column.row_bytes) / column.nbytes
+        return FETCHED_BYTE_US * column.absent_bytes * (1 - math.exp(-rows_per_block))
 
     def prefetch(self, rows: Rows) -> None:
         """Raises one CacheMissError for all of these rows that are absent."""

@@ -195,7 +195,7 @@ class StoreMonitor(Service):
             leader=node_id == self.leader.context.node_id,
             address=node.address or (record.location if record else ""),
             segments=0 if loaded is None else len(loaded.segments),
-            segment_bytes=0 if loaded is None else loaded.memory_bytes,
+            segment_bytes=0 if loaded is None else loaded.resident_bytes,
         )
 
     def _channels(

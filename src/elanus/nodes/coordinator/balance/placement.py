@@ -544,6 +544,7 @@ class Placement:
         progress[manifest.vchannel] = 1 - sum(map(len, by_node.values())) / total
         if not by_node:
             return
+        warmups = index_warmup(collection)
         order = SegmentLoad(
             schema=collection.schema,
             manifest=msgspec.structs.replace(manifest, segments=()),
@@ -551,10 +552,17 @@ class Placement:
             in_memory_fields=fields_in_memory(collection),
             metrics=searched_metrics(collection),
             field_warmup=field_warmup(collection),
-            index_warmup=index_warmup(collection),
+            index_warmup=warmups,
+            is_failover=self._is_failing_over(collection),
+            cold_fields=tuple(
+                index.field_id for index in collection.indexes if warmups[index.index_id] is Warmup.DISABLE
+            ),
             load_id=self._catalog.load_id(collection.collection_id),
             coordinator_term=self.term,
         )
+
+        def delays_failover() -> bool:
+            return not order.is_failover and self._is_failing_over(collection)
 
         def record(node_id: int, entries: Sequence[SegmentEntry]) -> None:
             held = self.held.setdefault(node_id, NodeSegments())
@@ -569,11 +577,24 @@ class Placement:
             for start in range(0, len(entries), LOAD_BATCH_MAX):
                 batch = tuple(entries[start : start + LOAD_BATCH_MAX])
                 whole = msgspec.structs.replace(order, manifest=msgspec.structs.replace(manifest, segments=batch))
-                await self._peers.call_while_member(self._tasks, node_id, self._node(node_id).load(whole))
+                call = self._node(node_id).load(whole)
+                await self._peers.call_while_member(self._tasks, node_id, call, delays_failover)
                 record(node_id, batch)
 
         with self._counted(by_node):
             await gather_all([load(node_id, entries) for node_id, entries in by_node.items()])
+
+    def _is_failing_over(self, collection: Collection) -> bool:
+        """Return whether a loaded collection cannot be read: a segment has lost all its nodes, or a shard its view."""
+        live_nodes = self._peers.query.keys()
+        is_loaded = collection.collection_id not in self._expected
+        for vchannel in self.shards.keys() & collection.vchannels:
+            state = self.shards[vchannel]
+            if is_loaded and state.served_version < 0:
+                return True
+            if any(map(live_nodes.isdisjoint, set(state.locations.values()))):
+                return True
+        return False
 
     @property
     def _sends_changes(self) -> bool:

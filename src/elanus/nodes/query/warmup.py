@@ -1,0 +1,213 @@
+"""Warmup: fetches a loaded segment's files ahead of its reads, as the `warmup` properties say.
+
+With a disk cache it runs in the background. A load waits for the `sync` files of a new segment or index, since others
+serve those rows meanwhile. During a failover nobody does, so no load of that collection waits any longer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, TypeAlias
+from weakref import WeakValueDictionary
+
+from elanus.base.errors import UnavailableError
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.index.scalars.default_indexes import is_default_index
+from elanus.model.index import Warmup
+from elanus.model.segment import FileRef, SegmentEntry
+from elanus.model.types import Metric
+from elanus.nodes.protocols.contracts import SegmentLoad
+from elanus.nodes.query.interim_indexes import InterimIndexes, try_prefetch
+from elanus.nodes.query.loaded_segments import LoadedSegments
+from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.memory_estimate import file_footprints
+from elanus.segment.sealed import SealedSegment
+
+DEFERRED_BYTES_MIN: Final = 16 * MIB
+"""An index of this size is large."""
+BACKGROUND_SEGMENTS_MAX: Final = 4
+"""Segments that are warmed up concurrently while no load waits for them."""
+
+_Step: TypeAlias = Callable[[], Awaitable[None]]
+Outage: TypeAlias = "asyncio.Future[None]"
+"""Done once a load must stop waiting for warmup."""
+
+
+class Warmer:
+    """Warms up the segments of one query node."""
+
+    def __init__(self, runtime: Runtime, loaded: LoadedSegments, interim_indexes: InterimIndexes) -> None:
+        self._runtime = runtime
+        self._loaded = loaded
+        self._interim_indexes = interim_indexes
+        self._outages: WeakValueDictionary[int, Outage] = WeakValueDictionary()
+        """By collection id, while one of its loads is in flight."""
+        self._background_slots = asyncio.Semaphore(BACKGROUND_SEGMENTS_MAX)
+        self._jobs: dict[int, Job] = {}
+        """The background warmups, by segment id."""
+        self._cold_files: dict[int, list[CachedFile[Any]]] = {}
+        """The files without warmup, by segment id."""
+
+    def begin(self, load: SegmentLoad) -> Outage:
+        """Return the outage that this load shares with the collection's others. A failover makes it happen."""
+        collection_id = load.manifest.collection_id
+        outage = self._outages.setdefault(collection_id, create_detached_future())
+        if load.is_failover and self._loaded.file_cache.is_limited:
+            settle(self._outages.pop(collection_id), None)
+        return outage
+
+    async def warm(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage) -> None:
+        """Fetch the entry's `sync` files, and what opening its other indexes needs."""
+        await self._run_until(outage, partial(self._fetch_sync_files, files, entry, load))
+
+    async def finish(
+        self,
+        segment: SealedSegment,
+        files: CachedSegmentFiles,
+        load: SegmentLoad,
+        outage: Outage,
+        *,
+        has_new_files: bool,
+    ) -> None:
+        """Build the segment's interim indexes, and leave all that is still absent to the background."""
+        entry = segment.entry
+        fetch_sync_files = partial(self._fetch_sync_files, files, entry, load)
+        build_interims = partial(self._build_interims, segment, files, load)
+        if not self._loaded.file_cache.is_limited:
+            await fetch_sync_files()
+            await build_interims()
+            return
+        if has_new_files:
+            await self._run_until(outage, build_interims)
+        if not load.field_warmup:
+            return  # A delegator's load, which knows no policies.
+        running = self._jobs.get(entry.segment_id)
+        if running is not None and not running.done() and not has_new_files:
+            return
+        steps: list[_Step] = [partial(files.warm, self._due(files, entry, load, Warmup.ASYNC))]
+        if outage.done() or not has_new_files:
+            steps = [fetch_sync_files, *steps, build_interims]
+        self.forget(entry.segment_id)
+        work = self._run_in_background(segment, files, steps)
+        self._jobs[entry.segment_id] = self._runtime.tasks.spawn(work, name=f"warmup of segment {entry.segment_id}")
+        self._cold_files[entry.segment_id] = list(self._due(files, entry, load, Warmup.DISABLE))
+
+    def cold_bytes(self) -> int:
+        """Implement `NodeStatus.cold_bytes`."""
+        total_bytes = 0.0
+        for segment_id in self._cold_files.keys() & self._loaded.segments.keys():
+            footprints = dict(file_footprints(self._loaded.segments[segment_id].entry))
+            for file in self._cold_files[segment_id]:
+                total_bytes += footprints.get(file.ref, 0) * file.absent_bytes / file.size_bytes
+        return int(total_bytes)
+
+    def forget(self, *segment_ids: int) -> None:
+        """Stop the background warmup of these segments."""
+        for segment_id in segment_ids:
+            self._cold_files.pop(segment_id, None)
+            if (job := self._jobs.pop(segment_id, None)) is not None:
+                job.cancel()
+
+    async def _run_until(self, outage: Outage, work: _Step) -> None:
+        """Run `work`, and cancel it if the outage comes first. The blocks that it has fetched stay cached."""
+        if not self._loaded.file_cache.is_limited:
+            await work()
+            return
+        if outage.done():
+            return
+        outcome: asyncio.Future[None] = create_detached_future()
+
+        async def run() -> None:
+            (failure,) = await asyncio.gather(work(), return_exceptions=True)
+            settle(outcome, failure)
+
+        job = self._runtime.tasks.spawn(run(), name="warmup for a load")
+        job.call_when_done(lambda: settle(outcome, UnavailableError("the warmup was interrupted")))
+        try:
+            await asyncio.wait((outcome, outage), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            job.cancel()
+        if outcome.done():
+            outcome.result()
+
+    async def _run_in_background(self, segment: SealedSegment, files: CachedSegmentFiles, steps: list[_Step]) -> None:
+        async with self._background_slots:
+            for step in steps:
+                absent_bytes = _absent_bytes(files)
+                await try_prefetch(self._runtime, step)
+                if _absent_bytes(files) != absent_bytes:
+                    self._loaded.forget_plans(segment)  # They were priced with these blocks absent.
+
+    async def _fetch_sync_files(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> None:
+        indexes = {index.file for index in entry.indexes if not is_default_index(index.index_id)}
+        await files.open_sparse([file for file in files.all if file.ref in indexes])
+        due = self._due(files, entry, load, Warmup.SYNC)
+        await files.warm(sorted(due, key=lambda file: file.ref not in indexes))  # Indexes get the free space first.
+
+    async def _build_interims(self, segment: SealedSegment, files: CachedSegmentFiles, load: SegmentLoad) -> None:
+        """Build the interim indexes, except where that would fetch vectors for an index without warmup."""
+        metrics = load.metrics
+        if self._loaded.file_cache.is_limited:
+            metrics = {field_id: metric for field_id, metric in metrics.items() if field_id not in load.cold_fields}
+        await self._interim_indexes.build(segment, files, metrics)
+
+    def _due(
+        self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
+    ) -> Sequence[CachedFile[Any]]:
+        """Return the files to fetch at this warmup stage.
+
+        Without a cache limit, all are fetched synchronously except text files, indexed term vectors, and default and
+        deferred indexes.
+        """
+        if not self._loaded.file_cache.is_limited:
+            needed = {*entry.data_files, *(index.file for index in entry.indexes)}
+            needed -= {*entry.text_files, *self._deferred_indexes(files, entry, load), *_default_index_files(entry)}
+            needed.difference_update(_indexed_term_vectors(entry))
+            return [file for file in files.all if file.ref in needed] if when is Warmup.SYNC else ()
+        warmups = _warmups(entry, load) if load.field_warmup else {}
+        return [file for file in files.all if warmups.get(file.ref) == when]
+
+    def _deferred_indexes(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> list[FileRef]:
+        """Return the index files that are opened on first use, so that a start does not read them.
+
+        Once a collection is being read, a new index is opened in advance, so that no search has to wait for it.
+        """
+        mapped = (one.file for one in entry.indexes if one.index_id not in load.in_memory)
+        large = [file for file in mapped if file.size_bytes >= DEFERRED_BYTES_MIN]
+        others = self._loaded.files.values() if large else ()
+        return [] if any(one.was_read and one.collection_id == files.collection_id for one in others) else large
+
+
+def _absent_bytes(files: CachedSegmentFiles) -> int:
+    return sum(file.absent_bytes for file in files.all)
+
+
+def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]:
+    """Return the warmup policy of each of the segment's files. Scalar fields, except texts, share one file."""
+    sharing = (field for field in load.schema.fields if not field.data_type.is_vector)
+    scalars = [field.field_id for field in sharing if field.field_id not in entry.texts]
+    soonest = min((load.field_warmup.get(one, Warmup.SYNC) for one in scalars), key=list(Warmup).index)
+    warmups: dict[FileRef, Warmup] = {entry.scalars: soonest}
+    warmups |= {file: load.field_warmup.get(field_id, Warmup.DISABLE) for field_id, file in entry.vectors.items()}
+    for field_id, texts in entry.texts.items():
+        warmups |= {one.file: load.field_warmup.get(field_id, Warmup.DISABLE) for one in texts}
+    warmups |= {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
+    for index in entry.indexes:
+        if (vectors := entry.rescoring_file(index)) is not None:
+            warmups[vectors] = min(warmups[vectors], warmups[index.file], key=list(Warmup).index)
+    return warmups | dict.fromkeys(_default_index_files(entry), Warmup.DISABLE)
+
+
+def _indexed_term_vectors(entry: SegmentEntry) -> list[FileRef]:
+    """Return the outputs of BM25 functions that no search reads, because they have postings."""
+    indexed_ids = {index.field_id for index in entry.indexes if index.metric_type == Metric.BM25}
+    return [file for field_id, file in entry.vectors.items() if field_id in indexed_ids]
+
+
+def _default_index_files(entry: SegmentEntry) -> list[FileRef]:
+    """Return the files that only a filter on their field opens, so that they delay no load."""
+    return [index.file for index in entry.indexes if is_default_index(index.index_id)]

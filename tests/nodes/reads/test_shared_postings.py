@@ -4,12 +4,18 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
+import pyarrow.compute as pc
 import pytest
 from msgspec.structs import replace
 
+from elanus.index.inverted_index import text_builds
+from elanus.index.scalars.text_index import invert_texts
+from elanus.model.columns import Column
 from elanus.model.requests import IndexRequest
+from elanus.model.schema import FieldSchema
 from elanus.nodes.cluster.protocol_version import ROW_ADDRESSED_COLUMNS
 from elanus.testing.harness.standalone import Options, World
+from elanus.text.positions import Occurrences
 from elanus.text.token_cache import AnalyzedTextCache
 from tests.nodes.node_calls import run
 from tests.nodes.reads.test_bm25 import ID, TEXT, VALUE, TextClient, check_reply, step
@@ -70,3 +76,16 @@ def test_matching_has_its_own_file_only_while_there_is_no_bm25_index() -> None:
         await check_reads(client, texts)
 
     run(scenario)
+
+
+def test_a_data_node_with_other_terms_than_the_writer_shares_no_file() -> None:
+    def invert_otherwise(field: FieldSchema, texts: Column) -> Occurrences:
+        return invert_texts(field, Column(pc.replace_substring(texts.values, "q", "r")))
+
+    async def scenario(world: World) -> None:
+        client, texts = await fill(world)
+        assert await list_files(world) == [*SHARED, ("WORDS", 4)]
+        await check_reads(client, texts)
+
+    with patch.object(text_builds, "invert_texts", invert_otherwise):
+        run(scenario)

@@ -8,18 +8,24 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import numpy as np
+
+from elanus.base.array_types import Uints32
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.index.autoindex import Auto
-from elanus.index.columns.sparse import SparseVectors
+from elanus.index.columns.sparse import PADDING, SparseVectors
 from elanus.index.errors import as_build_error
 from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
 from elanus.index.inverted_index.text_format import encode_occurrences, encode_term_vectors
 from elanus.index.scalars.text_index import WORDS, invert_texts, word_indexes
+from elanus.model.channel import hash_keys
 from elanus.model.columns import Column
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import ROW_ADDRESSED_FORMAT, SegmentEntry
 from elanus.model.types import Metric
 from elanus.text.fields import field_analyzer, is_matched
+from elanus.text.positions import Occurrences
 
 
 def has_full_text(schema: CollectionSchema) -> bool:
@@ -66,3 +72,30 @@ def build_compressed_postings(index_type: str, field: FieldSchema, column: Colum
         if field.data_type.is_vector:
             return encode_term_vectors(index_type, SparseVectors(column.values))
         return encode_occurrences(index_type, invert_texts(field, column), column.valid, field_analyzer(field).version)
+
+
+def build_shared_postings(index_type: str, field: FieldSchema, stored: Column, texts: Column) -> Sequence[memoryview]:
+    """Build the file from the texts, or return no buffers unless their terms are the `stored` term vectors.
+
+    They differ if the writer had another version of the analyzer. A BM25 index must agree with the stored terms, since
+    only those are checked after an upgrade. Raises IndexBuildError.
+    """
+    with as_build_error(index_type):
+        occurrences = invert_texts(field, texts)
+        if not np.array_equal(_sum_token_hashes(occurrences), _sum_stored_hashes(SparseVectors(stored.values))):
+            return ()
+        return encode_occurrences(index_type, occurrences, texts.valid, field_analyzer(field).version)
+
+
+def _sum_token_hashes(occurrences: Occurrences) -> Uints32:
+    """Return each row's checksum: the sum of its tokens' dimensions, modulo 2**32."""
+    sums, dimensions = np.zeros(occurrences.text_count, np.uint32), hash_keys(occurrences.terms) % np.uint32(PADDING)
+    np.add.at(sums, occurrences.texts, repeat_in_chunks(dimensions, np.diff(occurrences.starts).astype(np.int64)))
+    return sums
+
+
+def _sum_stored_hashes(vectors: SparseVectors) -> Uints32:
+    dimensions, counts, offsets = vectors.read_entries()
+    totals = np.zeros(len(dimensions) + 1, np.uint32)
+    np.cumsum(dimensions * counts.astype(np.uint32), dtype=np.uint32, out=totals[1:])
+    return np.diff(totals[offsets]).astype(np.uint32)

@@ -30,6 +30,7 @@ from elanus.index.declaration import DENSE_TYPES
 from elanus.index.graphs.cold_graph import append_codes, build_cold_codes, stored_code_bytes
 from elanus.index.inverted_index.text_builds import (
     build_compressed_postings,
+    build_shared_postings,
     find_shared_match_index,
     gets_compressed_postings,
 )
@@ -175,15 +176,13 @@ class DataNode:
         shared = find_shared_match_index(entry, definition, task.schema)
         source = field if shared is None else task.schema.field_by_id(shared.field_id)
         assert source is not None
-        encode = partial(build_compressed_postings, index_type, source)
         needed_bytes = build_bytes(entry, source, in_place=False)
         async with self._slot(build_s(entry, field)), self._memory.reserve(Consumer.BUILDS, needed_bytes):
-            if source.data_type.is_vector:
-                file = entry.vectors[source.field_id]
-                data = await map_verified(self._runtime, self._objects, file)
-                parts = await self._runtime.compute.run_background(lambda: encode(open_vectors(data, file.key)))
+            if field.data_type.is_vector:
+                parts, is_shared = await self._bm25_parts(task, index_type, field, source)
+                shared = shared if is_shared else None
             else:
-                parts = await self._scalar_parts(task, source, encode)
+                parts = await self._scalar_parts(task, field, partial(build_compressed_postings, index_type, field))
             key = paths.index(paths.directory_of(entry.scalars.key), definition.index_id, task.token, index_type)
             ref = await write_mappable(self._runtime, self._objects, key, list(parts))
             del parts
@@ -195,6 +194,18 @@ class DataNode:
         return (
             index if shared is None else replace(index, match_index_id=shared.index_id, match_field_id=shared.field_id)
         )
+
+    async def _bm25_parts(
+        self, task: BuildTask, index_type: str, field: FieldSchema, source: FieldSchema
+    ) -> tuple[Sequence[memoryview], bool]:
+        """Return a BM25 index's file, and whether it also serves the text matches on `source`."""
+        file = task.entry.vectors[field.field_id]
+        stored = open_vectors(await map_verified(self._runtime, self._objects, file), file.key)
+        if source is not field:
+            parts = await self._scalar_parts(task, source, partial(build_shared_postings, index_type, source, stored))
+            if parts:
+                return parts, True
+        return await self._runtime.compute.run_background(build_compressed_postings, index_type, field, stored), False
 
     async def _vector_parts(
         self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, progress: BuildProgress, *, in_place: bool

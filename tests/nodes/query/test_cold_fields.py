@@ -126,6 +126,7 @@ class Nodes:
         self.objects, self.entries = write_segments(format_max, has_text_keys)
         self.schema = schema_of(has_text_keys)
         self.limits = CacheLimits(disk_bytes_max=cache_bytes)
+        self.load_options: dict[str, Any] = {}
         self.disk = ForgettingDisk()
 
     async def start(self, runtime: Runtime) -> None:
@@ -143,7 +144,9 @@ class Nodes:
         manifest = Manifest("v", 1, 1, "t", 1, segments=self.entries)
         warmups = dict.fromkeys(range(KEY, BODY + 1), Warmup.DISABLE)
         for node in (self.cold, self.local):
-            await node.load(SegmentLoad(schema=self.schema, manifest=manifest, field_warmup=warmups))
+            await node.load(
+                SegmentLoad(schema=self.schema, manifest=manifest, field_warmup=warmups, **self.load_options)
+            )
 
     async def compare(self, filter_: str, *field_ids: int, segment_ids: Any = (1, 2, 3), **options: Any) -> Cost:
         """Check that both nodes return the same rows, and return the cost in the bucket."""

@@ -14,7 +14,7 @@ from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
-from elanus.model.types import Metric
+from elanus.model.types import DataType, Metric
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
@@ -74,6 +74,9 @@ class InterimIndexes:
 
         The quantized vectors select the few rows to fetch. Building them reads all vectors once.
         """
+        field = segment.schema.field_by_id(field_id)
+        if field is None or field.data_type is DataType.SPARSE_FLOAT_VECTOR:
+            return
         may_help = segment.interim.has(field_id) or not segment.interim.is_settled(field_id)
         if field_id in segment.entry.vectors and may_help and not segment.can_search_without_index(field_id):
             await files.read(partial(self._build_codes, segment, field_id, metric))

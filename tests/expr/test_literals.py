@@ -41,6 +41,8 @@ def draw_filter(rng: random.Random, depth: int = 2) -> str:
     operand = rng.choice(OPERANDS)
     fitting = LITERALS[13:] if operand == "name" else LITERALS[:4]
     literals = rng.choices(fitting if rng.random() < 0.8 else LITERALS, k=rng.randint(1, 3))
+    if operand.startswith("meta") and rng.random() < 0.3:
+        return f"json_contains_{rng.choice(('any', 'all'))}({operand}, [{', '.join(literals)}])"
     if rng.random() < 0.3:
         return f"{operand} {rng.choice(('in', 'not in', 'IN'))} [{rng.choice((',', ', ')).join(literals)}]"
     return rng.choice(("", " ")).join((operand, rng.choice(("==", "!=", "<", "<=", ">", ">=", "<<")), literals[0]))
@@ -86,7 +88,13 @@ def test_filters_that_differ_in_literals_are_parsed_once() -> None:
 
 @pytest.mark.parametrize(
     ("text", "kind"),
-    [("id >= 1 and id < 5", Between), ("id > 5 and id < 5", And), ("id > 1 and small < 5", And)],
+    [
+        ("id >= 1 and id < 5", Between),
+        ("id > 5 and id < 5", And),
+        ("id > 1 and small < 5", And),
+        ('meta["a"] > 1 and meta["a"] <= 2.5', Between),
+        ('meta["a"] > 1 and meta["a"] < "b"', And),
+    ],
 )
 def test_two_bounds_of_one_field_are_a_range(text: str, kind: type) -> None:
     assert type(parse_filter(text, SCHEMA).root) is kind

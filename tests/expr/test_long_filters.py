@@ -7,6 +7,7 @@ import random
 import numpy as np
 import pytest
 
+from elanus.base.lru import LruCache
 from elanus.expr import FilterError, evaluate, filters, parse_filter
 from elanus.expr.parsing import lexer
 from tests.expr.reference import SCHEMA, Document, MemorySource
@@ -107,7 +108,7 @@ def test_long_lists_of_strings_are_sorted_by_their_bytes() -> None:
 
 def test_long_filter_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A read binds a long filter once; the oldest entries are evicted when the cache is full."""
-    monkeypatch.setattr(filters, "LONG_CHARACTERS_MAX", 100_000)
+    monkeypatch.setattr(filters, "_LONG_FILTERS", LruCache(bytes_max=100_000))
     texts = [f"pk in {list(range(start, start + 6000))}" for start in range(100_000, 400_000, 100_000)]
     first = parse_filter(texts[0], SCHEMA)
     assert parse_filter(texts[0], SCHEMA) is first
@@ -116,3 +117,11 @@ def test_long_filter_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert parse_filter(texts[0], SCHEMA) is not first
     huge = f"pk in {list(range(100_000, 120_000))}"
     assert parse_filter(huge, SCHEMA) is not parse_filter(huge, SCHEMA)
+
+
+@pytest.mark.parametrize("odd", ["", "é", "a]b", "tab\there", "it's", "x, y", "["])
+def test_a_list_of_strings_keeps_every_character(odd: str) -> None:
+    texts = [f"document-{number:027}" for number in range(500)] + [odd]
+    text = "s in [" + ", ".join(f'"{text}"' for text in texts) + "]"
+    assert filters.field_values(parse_filter(text, SCHEMA), _id("s")) == sorted(texts)
+    assert filters.parsing_us(text, None) < filters.parsing_us("x" * len(text), None) / 20

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping, Sized
 from contextlib import suppress
 from functools import lru_cache
@@ -53,7 +54,12 @@ LONG_CHARACTERS_MAX: Final = 32 * MIB
 
 A read binds its filter at the proxy, the delegator and the query nodes, which may all be in one process.
 """
+LONG_ENTRIES_MAX: Final = 256
 _CHARACTER_US: Final = 2.0
+_LISTED_CHARACTER_US: Final = 0.04
+"""The cost of a character in a list of strings that the lexer decodes as JSON."""
+_STRING_LISTS: Final = re.compile(r""""[^"]*"|'[^']*'|(\[(?:"[^"]*", ?)*+"[^"]*"\])""")
+"""A string, which is skipped, or such a list."""
 _TEMPLATE_VALUE_US: Final = 0.2
 
 
@@ -118,11 +124,9 @@ def _parse_cached(
     template_values = template_key(templates) if templates else b""
     request = _Request((text, schema_digest(schema), timezone, casts, template_values))
     request.schema, request.templates = schema, templates or {}
-    return (
-        cached_filter(request)
-        if len(text) + len(template_values) <= MEMO_TEXT_CHARACTERS_MAX
-        else _LONG_FILTERS.of(request)
-    )
+    if len(text) + len(template_values) <= MEMO_TEXT_CHARACTERS_MAX:
+        return cached_filter(request)
+    return _LONG_FILTERS.get(request) or _LONG_FILTERS.put(request, _bound(request), request.size)
 
 
 async def parse_filter_offloaded(
@@ -142,6 +146,9 @@ async def parse_filter_offloaded(
 def parsing_us(text: str, templates: Mapping[str, object] | None) -> float:
     """Estimate the cost of `parse_filter` for a filter that is not cached."""
     cost_us = _CHARACTER_US * len(text)
+    if _LISTED_CHARACTER_US * len(text) < INLINE_US_MAX < cost_us and "\\" not in text:
+        listed_count = sum(map(len, _STRING_LISTS.findall(text)))
+        cost_us -= (_CHARACTER_US - _LISTED_CHARACTER_US) * listed_count
     if templates:
         cost_us += _TEMPLATE_VALUE_US * sum(len(value) for value in templates.values() if isinstance(value, Sized))
     return cost_us
@@ -153,30 +160,7 @@ def cached_filter(request: _Request) -> Filter:
     return _bound(request)
 
 
-class _LongFilters:
-    """A FIFO cache of long filters, bounded in characters.
-
-    Every operation is a single dictionary call, so threads may share it; at worst a filter is bound twice.
-    """
-
-    def __init__(self) -> None:
-        self._filters: dict[_Request, Filter] = {}
-
-    def of(self, request: _Request) -> Filter:
-        """Return the bound filter, binding it on a miss."""
-        known = self._filters.get(request)
-        if known is not None:
-            return known
-        bound = _bound(request)
-        if request.size <= LONG_CHARACTERS_MAX:
-            self._filters[request] = bound
-        while sum(one.size for one in list(self._filters)) > LONG_CHARACTERS_MAX:
-            for oldest in list(self._filters)[:1]:
-                self._filters.pop(oldest, None)
-        return bound
-
-
-_LONG_FILTERS: Final = _LongFilters()
+_LONG_FILTERS: Final = LruCache[_Request, Filter](LONG_ENTRIES_MAX, bytes_max=LONG_CHARACTERS_MAX)
 
 
 @lru_cache(maxsize=MEMO_ENTRIES_MAX)

@@ -28,6 +28,8 @@ TAKE_BLOCK_ROWS: Final = 4096
 """Rows that `take_across` copies at once."""
 FEW_ROWS: Final = 64
 """Up to this many strings, a Python list is cheaper than Arrow's kernels, each call of which costs 10 to 50 µs."""
+FEW_TAKEN_ROWS: Final = 192
+"""The same for strings that are taken from a column, which mostly go into a reply as a list."""
 IPC_OPTIONS: Final = pa.ipc.IpcWriteOptions()
 """Arrow's default IPC options, created once so that each write does not consult the environment."""
 _NBYTES: Final[Callable[[Column], int]] = attrgetter("nbytes")
@@ -100,7 +102,7 @@ class Column:
         if isinstance(values, np.ndarray):
             # For 2-D arrays `np.take` copies whole rows, three times as fast as fancy indexing.
             return Column(values.take(rows, 0), valid)
-        if 0 < len(rows) <= FEW_ROWS and (kind := _STRING_TYPES.get(type(values))) is not None:
+        if 0 < len(rows) <= FEW_TAKEN_ROWS and (kind := _STRING_TYPES.get(type(values))) is not None:
             return FewStrings(_strings_at(values, rows.tolist()), kind, valid)
         return Column(values.take(pa.array(rows)), valid)
 
@@ -143,7 +145,7 @@ class FewStrings(Column):
         return pa.array(self.items, self.kind)
 
     def take(self, rows: Rows) -> Column:
-        if len(rows) > FEW_ROWS:
+        if len(rows) > FEW_TAKEN_ROWS:
             return super().take(rows)
         items = list(map(self.items.__getitem__, rows.tolist()))
         return FewStrings(items, self.kind, None if self.valid is None else self.valid[rows])

@@ -62,12 +62,14 @@ def scan_in_key_order(
     visibility: Visibility,
     masking: MaskContext,
     key_max: Key | None = None,
+    lookups: PlannedLookups | None = None,
 ) -> Steps[Rows | None]:
     """Return, in ascending order, all visible matching rows of at least the first `limit` keys that have any.
 
-    Rows whose key is above `key_max` may be missing. Returns None if masking the whole segment is cheaper."""
+    Rows whose key is above `key_max` may be missing. Returns None if masking the whole segment is cheaper, for which
+    `lookups` receives the index lookups that were planned."""
     row_cost = 1 if filter_.root is None else cost(filter_.root)
-    lookups: PlannedLookups = {}
+    lookups = {} if lookups is None else lookups
     mask_cost = reader.row_count + effort(filter_, reader, lookups=lookups)
     if any(lookups.values()):
         mask_cost -= REPLANNING_COST

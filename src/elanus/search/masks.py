@@ -256,7 +256,13 @@ def filter_mask(segment: SealedSegment, filter_: Filter, lookups: PlannedLookups
     row_count = segment.row_count
     lookups = {} if lookups is None else lookups
     rows = select_rows(filter_, segment, lookups)
-    if rows is None and (rows := _rows_of_candidate_blocks(segment, filter_)) is not None and len(rows):
+    is_indexed = filter_.root is not None and lookups.get(filter_.root) is not None
+    if (
+        rows is None
+        and not is_indexed
+        and (rows := _rows_of_candidate_blocks(segment, filter_)) is not None
+        and len(rows)
+    ):
         rows = rows[evaluate(filter_, segment, rows, lookups=lookups)]
     if rows is not None:
         return RowMask.of_rows(rows, row_count)
@@ -344,13 +350,19 @@ def _excess_us(reader: SegmentReader, field_id: int) -> float:
     return _EXCESS_BYTE_US * max(0.0, reader.value_bytes(field_id) - _USUAL_VALUE_BYTES)
 
 
-def uncached_mask(reader: SegmentReader, filter_: Filter, cache: MaskCache) -> UncachedMask | None:
+def uncached_mask(
+    reader: SegmentReader, filter_: Filter, cache: MaskCache, lookups: PlannedLookups | None = None
+) -> UncachedMask | None:
     """Return the segment's rows for which the filter's result can be cached and is not yet, if there are any."""
     key = filter_.cache_key
     if key is None:
         return None
     if isinstance(reader, SealedSegment):
-        return UncachedMask(reader, key, reader, 0, {}) if cache.get((reader.entry.segment_id, key)) is None else None
+        return (
+            UncachedMask(reader, key, reader, 0, lookups or {})
+            if cache.get((reader.entry.segment_id, key)) is None
+            else None
+        )
     if isinstance(reader, GrowingReader) and (start := reader.segment.masks.row_count(key)) < reader.row_count:
         return UncachedMask(reader, key, _Tail(reader.held(filter_.field_ids), start), start)
     return None

@@ -12,8 +12,10 @@ less or greater.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -22,7 +24,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.lru import LruCache
-from elanus.base.sorted_search import search_sorted
+from elanus.base.sorted_search import make_string_reader, search_sorted
 from elanus.expr.binding.bound_tree import (
     Always,
     And,
@@ -48,6 +50,8 @@ from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry, ValueRange
 
 _OPPOSITES: Final = {"==": "!=", "!=": "==", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 _LOOSE: Final = {"<": "<=", ">": ">="}
+_BISECTED_BOUNDS_MAX: Final = 16
+"""For up to this many segments, a binary search in Python is cheaper than calling Arrow."""
 _TEXTS_MAX: Final = 4096
 """For a larger set of strings, only its minimum and maximum are checked."""
 CACHED_FILTERS_MAX: Final = 64
@@ -93,6 +97,8 @@ class _Bounds:
         texts = values.values
         if len(texts) > _TEXTS_MAX:
             return self.may(">=", texts[0].as_py()) & self.may("<=", texts[-1].as_py())
+        if len(self.lowest) <= _BISECTED_BOUNDS_MAX:
+            return np.array(list(map(partial(_has_text_within, texts), self.lowest, self.highest)), np.bool_)
         texts = pc.utf8_slice_codeunits(texts, 0, RANGE_CHARACTERS_MAX)
         lowest, highest = (pa.array(ends, pa.large_string()) for ends in (self.lowest, self.highest))
         return search_sorted(texts, lowest) < search_sorted(texts, highest, "right")
@@ -202,3 +208,10 @@ def _column(values: list[Any], operand: Operand) -> npt.NDArray[Any]:
     Strings stay Python objects: they sort like their UTF-8 bytes, and a few of them compare faster than in Arrow.
     """
     return np.array(values, np.object_ if operand.data_type.is_string else NUMPY_DTYPES[operand.data_type])
+
+
+def _has_text_within(texts: pa.Array, lowest: str, highest: str) -> bool:
+    """Return whether one of the sorted strings, truncated as the bounds are, lies within them."""
+    read_text = make_string_reader(texts)
+    first = bisect_left(range(len(texts)), lowest.encode(), key=read_text)
+    return first < len(texts) and read_text(first).decode()[:RANGE_CHARACTERS_MAX] <= highest

@@ -44,6 +44,20 @@ async def iterated(client: Client, batch: int, **more: Any) -> list[list[int]]:
         params |= {"search_iter_id": reply.iterator_token, "search_iter_last_bound": reply.iterator_last_bound}
 
 
+@pytest.mark.parametrize("tie_size", [1, 3, 10])
+def test_the_preview_does_not_change_the_ranking(tie_size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search_iterator, "WINDOW_ROWS", 8 * search_iterator.PREVIEW_SHARE)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert([row(key, vector=[float(key // tie_size), 0.0]) for key in range(15)])
+        await client.insert([row(0, vector=[99.0, 0.0])])  # A repeated key, beyond the preview.
+        assert await iterated(client, 3) == np.arange(15).reshape(5, 3).tolist()
+
+    run(scenario)
+
+
 def test_iterator_fails_after_truncate() -> None:
     """The client gets an error and the server keeps running."""
 

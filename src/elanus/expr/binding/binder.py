@@ -339,7 +339,7 @@ def _refuse_limiters(part: Predicate, operator: str) -> None:
 
 
 def _merge_bounds(trees: list[Tree]) -> list[Tree]:
-    """Rewrite `f >= 1 and f < 5` on a numeric field as one range, for which an index may list few rows."""
+    """Rewrite `f >= 1 and f < 5` on numbers as one range, for which an index may list few rows."""
     merged: list[Tree] = []
     for upper in trees:
         lower = merged[-1] if merged else None
@@ -349,8 +349,8 @@ def _merge_bounds(trees: list[Tree]) -> list[Tree]:
             and lower.operator in (">", ">=")
             and upper.operator in ("<", "<=")
             and lower.operand == upper.operand
-            and lower.operand.kind is OperandKind.FIELD
-            and lower.operand.data_type.is_number
+            and _compares_numbers(lower)
+            and _compares_numbers(upper)
             and lower.value < upper.value
         ):
             merged[-1] = Between(
@@ -359,6 +359,12 @@ def _merge_bounds(trees: list[Tree]) -> list[Tree]:
         else:
             merged.append(upper)
     return merged
+
+
+def _compares_numbers(leaf: Compare) -> bool:
+    if leaf.operand.kind is OperandKind.JSON:
+        return type(leaf.value) in (int, float)
+    return leaf.operand.kind is OperandKind.FIELD and leaf.operand.data_type.is_number
 
 
 def _merge_equalities(trees: list[Tree]) -> list[Tree]:

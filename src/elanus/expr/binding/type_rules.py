@@ -277,6 +277,8 @@ def _fits(value: object, kind: DataType) -> bool:
 
 def _json_set(values: list[Any]) -> ValueSet:
     """Build the IN set for a JSON operand. The first value decides the type; mixed ints and floats become floats."""
+    if values and all_fit(values, DataType.VARCHAR):
+        return StringSet.of(values)
     nested = next((value for value in values if isinstance(value, list)), None)
     if nested is not None:
         raise FilterError(f"value '{format_constant(nested)}' in list cannot be casted to JSON")
@@ -319,7 +321,7 @@ def contains(target: Term, values: object, mode: str, text: str) -> Tree:
     if mode and not isinstance(values, list):
         raise FilterError(f"Contains{mode.capitalize()} operation element must be an array")
     needles = list(values) if mode and isinstance(values, list) else [values]
-    if target.is_array:
+    if target.is_array and (target.element_type.is_floating or not all_fit(needles, target.element_type)):
         needles = [_element(value, target.element_type) for value in needles]
     return Contains(target, tuple(needles), mode == "all")
 

@@ -18,7 +18,7 @@ _TABLE_SPAN_MAX: Final = 1 << 22
 _CHAIN_MAX: Final = 3
 _HASH_BITS: Final = 16
 _HASH_SIZE_MAX: Final = 1 << 12
-_ARROW_SORTS_FROM: Final = 256
+_ARROW_SORTS_FROM: Final = 2048
 """From this many strings, Arrow sorts faster than Python. It also releases the GIL."""
 _CHUNK_TEXTS: Final = 1 << 13
 """Strings converted to Arrow per chunk, during which the GIL is held."""
@@ -109,7 +109,8 @@ class StringSet:
     def of(values: Iterable[str]) -> StringSet:
         provided = list(values)
         if len(provided) < _ARROW_SORTS_FROM:
-            return StringSet(pa.array(sorted(set(provided), key=str.encode), pa.large_string()))
+            # Code points sort as their UTF-8 bytes do.
+            return StringSet(pa.array(sorted(set(provided)), pa.large_string()))
         chunks = [provided[at : at + _CHUNK_TEXTS] for at in range(0, len(provided), _CHUNK_TEXTS)]
         members = pc.unique(pa.chunked_array([pa.array(chunk, pa.large_string()) for chunk in chunks]))
         return StringSet(members.take(pc.array_sort_indices(members)))

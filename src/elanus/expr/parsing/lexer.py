@@ -58,6 +58,9 @@ _CHAIN_TEXT_MIN: Final = 1 << 10
 _CHUNK_CHARACTERS: Final = 1 << 15
 """Characters of an integer list decoded per chunk."""
 _INTEGERS = msgspec.json.Decoder(list[int])
+_STRINGS = msgspec.json.Decoder(list[str])
+_JSON_CHARACTERS_MAX: Final = 1 << 18
+"""The longest list of strings that is decoded in one call, which holds the GIL."""
 _ESCAPED = re.compile(
     rb"""\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-3][0-7]{2})|(.))""", re.DOTALL
 )
@@ -255,6 +258,8 @@ def _plain_list(text: str, start: int) -> Token | None:
         values: Any = None if end - start < _CHUNK_CHARACTERS else _integers(text, start + 1, end)
         values = _numbers(text[start : end + 1]) if values is None else values
         return None if values is None else Token("list", values, start, end + 1)
+    if first == '"' and (token := _decode_strings(text, start)) is not None:
+        return token
     strings: list[str] = []
     position = start + 1
     while (chunk := _SOME_STRINGS.match(text, position)) is not None:
@@ -262,6 +267,18 @@ def _plain_list(text: str, start: int) -> Token | None:
         strings += [double or single for double, single in found]
         position = chunk.end()
     return Token("list", strings, start, position + 1) if strings and text[position : position + 1] == "]" else None
+
+
+def _decode_strings(text: str, start: int) -> Token | None:
+    """Match a list of strings that is also JSON, and has neither escapes nor brackets in them; or return None."""
+    end = text.find("]", start, start + _JSON_CHARACTERS_MAX) + 1
+    listed = text[start:end]
+    if "\\" in listed:
+        return None
+    try:
+        return Token("list", _STRINGS.decode(listed), start, end)
+    except (msgspec.DecodeError, UnicodeEncodeError):
+        return None
 
 
 def _integers(text: str, start: int, stop: int) -> npt.NDArray[np.int64] | None:

@@ -14,11 +14,12 @@ _TOKENS: Final = re.compile(
     rf"""{_STRING}
     | (?: ([=!<>]=|[<>]) [ ]* ({_SCALAR}) | ([ ](?:in|IN)) [ ]* \[ [ ]* ({_SCALAR} (?:,[ ]*{_SCALAR})*) [ ]* \] )
       (?= [ ]* (?:\Z|\)|&&|\|\|) | [ ]+ (?:and|or|AND|OR) [ (] )
-    | ((?i:_match) \( \w+ ,) [ ]* ({_STRING}) (?=[,)])""",
+    | ((?i:_match) \( \w+ ,) [ ]* ({_STRING}) (?=[,)])
+    | ((?i:_contains_a(?:ny|ll)) \( \w+ (?:\[{_STRING}\])* ,) [ ]* \[ ({_SCALAR} (?:,[ ]*{_SCALAR})*) \] (?=\))""",
     re.VERBOSE,
 )
 """A string, which is skipped; or an operator and its whole right-hand side, if that is a literal or a list of them;
-or the field and the query of a text match."""
+or the field and the query of a text match; or the field and the list of a containment test."""
 
 
 def split_literals(text: str) -> tuple[str, dict[str, Any]]:
@@ -31,7 +32,9 @@ def split_literals(text: str) -> tuple[str, dict[str, Any]]:
         return text, values
 
     def replace(match: re.Match[str]) -> str:
-        comparison, scalar, membership, listed, matched_field, query = match.groups()
+        comparison, scalar, membership, listed, matched_field, query, container, elements = match.groups()
+        if elements:
+            membership, listed = container, elements
         if query:
             comparison, scalar = matched_field, query
         if not (scalar or listed):

@@ -19,7 +19,7 @@ from elanus.model.columns import Rows, Values
 
 EXACT_MAX = 1 << 53
 """An integer of smaller magnitude is exact as a double, and no other integer rounds to it."""
-_BISECTED_STRINGS_MAX: Final = 16
+_BISECTED_STRINGS_MAX: Final = 48
 """Up to this many strings, searching for each is cheaper than calling Arrow."""
 
 

@@ -131,7 +131,7 @@ class KeyLookups:
     def _listed(self, find: Callable[[], KeyOrdinals]) -> Callable[[], Rows] | None:
         """Return a function that lists the rows of the keys that `find` returns, or None for bitmaps."""
         postings = self.postings
-        return (lambda: distinct(postings.rows(find())).astype(np.int64)) if isinstance(postings, Postings) else None
+        return (lambda: postings.sorted_rows(find())) if isinstance(postings, Postings) else None
 
     def _ordinals(self, leaf: Compare | Between | InSet) -> KeyOrdinals:
         """Return the keys for which the predicate is TRUE."""
@@ -170,8 +170,9 @@ class KeyLookups:
         """Look up a containment predicate on array elements."""
         if not KeyType(self.value_type, self.of_json).accepts(leaf):
             return None
-        if not leaf.every and len(leaf.sets) == 1 and _is_large(probes := leaf.sets[0]):
-            return self._of_many(probes)
+        if not leaf.every and len(leaf.sets) == 1:
+            (probes,) = leaf.sets
+            return self._of_many(probes) if _is_large(probes) else self.match(members(self.keys, probes))
         ordinals = np.concatenate([members(self.keys, probes) for probes in leaf.sets])
         if not leaf.every:
             return self.match(distinct(ordinals))

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
+from elanus.base.chunked_numpy import distinct, repeat_in_chunks, stable_order
 from elanus.index.scalars.base import MASK_COST
 from elanus.index.scalars.contract import IndexedValues, KeyOrdinals
 from elanus.index.scalars.dictionary import Distinct
@@ -24,6 +24,8 @@ BITMAP_KEYS_MAX: Final = 64
 """Above this cardinality posting lists are used: bitmaps would be twice as large, and short lists are fast."""
 SCATTER_COST: Final = 8.0
 """Cost of setting one row of a mask, in numeric comparisons (0.5 ns each)."""
+_SLICED_KEYS_MAX: Final = 128
+"""Up to this many posting lists are copied one by one, which is cheaper than computing every position."""
 _BITS_COST: Final = 1 / 64
 """Cost per row of one bitmap."""
 
@@ -101,7 +103,7 @@ class Postings:
 
     def count(self, ordinals: KeyOrdinals) -> int:
         if isinstance(ordinals, range):
-            return int(self._starts[ordinals.stop]) - int(self._starts[ordinals.start])
+            return int(self._starts.item(ordinals.stop) - self._starts.item(ordinals.start))
         return int((self._starts[ordinals + 1].astype(np.int64) - self._starts[ordinals]).sum())
 
     def cost(self, ordinals: KeyOrdinals) -> float:
@@ -117,20 +119,26 @@ class Postings:
             mask[self._rows[self._starts[ordinals.stop] :]] = False
             return mask
         mask = np.zeros(self._row_count, np.bool_)
-        mask[self.rows(ordinals)] = True
+        mask[self.rows(ordinals).astype(np.intp)] = True  # NumPy indexes slowly with other types.
         return mask
 
     def rows(self, ordinals: KeyOrdinals) -> npt.NDArray[Any]:
         """Return the rows of these keys, in key order."""
         if isinstance(ordinals, range):
             return self._rows[self._starts[ordinals.start] : self._starts[ordinals.stop]]
-        if len(ordinals) == 1:
-            return self._rows[self._starts[ordinals[0]] : self._starts[ordinals[0] + 1]]
+        if 0 < len(ordinals) <= _SLICED_KEYS_MAX:
+            start_of = self._starts.item
+            return np.concatenate([self._rows[start_of(key) : start_of(key + 1)] for key in ordinals.tolist()])
         starts = self._starts[ordinals].astype(np.int64)
         lengths = self._starts[ordinals + 1] - starts
         ends = np.cumsum(lengths)
         ordinals = np.arange(int(ends[-1]) if len(ends) else 0) + repeat_in_chunks(starts - ends + lengths, lengths)
         return np.asarray(self._rows[ordinals])
+
+    def sorted_rows(self, ordinals: KeyOrdinals) -> Rows:
+        """Return the distinct rows of these keys in ascending order."""
+        rows = self.rows(ordinals)
+        return (rows if len(ordinals) == 1 else distinct(rows)).astype(np.int64)
 
     def _uses_complement(self, ordinals: KeyOrdinals, count: int) -> bool:
         return self._is_partition and isinstance(ordinals, range) and 2 * count > self._row_count

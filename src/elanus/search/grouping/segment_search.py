@@ -32,6 +32,7 @@ from elanus.search.grouping.reduce import Codes, group_codes, grouped_rows
 from elanus.search.merging.reduce import best_rows, key_ranks
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import take_fields
+from elanus.search.plan.late_fetch import encode_locations
 from elanus.segment.reader import SegmentReader
 
 GROWTH: Final = 4
@@ -103,8 +104,11 @@ class GroupedSearch:
     larger_is_better: bool
     nearest: Search
 
-    def steps(self, field_ids: Sequence[int], timestamp: int) -> Steps[Hits]:
-        """Return the best groups of each query, with these fields, as read at `timestamp`."""
+    def steps(self, field_ids: Sequence[int], timestamp: int, position: int | None = None) -> Steps[Hits]:
+        """Return the best groups of each query, with these fields, as read at `timestamp`.
+
+        With the segment's `position`, the hits also have their locations, for `late_fetch`.
+        """
         first_k = max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * self.vector.k * self.grouping.size)
         shares = [_QueryBatch(np.arange(len(self.vector.queries)), first_k, np.empty(0, np.int64), _NOTHING)]
         ended: list[_Candidates] = []
@@ -126,7 +130,7 @@ class GroupedSearch:
                     cost_us += self._rows_us
                     shares += yield cost_us, partial(self._next_batches, request, left)
         seen = _concatenate(ended)
-        hits: Hits = yield HIT_US * len(seen.rows), partial(self._as_hits, field_ids, timestamp, seen)
+        hits: Hits = yield HIT_US * len(seen.rows), partial(self._as_hits, field_ids, timestamp, position, seen)
         return hits
 
     def _choose(
@@ -231,10 +235,12 @@ class GroupedSearch:
         keep = keep if repeated is None else keep | repeated
         return RowMask.of(keep if self.mask is None else keep & self.mask.keep)
 
-    def _as_hits(self, field_ids: Sequence[int], timestamp: int, seen: _Candidates) -> Hits:
+    def _as_hits(self, field_ids: Sequence[int], timestamp: int, position: int | None, seen: _Candidates) -> Hits:
         order = np.argsort(seen.queries, kind="stable")
         rows = seen.rows[order]
         fields = take_fields(self.reader, field_ids, rows)
+        if position is not None:
+            fields |= encode_locations(position, rows)
         is_output = self.grouping.field_id in fields and not self.grouping.path and not self.grouping.further_field_ids
         return Hits(
             counts=np.bincount(seen.queries, minlength=len(self.vector.queries)).astype(np.int64),

@@ -119,7 +119,7 @@ def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], r
     for name in checked:
         table = table.append_column(f"{name}_float", pc.cast(table.column(name), pa.float64(), safe=False))
     estimates = [(f"{name}_float", "sum") for name in checked]
-    grouped = table.group_by(names, use_threads=False).aggregate([*folds, *estimates])
+    grouped = _aggregate(table, names, [*folds, *estimates])
     for name in checked:
         check_sums(from_arrow(grouped[f"{name}_sum"]).values, from_arrow(grouped[f"{name}_float_sum"]).values)
     if grouped.num_rows > QUERY_GROUP_COUNT_MAX:
@@ -129,6 +129,20 @@ def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], r
     columns = [*names, *(f"{name}_{kind}" for name, kind in folds)]
     groups = tuple(from_arrow(grouped.column(name)) for name in columns)
     return QueryResult(row_count=grouped.num_rows, groups=groups, read_timestamp=read_timestamp)
+
+
+def _aggregate(table: pa.Table, names: list[str], folds: list[tuple[str, str]]) -> pa.Table:
+    """Group by the columns in `names`. Strings are grouped by their codes, as Arrow's fast hash table requires."""
+    dictionaries = {}
+    for name in names:
+        if pa.types.is_large_string(table[name].type) and table.num_rows:
+            encoded = table[name].dictionary_encode().combine_chunks()
+            dictionaries[name] = encoded.dictionary
+            table = table.drop_columns(name).append_column(name, encoded.indices)
+    grouped = table.group_by(names, use_threads=False).aggregate(folds)
+    for name, dictionary in dictionaries.items():
+        grouped = grouped.drop_columns(name).append_column(name, dictionary.take(grouped[name]))
+    return grouped
 
 
 def check_sums(sums: np.ndarray, estimates: np.ndarray) -> None:

@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 from elanus.base.cache_miss import CacheMissError, map_gathering_misses
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter
+from elanus.expr.column_source import PlannedLookups
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Hits, QueryResult, ShardRead
@@ -63,11 +64,11 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
             self.parts[position] = merged
             self._free_bytes = max(CHUNK_BYTES, merged.nbytes)
 
-    def filter_rows(self, reader: SegmentReader) -> Steps[RowMask | None]:
+    def filter_rows(self, reader: SegmentReader, lookups: PlannedLookups | None = None) -> Steps[RowMask | None]:
         """Return the rows that are visible and match, evaluating the filter where it is not cached. None means all."""
         filter_, cache = self.filter, self.masking.cache
         with stage("filter") as span:
-            if filter_.root is not None and (uncached := uncached_mask(reader, filter_, cache)) is not None:
+            if filter_.root is not None and (uncached := uncached_mask(reader, filter_, cache, lookups)) is not None:
                 cost_us = SEGMENT_US + uncached.cost_us(filter_)
                 if (step_count := count_scan_steps(uncached, filter_, cost_us)) > 1:
                     cache_mask(uncached, (yield from scan_in_steps(uncached, filter_, step_count)), cache)

@@ -12,6 +12,7 @@ from elanus.base.cache_miss import CacheMissError
 from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, element_positions, evaluate
+from elanus.expr.column_source import PlannedLookups
 from elanus.model.columns import Column, Rows, Values
 from elanus.model.reads import ELEMENT_POSITIONS_ID, PARTITION_IDS_ID, QueryResult, ShardRead
 from elanus.search.field_order_scan import scan_in_field_order, scans_in_field_order
@@ -111,15 +112,16 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
                 partial(self._look_up, reader, filter_.keys),
             )
             return looked_up
+        lookups: PlannedLookups = {}
         if scans_in_key_order(read, filter_) or probes_in_key_order(reader, read, filter_, masking.cache):
-            scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, cutoff)
+            scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, cutoff, lookups)
             rows = yield from _record_scan("key order scan", scan)
         elif isinstance(reader, SealedSegment) and scans_in_field_order(reader, read, filter_, masking.cache):
             scan = scan_in_field_order(reader, filter_, read, visibility, masking, cutoff)
             rows = yield from _record_scan("field order scan", scan)
         if rows is not None:
             return rows
-        mask = yield from self.filter_rows(reader)
+        mask = yield from self.filter_rows(reader, lookups)
         return np.arange(reader.row_count) if mask is None else mask.rows
 
     # --- steps, which run on any thread -----------------------------------------------------------------------------

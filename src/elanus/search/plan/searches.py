@@ -121,9 +121,13 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._early_ids = read.output_field_ids
 
     def _fetches_late(self) -> bool:
-        has_many_hits = self.vector.k * len(self.vector.queries) > SMALL_ROWS
+        vector = self.vector
+        if vector.segment_chain is not None or vector.node_chain is not None:  # They read the fields.
+            return False
+        group_size = 1 if vector.grouping is None else vector.grouping.size
+        has_many_hits = vector.k * group_size * len(vector.queries) > SMALL_ROWS
         segments_min = 2 if has_many_hits else SEGMENTS_MIN
-        return len(self.readers) >= segments_min and self.vector.is_plain
+        return len(self.readers) >= segments_min
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         reader, filter_ = self.readers[position], self.filter
@@ -327,7 +331,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         search = GroupedSearch(
             reader, vector, vector.grouping, target.mask, target.metric.larger_is_better, find_nearest
         )
-        return search.steps(self.read.output_field_ids, self.visibility.timestamp)
+        position = None if self._positions is None else self._positions[reader]
+        return search.steps(self._early_ids, self.visibility.timestamp, position)
 
     def _search_owners(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
         """Return the k rows with the best elements, each with its best elements.

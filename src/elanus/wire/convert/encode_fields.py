@@ -29,7 +29,7 @@ from elanus.wire.proto.messages import messages
 
 _VECTORISED_FROM: Final = 512
 """Number of string or JSON rows from which NumPy is faster than protobuf."""
-_ARRAYS_VECTORISED_FROM: Final = 64
+_ARRAYS_VECTORISED_FROM: Final = 128
 """Number of array rows from which NumPy is faster than protobuf, which needs a message per row."""
 _SCALARS, _VECTORS, _VALID, _STRUCTS = 3, 4, 7, 8
 _VECTOR_ARRAY = 8
@@ -174,13 +174,13 @@ def _iso_texts(values: npt.NDArray[Any]) -> pa.Array:
 
 def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> bytes:
     """Encode an `ArrayArray`: one `ScalarField` per row, with validity flags if any element is null."""
-    found = values.flatten()
-    elements, is_non_null = fill_null_elements(found), non_null_mask(found)
-    if len(values) < _ARRAYS_VECTORISED_FROM and is_non_null is None:
+    if len(values) < _ARRAYS_VECTORISED_FROM and not values.values.null_count:
         name = ELEMENT_MEMBERS[element_type]
         rows = [{name: {"data": row}} for row in values.to_pylist()]
         serialized: bytes = messages().ArrayArray(data=rows, element_type=int(element_type)).SerializeToString()
         return serialized
+    found = values.flatten()
+    elements, is_non_null = fill_null_elements(found), non_null_mask(found)
     offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8)
     offsets = ends = offsets - offsets[0]
     if is_non_null is not None and omits_nulls:

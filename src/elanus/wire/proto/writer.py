@@ -12,6 +12,8 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
 
 from elanus.base.protobuf import varint as varint
 from elanus.wire.proto.messages import messages
@@ -24,6 +26,9 @@ _SHIFTS: Final = np.arange(0, 70, 7).astype(np.uint64)
 """Bit offset of each varint byte within its number."""
 _VECTORISED_FROM: Final = 2048
 """Below this count, protobuf encodes packed integers faster, because of NumPy's overhead per call."""
+_JOINED_BYTES_MIN: Final = 1 << 16
+_JOINED_ROW_BYTES_MIN: Final = 32
+"""From these sizes on, Arrow's copy of whole rows is faster than NumPy's masked copy of bytes."""
 
 CACHED_FIELDS_MAX: Final = 4096
 """Size of the caches of encoded headers and integers. A hit costs a tenth of the encoding."""
@@ -132,6 +137,11 @@ def delimited(number: int, lengths: Lengths, content: npt.NDArray[np.uint8]) -> 
     size_bytes, size_lengths = _varint_bytes(lengths.astype(np.uint64))
     header_lengths = size_lengths + len(head)
     row_lengths = header_lengths + lengths
+    if len(content) >= max(_JOINED_BYTES_MIN, _JOINED_ROW_BYTES_MIN * len(lengths)):
+        prefix, separator = pa.scalar(head.tobytes(), pa.large_binary()), pa.scalar(b"", pa.large_binary())
+        sizes, payloads = _view_as_binary(size_bytes, size_lengths), _view_as_binary(content, lengths)
+        joined = pc.binary_join_element_wise(prefix, sizes, payloads, separator)
+        return np.frombuffer(joined.buffers()[2], np.uint8, int(row_lengths.sum())), row_lengths
     out = np.empty(int(row_lengths.sum()), np.uint8)
     starts = np.cumsum(row_lengths) - row_lengths
     is_content = np.ones(len(out), np.bool_)
@@ -146,6 +156,13 @@ def delimited(number: int, lengths: Lengths, content: npt.NDArray[np.uint8]) -> 
     is_content[positions] = False
     out[is_content] = content
     return out, row_lengths
+
+
+def _view_as_binary(content: npt.NDArray[np.uint8], lengths: Lengths) -> pa.Array:
+    offsets = np.zeros(len(lengths) + 1, np.int64)
+    np.cumsum(lengths, out=offsets[1:])
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(np.ascontiguousarray(content))]
+    return pa.Array.from_buffers(pa.large_binary(), len(lengths), buffers)
 
 
 def prefixed(

@@ -47,6 +47,8 @@ from elanus.search.merging.reduce import empty_hits
 
 WINDOW_ROWS: Final = TOP_K_MAX
 """Ranking positions fetched at once; more if that many rows tie."""
+PREVIEW_SHARE: Final = 16
+"""Most iterators are closed early, so small batches start with a preview: the first stretch divided by this."""
 WINDOW_GROWTH: Final = 8
 SCORE_TOLERANCE: Final = 1e-3
 """Two kernels may round the score of one row differently."""
@@ -60,7 +62,7 @@ class RankingWindow(NamedTuple):
     """The ranking at `timestamp`, from position `start` on.
 
     `is_last`: nothing follows. `bound`: every row up to this score is in this stretch or an earlier one; None before
-    the first.
+    the first, and for its preview.
     """
 
     start: int
@@ -152,10 +154,14 @@ class IteratorReader:
     ) -> RankingWindow:
         """Return positions [begin, end) of the ranking, or fewer at its end."""
         known = self._stretches.before(_at(identity, read.at_timestamp), begin)
+        if known is None and 2 * end <= WINDOW_ROWS // PREVIEW_SHARE:
+            known = (await self._search_window(entry, plan, read, None, WINDOW_ROWS // PREVIEW_SHARE))._replace(
+                bound=None
+            )
         known = known or RankingWindow(0, empty_hits(1).keys, np.empty(0, np.float32), read.at_timestamp)
         while known.end < end and not known.is_last:
             more = await self._following(entry, plan, _pin(read, known.timestamp), known.bound)
-            window = known.cut(begin, end)
+            window = known.cut(0, 0) if known.bound is None else known.cut(begin, end)
             joined = concatenate([window.keys, more.keys]) if len(window.scores) else more.keys
             known = more._replace(start=window.start, keys=joined, scores=np.concatenate([window.scores, more.scores]))
         self._stretches.keep(_at(identity, known.timestamp), known)
@@ -165,21 +171,28 @@ class IteratorReader:
         self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, bound: float | None
     ) -> RankingWindow:
         """Fetch the rows strictly worse than `bound`, best first, without splitting a tie."""
-        assert read.vector is not None
-        radius, inner = beyond(plan, bound)
         count = WINDOW_ROWS
         while True:
-            vector = msgspec.structs.replace(read.vector, k=count, radius=radius, range_filter=inner)
-            window_read = msgspec.structs.replace(read, vector=vector, limit=count, output_field_ids=())
-            hits = (await self._reader.search_shards(entry, [window_read], one_timestamp=True))[0]
-            found = RankingWindow(0, hits.keys, hits.scores, hits.read_timestamp, is_last=True, bound=bound)
-            if len(hits.scores) < count:
-                return found
-            whole = int((hits.scores != hits.scores[-1]).sum())
-            if whole:
-                return found.cut(0, whole)._replace(is_last=False, bound=float(hits.scores[whole - 1]))
+            window = await self._search_window(entry, plan, read, bound, count)
+            if window.is_last or len(window.scores):
+                return window
             count *= WINDOW_GROWTH
-            read = _pin(read, hits.read_timestamp)
+            read = _pin(read, window.timestamp)
+
+    async def _search_window(
+        self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, bound: float | None, count: int
+    ) -> RankingWindow:
+        """Search for `count` rows strictly worse than `bound`. If more may follow, drop the last tie."""
+        assert read.vector is not None
+        radius, inner = beyond(plan, bound)
+        vector = msgspec.structs.replace(read.vector, k=count, radius=radius, range_filter=inner)
+        window_read = msgspec.structs.replace(read, vector=vector, limit=count, output_field_ids=())
+        hits = (await self._reader.search_shards(entry, [window_read], one_timestamp=True))[0]
+        window = RankingWindow(0, hits.keys, hits.scores, hits.read_timestamp, len(hits.scores) < count, bound)
+        if window.is_last:
+            return window
+        window = window.cut(0, int((hits.scores != hits.scores[-1]).sum()))
+        return window._replace(bound=float(window.scores[-1])) if len(window.scores) else window
 
     async def _with_fields(self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, found: RankingWindow) -> Hits:
         """Return the rows as hits with their output fields, which stretches do not store."""

@@ -28,6 +28,7 @@ from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
+from elanus.search.growing_caches import GrowingCaches
 from elanus.search.pruning import RangeStatistics
 from elanus.search.ttl import LiveRowCache
 from elanus.segment.growing import GrowingReader
@@ -70,6 +71,7 @@ class MaskCache:
     def __init__(self) -> None:
         self._plans: dict[int, dict[object, Any]] = {}
         """What callers derived from each cached mask, by the mask's `id`."""
+        self.growing = GrowingCaches()
         self.set_budget(0)
 
     def set_budget(self, process_bytes_max: int) -> None:

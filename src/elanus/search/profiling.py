@@ -6,13 +6,16 @@ from elanus.base.telemetry.profile import Span
 from elanus.expr import Filter
 from elanus.index.planner import EXACT
 from elanus.model.reads import VectorQuery
+from elanus.segment.bundle import BundleReader
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 
 def note_segment(span: Span | None, reader: SegmentReader) -> None:
     """Name the segment that a stage works on. The id is a string, since JSON clients would round it."""
-    if span is not None:
+    if span is not None and isinstance(reader, BundleReader):
+        span.note(segment_id="bundle", rows=reader.row_count, segments=len(reader.members))
+    elif span is not None:
         name = str(reader.entry.segment_id) if isinstance(reader, SealedSegment) else "growing"
         span.note(segment_id=name, rows=reader.row_count)
 

@@ -198,6 +198,15 @@ class GrowingSegment:
         """Estimated memory of the rows, hidden ones included."""
         return self.size_bytes + ROW_OVERHEAD_BYTES * self.row_count
 
+    @property
+    def cached_bytes(self) -> int:
+        """The size of what filters have cached, which `memory_bytes` does not include."""
+        return self.texts.nbytes + self.masks.nbytes
+
+    def clear_caches(self) -> None:
+        """Drop what filters have cached."""
+        self.masks, self.texts = PrefixMasks(), ShredCache()
+
     def column(self, field_id: int, row_count: int) -> Column:
         """Return the first `row_count` rows of a field."""
         virtual = self._virtual.get(field_id)
@@ -276,6 +285,11 @@ class PrefixMasks:
 
     def __init__(self) -> None:
         self._masks: LruCache[str, Mask] = LruCache(PREFIX_MASKS_MAX, bytes_max=PREFIX_MASK_BYTES_MAX)
+
+    @property
+    def nbytes(self) -> int:
+        """Total size of the masks."""
+        return self._masks.nbytes
 
     def of(self, key: str, row_count: int, evaluated: Callable[[int], Mask]) -> Mask:
         """Return the mask of the first `row_count` rows.

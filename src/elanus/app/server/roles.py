@@ -18,6 +18,7 @@ import msgspec
 from elanus.app.config.object_store_urls import StoreUrlError, open_location, parse_locations
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import is_loopback, parse_origins
+from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.runtime.periodic import Loop, LoopSchedule
@@ -137,6 +138,8 @@ class Roles:
             inline_us_max=context.inline_us_max,
             checks_plans=context.checks_plans,
         )
+        growing_caches = self.execution.masks.growing
+        context.runtime.memory.track(Consumer.CACHES, growing_caches.count_bytes, growing_caches.evict)
         self.monitor = context.monitor or ProcessMonitor(context.runtime.memory, context.events)
         try:
             # Process-wide, like the cache of analyzers that it guards.

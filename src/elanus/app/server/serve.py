@@ -185,9 +185,29 @@ def run(start: Start, settings: Settings, hooks: ServerHooks) -> None:
     allow_descriptors()
     # Exempt long-lived imports from garbage collection; each full pass over them would stall all calls for 60 ms.
     gc.freeze()
+    gc.callbacks.append(ImportFreezer())
     CompileListener.loaded = _freeze_numba
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(serve(start, settings, hooks))
+
+
+class ImportFreezer:
+    """A callback of the garbage collector that exempts a library which is imported late, such as numba, piece by piece.
+
+    Otherwise each full collection during and after the import would stall all calls for longer than the one before.
+    It freezes only a bounded number of times, since a frozen object that becomes cyclic garbage is never freed.
+    """
+
+    MODULES_MIN = 32
+
+    def __init__(self) -> None:
+        self._module_count = len(sys.modules)
+
+    def __call__(self, phase: str, details: dict[str, int]) -> None:
+        is_collected = phase == "stop" and details["generation"] == 2
+        if is_collected and len(sys.modules) >= self._module_count + self.MODULES_MIN:
+            self._module_count = len(sys.modules)
+            gc.freeze()
 
 
 @cache

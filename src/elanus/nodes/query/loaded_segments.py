@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from typing import Final
 
 from msgspec.structs import replace
@@ -11,6 +13,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import DeletesBehindError, SchemaChangedError, SegmentNotFoundError
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.nodes.protocols.contracts import SegmentRead
+from elanus.nodes.query.bundles import BundleCache
 from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
@@ -38,6 +41,7 @@ class LoadedSegments:
         """The manifest from which each segment was last loaded."""
         self.file_cache = FileCache(runtime, objects, self._stop_caching_plans)
         self.interims = InterimMemory(process_bytes_max)
+        self.bundles = BundleCache(runtime, self._pin_files)
         self._execution = execution
         self._is_cache_full = False
         self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
@@ -77,6 +81,7 @@ class LoadedSegments:
                 self.forget_plans(segment)
                 segment.plans = None
                 self._decoded.forget(segment)
+                self.bundles.forget(segment)
             if files is not None:
                 files.drop(files.all)
         if self._is_cache_full:
@@ -120,6 +125,9 @@ class LoadedSegments:
         elif segment.plans is not None:
             self.forget_plans(segment)
             segment.plans = None
+
+    def _pin_files(self, segments: Sequence[SealedSegment]) -> AbstractContextManager[None]:
+        return self.file_cache.reading([self.files[segment.entry.segment_id] for segment in segments])
 
     def _stop_caching_plans(self) -> None:
         if not self._is_cache_full:

@@ -120,7 +120,7 @@ class SealedReader:
         resume = partial(self._resume, segments, read, plan_of, stage_name)
         if None in map(_PLANS, segments):  # The cache has to see each use of their files.
             return defer(WaitReason.FILES, resume)
-        plan = plan_of(segments, read)
+        plan = plan_of(loaded.bundles.substitute(segments, read, filter_), read)
         budget_us = budget.left_us
         try:
             started = self._execution.start(plan, budget, stage_name)

@@ -77,9 +77,15 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
             if isinstance(reader, SealedSegment) and (cost_us := cache.living.pending_us(reader, self.visibility)):
                 yield cost_us, partial(cache.living.prepare, reader, self.visibility)
             mask = row_mask(reader, filter_, self.visibility, self.masking)
+            self.account_caches(reader)
             if span is not None:
                 note_mask(span, filter_, reader.row_count, reader.row_count if mask is None else mask.count)
         return mask
+
+    def account_caches(self, reader: SegmentReader) -> None:
+        """Charge what the filter has cached in a growing segment to the memory budget."""
+        if self.filter.root is not None and isinstance(reader, GrowingReader):
+            self.masking.cache.growing.note(reader.segment)
 
     def hold_columns(self, reader: GrowingReader, filters: Sequence[Filter] = ()) -> None:
         """Materialize the columns that steps may read on a thread, since rows may be appended meanwhile."""

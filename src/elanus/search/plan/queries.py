@@ -111,11 +111,13 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
                 SEGMENT_US + HIT_US * key_count + reader.decode_us((key_id,), key_count),
                 partial(self._look_up, reader, filter_.keys),
             )
+            self.account_caches(reader)
             return looked_up
         lookups: PlannedLookups = {}
         if scans_in_key_order(read, filter_) or probes_in_key_order(reader, read, filter_, masking.cache):
             scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, cutoff, lookups)
             rows = yield from _record_scan("key order scan", scan)
+            self.account_caches(reader)
         elif isinstance(reader, SealedSegment) and scans_in_field_order(reader, read, filter_, masking.cache):
             scan = scan_in_field_order(reader, filter_, read, visibility, masking, cutoff)
             rows = yield from _record_scan("field order scan", scan)

@@ -87,6 +87,8 @@ def _unindexed_vectors(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
     """Point out vectors that were scanned because they have no index, not because a filter or `exact` chose a scan."""
     scans = defaultdict[tuple[int, bool], list[tuple[Stage, Stage]]](list)
     for field_id, segment, search in facts.segment_searches():
+        if segment.details["segment_id"] == "bundle":  # Its members are too small to get an index.
+            continue
         is_scan = search.details.get("strategy") == SCAN and search.details.get("scanned", 0) >= ROWS_MIN
         if not search.details.get("exact") and (
             search.details.get("strategy") == INTERIM or (is_scan and "index" not in search.details)

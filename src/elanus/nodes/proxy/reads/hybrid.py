@@ -25,6 +25,7 @@ from elanus.model.requests import HybridSearchRequest, SearchReply, SearchReques
 from elanus.model.types import Metric
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
+from elanus.nodes.proxy.reads.fetch_by_key import fetch_by_key
 from elanus.nodes.proxy.reads.function_chains import chained_hits, check_rerank_models
 from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
 from elanus.nodes.proxy.reads.outputs import outgoing, resolve_outputs
@@ -39,6 +40,7 @@ from elanus.nodes.proxy.reads.search_plan import (
     result_window,
     search_plan,
 )
+from elanus.nodes.proxy.reads.shards import ShardFanOut
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.time_and_geometry import time_form_of
 from elanus.search.grouping.collapse import BEST, collapse_elements
@@ -46,6 +48,10 @@ from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
 
 SEARCH_COUNT_MAX: Final = 1024
+SPARED_VALUES_MIN: Final = 512
+"""Fetching this many values of candidates in vain costs as much as a second round of calls to the shards."""
+LATE_HITS_MAX: Final = 1024
+"""A larger page is fetched by its sub-searches, which reserve the memory for it."""
 _GROUPING_KEYS: Final = (
     "group_by_field", "group_by_fields", "group_size", "strict_group_size", "json_path", "json_type", "strict_cast"
 )  # fmt: skip
@@ -91,6 +97,7 @@ class HybridReader:
     def __init__(self, reader: Reader, routes: ShardRouter) -> None:
         self._reader = reader
         self._routes = routes
+        self._shards = ShardFanOut(routes)
 
     async def search(self, request: HybridSearchRequest) -> SearchReply:
         """Return the best rows across all sub-searches."""
@@ -105,15 +112,11 @@ class HybridReader:
         time_form = time_form_of(_time_params(request), entry.timezone)
         fresh = freshness(request.consistency, entry)
         singles = [await self._single(entry, request, one, ranking, fresh) for one in request.requests]
-        finds_elements = _find_one_struct(singles)
-        parts = await self._hits(entry, singles, query_count)
-        metrics = [single.metric for single in singles]
-        if not finds_elements:
-            parts = await run_or_offload(self._reader.compute, merging_us(parts), _rows_of, singles, parts)
-        fused = await rank(entry, self._reader.compute, parts, metrics, ranking.ranker, ranking.order)
-        if ranking.chain is not None:
-            fused = await chained_hits(entry, self._reader.compute, fused, ranking.chain)
-        hits = page_of(fused, ranking.limit, ranking.offset)
+        hits = None
+        if _fetches_late(singles, ranking, query_count):
+            hits = await self._fuse_and_fetch(entry, singles, ranking, query_count)
+        if hits is None:
+            hits = await self._fuse(entry, singles, ranking, query_count)
         return SearchReply(
             collection=entry.name,
             primary_field=entry.primary.name,
@@ -127,6 +130,40 @@ class HybridReader:
             searched_row_count=hits.searched_row_count,
             elements=hits.elements,
         )
+
+    async def _fuse(
+        self,
+        entry: AdmittedEntry,
+        singles: Sequence[_SubSearch],
+        ranking: _Ranking,
+        query_count: int,
+        read_at: list[int] | None = None,
+    ) -> Hits:
+        """Run the sub-searches and return the requested page. `read_at` receives each shard's read timestamp."""
+        finds_elements = _find_one_struct(singles)
+        parts = await self._hits(entry, singles, query_count, read_at)
+        metrics = [single.metric for single in singles]
+        if not finds_elements:
+            parts = await run_or_offload(self._reader.compute, merging_us(parts), _rows_of, singles, parts)
+        fused = await rank(entry, self._reader.compute, parts, metrics, ranking.ranker, ranking.order)
+        if ranking.chain is not None:
+            fused = await chained_hits(entry, self._reader.compute, fused, ranking.chain)
+        return page_of(fused, ranking.limit, ranking.offset)
+
+    async def _fuse_and_fetch(
+        self, entry: AdmittedEntry, singles: Sequence[_SubSearch], ranking: _Ranking, query_count: int
+    ) -> Hits | None:
+        """Like `_fuse`, but fetch the output fields for the page alone. Return None if its keys are ambiguous."""
+        read_at: list[int] = []
+        hits = await self._fuse(
+            entry, [_without_outputs(single, ranking) for single in singles], ranking, query_count, read_at
+        )
+        if not len(hits.keys):
+            return hits
+        search = singles[0].read
+        assert search is not None
+        fields = await fetch_by_key(self._reader.compute, self._shards, entry, search, hits.keys, read_at)
+        return None if fields is None else msgspec.structs.replace(hits, fields=fields)
 
     async def _single(
         self,
@@ -149,10 +186,12 @@ class HybridReader:
         read = await self._reader.search_read(entry, request, plan, fresh)
         return _SubSearch(plan, with_fields(entry, read, ranking.read_ids), positions)
 
-    async def _hits(self, entry: AdmittedEntry, singles: Sequence[_SubSearch], query_count: int) -> list[Hits]:
+    async def _hits(
+        self, entry: AdmittedEntry, singles: Sequence[_SubSearch], query_count: int, read_at: list[int] | None
+    ) -> list[Hits]:
         """Return the hits of each sub-search."""
         reads = [single.read for single in singles if single.read is not None]
-        responses = iter(await self._reader.search_shards(entry, reads) if reads else ())
+        responses = iter(await self._reader.search_shards(entry, reads, read_at=read_at) if reads else ())
         parts: list[Hits] = []
         for single in singles:
             if single.read is None:
@@ -161,6 +200,25 @@ class HybridReader:
             hits = next(responses)
             parts.append(hits if single.positions is None else spread(hits, single.positions, query_count))
         return parts
+
+
+def _fetches_late(singles: Sequence[_SubSearch], ranking: _Ranking, query_count: int) -> bool:
+    """Return whether to fetch the output fields after the fusion."""
+    reads = [single.read for single in singles if single.read is not None]
+    if len(reads) < len(singles) or query_count * ranking.limit > LATE_HITS_MAX:
+        return False
+    if not all(read.vector is not None and read.vector.is_plain for read in reads):  # They may read the fields.
+        return False
+    # A lookup by key costs about as much as a second fetch.
+    spared_rows = query_count * (sum(read.limit for read in reads) - 2 * ranking.limit)
+    return spared_rows * len(set(reads[0].output_field_ids) - set(ranking.read_ids)) >= SPARED_VALUES_MIN
+
+
+def _without_outputs(single: _SubSearch, ranking: _Ranking) -> _SubSearch:
+    """Return the sub-search with only the fields that the ranking reads."""
+    assert single.read is not None
+    field_ids = tuple(field_id for field_id in single.read.output_field_ids if field_id in ranking.read_ids)
+    return single._replace(read=msgspec.structs.replace(single.read, output_field_ids=field_ids))
 
 
 def _find_one_struct(singles: Sequence[_SubSearch]) -> bool:

@@ -284,19 +284,24 @@ class Reader:
         return with_vectors(request, field, merge_parts(parts, read))
 
     async def search_shards(
-        self, entry: AdmittedEntry, reads: Sequence[ShardRead], *, one_timestamp: bool = False
+        self,
+        entry: AdmittedEntry,
+        reads: Sequence[ShardRead],
+        *,
+        one_timestamp: bool = False,
+        read_at: list[int] | None = None,
     ) -> list[Hits]:
         """Return the hits of each read.
 
-        Each shard serves all reads at one timestamp; with `one_timestamp`, the same one.
+        Each shard serves all reads at one timestamp; with `one_timestamp`, the same one. `read_at` receives them.
         """
         size_bytes = sum([working_bytes(entry, read) for read in reads])
         if not size_bytes:
-            found = await self._search_shards(entry, reads, one_timestamp)
+            found = await self._search_shards(entry, reads, one_timestamp, read_at)
         else:
             size_bytes += self._sorting_bytes(reads)
             async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
-                found = await self._search_shards(entry, reads, one_timestamp)
+                found = await self._search_shards(entry, reads, one_timestamp, read_at)
         for read in reads:
             assert read.vector is not None
             self.recall.offer(entry, read, read.vector.queries)
@@ -315,7 +320,9 @@ class Reader:
             )
         return depth * SORTING_BYTES if depth > TOP_K_MAX else 0
 
-    async def _search_shards(self, entry: AdmittedEntry, reads: Sequence[ShardRead], one_timestamp: bool) -> list[Hits]:
+    async def _search_shards(
+        self, entry: AdmittedEntry, reads: Sequence[ShardRead], one_timestamp: bool, read_at: list[int] | None = None
+    ) -> list[Hits]:
         timestamps: Sequence[int] = ()
         pinned = reads
         if entry.schema.functions and any(map(is_bm25_search, reads)):
@@ -324,6 +331,8 @@ class Reader:
         by_shard = await self._shards.read(
             entry.shards, pinned, Hits, timestamps=timestamps, one_timestamp=one_timestamp
         )
+        if read_at is not None:
+            read_at[:] = [hits[0].read_timestamp for hits in by_shard]
         return [
             await self._reduce(entry, read, [hits[number] for hits in by_shard]) for number, read in enumerate(reads)
         ]

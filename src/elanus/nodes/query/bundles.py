@@ -1,0 +1,178 @@
+"""Decides when a shard's small segments get a bundle (`segment.bundle`), and caches one for each shard.
+
+A bundle is built in the background, once reads have spent as much on visiting the segments singly as the copy would
+cost. So segments that are rarely read, or soon merged, are never copied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence, Set
+from contextlib import AbstractContextManager, suppress
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from elanus.base.cache_miss import CacheMissError
+from elanus.base.errors import CorruptedError, OverloadedError, UnforeseenError
+from elanus.base.limits import MIB
+from elanus.base.lru import LruCache
+from elanus.base.process.memory_budget import RECLAIM_SHARE, Consumer
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.expr import Filter
+from elanus.expr.row_policies import restrict
+from elanus.model.reads import ShardRead, VectorQuery
+from elanus.model.schema import CollectionSchema
+from elanus.model.types import DataType, Metric
+from elanus.segment.bundle import Bundle, BundleReader
+from elanus.segment.interim_index import build_interim_head
+from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
+
+MEMBERS_MIN: Final = 8
+MEMBERS_MAX: Final = 1024
+MEMBER_ROWS_MAX: Final = 1023
+"""A larger segment gets indexes, which a bundle lacks."""
+READ_SHARE: Final = 4
+"""A scan uses a bundle if it needs at least one in this many of its members."""
+SHARDS_MAX: Final = 1024
+BYTES_MAX: Final = 512 * MIB
+MEMORY_SHARE: Final = 8
+"""All bundles together may use `BYTES_MAX`, and at most the memory limit divided by this."""
+VISIT_US: Final = 100.0
+"""The fixed cost of reading one segment."""
+COPIED_SEGMENT_US: Final = 500.0
+COPIED_BYTE_US: Final = 0.001
+_WORKING_COPIES: Final = 3
+
+
+class _Contents(NamedTuple):
+    """What a bundle holds. `sparse_searches` has, by field id, the search for which that field has postings."""
+
+    schema: CollectionSchema
+    members: Sequence[SealedSegment]
+    field_ids: Set[int]
+    sparse_searches: dict[int, VectorQuery]
+
+    def join(self, other: _Contents) -> _Contents:
+        members = list(dict.fromkeys([*self.members, *other.members]))
+        return _Contents(
+            self.schema, members, self.field_ids | other.field_ids, other.sparse_searches | self.sparse_searches
+        )
+
+
+class BundleCache:
+    """The bundles of a query node. Within `pin(segments)`, a thread may read their files."""
+
+    def __init__(
+        self, runtime: Runtime, pin: Callable[[Sequence[SealedSegment]], AbstractContextManager[None]]
+    ) -> None:
+        self._runtime = runtime
+        self._pin = pin
+        self._bytes_max = min(BYTES_MAX, runtime.memory.limit_bytes // MEMORY_SHARE or BYTES_MAX)
+        self._bundles = LruCache[str, tuple[Bundle, _Contents]](
+            SHARDS_MAX, bytes_max=self._bytes_max, budget=runtime.memory
+        )
+        self._spent_us = LruCache[str, float](SHARDS_MAX)
+        """By shard, what a bundle would have saved since the last build."""
+        self._is_building = False
+
+    def substitute(
+        self, segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter
+    ) -> Sequence[SegmentReader]:
+        """Return the readers for a read of these segments, with a bundle in place of those that it has."""
+        if len(segments) < MEMBERS_MIN or (needed := _find_needs(segments, read, filter_)) is None:
+            return segments
+        cached = self._bundles.get(read.vchannel)
+        if cached is not None and cached[0].schema.version != segments[0].schema.version:
+            self._bundles.pop(read.vchannel)
+            cached = None
+        if cached is None:
+            self._count_visits(read.vchannel, len(needed.members), needed)
+            return segments
+        bundle, contents = cached
+        members = []
+        if needed.field_ids <= contents.field_ids and needed.sparse_searches.keys() <= contents.sparse_searches.keys():
+            members = [segment for segment in segments if segment in bundle.spans]
+        if len(needed.members) - len(members) >= MEMBERS_MIN:
+            self._count_visits(read.vchannel, len(needed.members) - len(members), needed.join(contents))
+        is_lookup = filter_.keys is not None and read.vector is None
+        if len(members) < MEMBERS_MIN or (READ_SHARE * len(members) < len(bundle.spans) and not is_lookup):
+            return segments
+        return [BundleReader(bundle, members), *(segment for segment in segments if segment not in bundle.spans)]
+
+    def forget(self, segment: SealedSegment) -> None:
+        """Drop the bundle that has the rows of a released segment."""
+        for vchannel, (bundle, _) in self._bundles.items():
+            if segment in bundle.spans:
+                self._bundles.pop(vchannel)
+
+    def _count_visits(self, vchannel: str, visit_count: int, contents: _Contents) -> None:
+        """Record visits that a bundle with these contents would have saved, and start its build if that is due."""
+        size_bytes = sum(segment.entry.size_bytes + segment.entry.scalar_bytes for segment in contents.members)
+        if self._is_building or size_bytes > self._bytes_max or len(contents.members) > MEMBERS_MAX:
+            return
+        spent_us = (self._spent_us.pop(vchannel) or 0.0) + VISIT_US * visit_count
+        if spent_us < COPIED_SEGMENT_US * len(contents.members) + COPIED_BYTE_US * size_bytes:
+            self._spent_us.put(vchannel, spent_us)
+            return
+        memory, working_bytes = self._runtime.memory, _WORKING_COPIES * size_bytes
+        if not memory.limit_bytes or memory.used_bytes() + working_bytes <= RECLAIM_SHARE * memory.limit_bytes:
+            self._is_building = True
+            self._runtime.tasks.spawn(self._build(vchannel, contents, working_bytes), name=f"bundle of {vchannel}")
+
+    async def _build(self, vchannel: str, contents: _Contents, working_bytes: int) -> None:
+        """Build and cache a bundle. If that fails, reads go on with the segments, and report any damage themselves."""
+        runtime = self._runtime
+        try:
+            if not _are_resident(contents.members):
+                return
+            with (
+                suppress(CacheMissError, CorruptedError, OverloadedError, UnforeseenError),
+                isolate_errors(runtime.tasks, f"bundle of {vchannel}"),
+                runtime.memory.charge(Consumer.CACHES, working_bytes),
+                self._pin(contents.members),
+            ):
+                bundle = await runtime.compute.run_background(_build_bundle, contents)
+                if _are_resident(contents.members):
+                    self._bundles.put(vchannel, (bundle, contents), bundle.memory_bytes)
+        finally:
+            self._is_building = False
+
+
+def _are_resident(segments: Sequence[SealedSegment]) -> bool:
+    """Return whether none of the segments has been released, or is losing files to eviction."""
+    return all(segment.plans is not None for segment in segments)
+
+
+def _find_needs(segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter) -> _Contents | None:
+    """Return what a bundle must hold to serve the read, or None if it should not."""
+    vector, schema = read.vector, segments[0].schema
+    if vector is not None and (vector.boosting is not None or vector.segment_chain is not None):
+        return None  # These rescore the top k of each segment.
+    members = [
+        segment
+        for segment in segments
+        if segment.entry.row_count <= MEMBER_ROWS_MAX and not segment.indexes and not segment.entry.texts
+    ]
+    if len(members) < MEMBERS_MIN:
+        return None
+    if schema.is_protected or read.policy:
+        filter_ = restrict(filter_, read.policy, schema)
+    sparse_searches = {}
+    if vector is not None:
+        field = schema.field_by_id(vector.field_id)
+        if field is not None and field.data_type is DataType.SPARSE_FLOAT_VECTOR:
+            sparse_searches[vector.field_id] = replace(vector, queries=vector.queries[:0].copy())
+    return _Contents(
+        schema, members, {schema.primary.field_id, *read.field_ids, *filter_.field_ids} - {0}, sparse_searches
+    )
+
+
+def _build_bundle(contents: _Contents) -> Bundle:
+    bundle = Bundle(contents.schema, contents.members, contents.field_ids)
+    for field_id, search in contents.sparse_searches.items():
+        vectors = bundle.vectors(field_id, bundle.row_count)
+        bundle.interim.end(field_id, build_interim_head(vectors, Metric(search.metric), search.params))
+        bundle.size_bytes += bundle.column(field_id, bundle.row_count).nbytes  # The postings are about as large.
+    return bundle

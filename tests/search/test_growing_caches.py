@@ -15,9 +15,9 @@ def test_parsed_json_is_charged_to_the_budget() -> None:
         client = Client(world)
         await client.create(dynamic=True)
         await client.insert([row(key, user=f"{key:0200}") for key in range(100)])
-        before_bytes = world.runtime.memory.held_bytes(Consumer.CACHES)
+        before_bytes = world.process.runtime.memory.held_bytes(Consumer.CACHES)
         assert await client.count('user > "0"') == 100
-        assert world.runtime.memory.held_bytes(Consumer.CACHES) - before_bytes >= 100 * 200
+        assert world.process.runtime.memory.held_bytes(Consumer.CACHES) - before_bytes >= 100 * 200
 
     play(scenario, Options())
 

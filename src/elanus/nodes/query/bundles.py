@@ -26,7 +26,6 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType, Metric
 from elanus.segment.bundle import Bundle, BundleReader
 from elanus.segment.interim_index import build_interim_head
-from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 MEMBERS_MIN: Final = 8
@@ -77,19 +76,19 @@ class BundleCache:
         """By shard, what a bundle would have saved since the last build."""
         self._is_building = False
 
-    def substitute(
+    def split(
         self, segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter
-    ) -> Sequence[SegmentReader]:
-        """Return the readers for a read of these segments, with a bundle in place of those that it has."""
+    ) -> tuple[BundleReader | None, Sequence[SealedSegment]]:
+        """Return the bundle that serves some segments of the read, if there is one, and the other segments."""
         if len(segments) < MEMBERS_MIN or (needed := _find_needs(segments, read, filter_)) is None:
-            return segments
+            return None, segments
         cached = self._bundles.get(read.vchannel)
         if cached is not None and cached[0].schema.version != segments[0].schema.version:
             self._bundles.pop(read.vchannel)
             cached = None
         if cached is None:
             self._count_visits(read.vchannel, len(needed.members), needed)
-            return segments
+            return None, segments
         bundle, contents = cached
         members = []
         if needed.field_ids <= contents.field_ids and needed.sparse_searches.keys() <= contents.sparse_searches.keys():
@@ -98,8 +97,8 @@ class BundleCache:
             self._count_visits(read.vchannel, len(needed.members) - len(members), needed.join(contents))
         is_lookup = filter_.keys is not None and read.vector is None
         if len(members) < MEMBERS_MIN or (READ_SHARE * len(members) < len(bundle.spans) and not is_lookup):
-            return segments
-        return [BundleReader(bundle, members), *(segment for segment in segments if segment not in bundle.spans)]
+            return None, segments
+        return BundleReader(bundle, members), [segment for segment in segments if segment not in bundle.spans]
 
     def forget(self, segment: SealedSegment) -> None:
         """Drop the bundle that has the rows of a released segment."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from msgspec.structs import replace
@@ -126,8 +126,13 @@ class LoadedSegments:
             self.forget_plans(segment)
             segment.plans = None
 
-    def _pin_files(self, segments: Sequence[SealedSegment]) -> AbstractContextManager[None]:
-        return self.file_cache.reading([self.files[segment.entry.segment_id] for segment in segments])
+    @contextmanager
+    def _pin_files(self, segments: Sequence[SealedSegment]) -> Iterator[None]:
+        try:
+            with self.file_cache.reading([self.files[segment.entry.segment_id] for segment in segments]):
+                yield
+        finally:
+            self.note_decoded(*segments)
 
     def _stop_caching_plans(self) -> None:
         if not self._is_cache_full:

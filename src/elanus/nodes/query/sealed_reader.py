@@ -120,7 +120,8 @@ class SealedReader:
         resume = partial(self._resume, segments, read, plan_of, stage_name)
         if None in map(_PLANS, segments):  # The cache has to see each use of their files.
             return defer(WaitReason.FILES, resume)
-        plan = plan_of(loaded.bundles.substitute(segments, read, filter_), read)
+        bundle, unbundled = loaded.bundles.split(segments, read, filter_)
+        plan = plan_of(segments if bundle is None else [bundle, *unbundled], read)
         budget_us = budget.left_us
         try:
             started = self._execution.start(plan, budget, stage_name)
@@ -131,7 +132,7 @@ class SealedReader:
             if plan.pending_us <= self._execution.inline_us_max:  # An idle loop would have run it.
                 self._window_us += plan.pending_us
             return PendingRead(started.reason, partial(resume, [plan]))
-        loaded.note_decoded(*segments)
+        loaded.note_decoded(*unbundled)
         return started
 
     async def _resume(

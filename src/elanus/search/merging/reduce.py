@@ -16,7 +16,7 @@ import numpy.typing as npt
 import pyarrow.compute as pc
 
 from elanus.base.runtime.offload import BYTE_US, HIT_US
-from elanus.model.columns import Column, Rows, Values, concatenate
+from elanus.model.columns import Column, FewStrings, Rows, Values, concatenate
 from elanus.model.reads import Hits, QueryResult
 
 SMALL_HIT_COUNT: Final = 200
@@ -49,6 +49,14 @@ def key_ranks(keys: Values) -> npt.NDArray[np.int64]:
     return np.asarray(rank[np.asarray(coded.indices)])
 
 
+def rank_keys(keys: Column) -> npt.NDArray[np.int64]:
+    """Return the `key_ranks` of a column, without calling Arrow for a few strings."""
+    if not isinstance(keys, FewStrings) or len(keys) > SMALL_HIT_COUNT:
+        return key_ranks(keys.values)
+    ranks = dict(zip(sorted(keys.items), range(len(keys)), strict=True))
+    return np.array(list(map(ranks.__getitem__, keys.items)), np.int64)
+
+
 def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_better: bool) -> Hits:
     """Merge one or more partial results into the top `limit` hits per query, with each key once."""
     if len(parts) == 1 and query_count == 1 and _is_merged(parts[0], larger_is_better):
@@ -58,7 +66,7 @@ def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_be
     scores = np.concatenate([part.scores for part in parts])
     keys = concatenate([part.keys for part in parts])
     elements = _elements_of(parts)
-    ranks = hit_ranks(key_ranks(keys.values), elements)
+    ranks = hit_ranks(rank_keys(keys), elements)
     costs = -scores if larger_is_better else scores
     if query_count == 1:
         selected = _best_of_one(costs, ranks, limit)
@@ -80,13 +88,12 @@ def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_be
 
 def _is_merged(hits: Hits, larger_is_better: bool) -> bool:
     """Return whether one query's few hits need no merge: they are sorted, with distinct keys and scores."""
-    keys, scores = hits.keys.values, hits.scores
-    is_plain = hits.elements is None and hits.groups is None and isinstance(keys, np.ndarray)
-    if not is_plain or len(scores) > SMALL_HIT_COUNT:
+    if hits.elements is not None or hits.groups is not None or len(hits.scores) > SMALL_HIT_COUNT:
         return False
-    ordered = scores.tolist()
+    keys = hits.keys.items if isinstance(hits.keys, FewStrings) else hits.keys.values.tolist()
+    ordered = hits.scores.tolist()
     is_better = gt if larger_is_better else lt
-    return all(map(is_better, ordered, ordered[1:])) and len(set(keys.tolist())) == len(ordered)
+    return all(map(is_better, ordered, ordered[1:])) and len(set(keys)) == len(ordered)
 
 
 def _first_hits(hits: Hits, limit: int) -> Hits:
@@ -157,7 +164,7 @@ def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
         return msgspec.structs.replace(parts[0], read_timestamp=read_timestamp, read_position=read_position)
     keys = concatenate([_keys_of(part) for part in parts])
     timestamps = np.concatenate([_timestamps_of(part) for part in parts])
-    selected = newest_rows(key_ranks(keys.values), timestamps, limit)
+    selected = newest_rows(rank_keys(keys), timestamps, limit)
     return QueryResult(
         row_count=len(selected),
         keys=keys.take(selected),

@@ -22,7 +22,7 @@ from elanus.search.masks import matching_rows
 from elanus.search.merging.aggregate import no_groups, partial_groups
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.query_results import merge_query_results
-from elanus.search.merging.reduce import key_ranks, merging_us, newest_rows
+from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import (
     SEGMENT_US,
@@ -197,7 +197,7 @@ def _partition_ids(reader: SegmentReader, rows: Rows) -> Rows:
 def first_rows(reader: SegmentReader, rows: Rows, read: ShardRead) -> Rows:
     """Return the first `read.limit` of these ascending rows in the read's order, with only the newest of each key."""
     if reader.may_repeat_keys:
-        rows = rows[newest_rows(key_ranks(take_keys(reader, rows).values), reader.timestamps_at(rows), -1)]
+        rows = rows[newest_rows(rank_keys(take_keys(reader, rows)), reader.timestamps_at(rows), -1)]
     if not read.order:
         return rows if read.limit < 0 else rows[: read.limit]
     columns = [reader.column(key.field_id).take(rows) for key in read.order]

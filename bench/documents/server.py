@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import math
+import os
 import sys
+import threading
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
@@ -39,6 +42,35 @@ def serve(directory: Path, memory: str = "4G") -> Iterator[Elanus]:
             yield server
 
 
+@contextmanager
+def watch_graph_files(store: Path) -> Iterator[dict[Path, int]]:
+    """Collect the size of every HNSW file that the store has during the block. It is proportional to the rows."""
+    sizes: dict[Path, int] = {}
+    stopped = threading.Event()
+
+    def watch() -> None:
+        while not stopped.wait(1):  # A replaced file stays for half a minute.
+            for directory, _, names in os.walk(store / "objects"):
+                for path in (Path(directory, name) for name in names if name.endswith(".hnsw")):
+                    with suppress(FileNotFoundError):
+                        sizes[path] = path.stat().st_size
+
+    watcher = threading.Thread(target=watch)
+    watcher.start()
+    try:
+        yield sizes
+    finally:
+        stopped.set()
+        watcher.join()
+
+
+def _pace(batches: Iterable[list[Row]], rows_per_s: float) -> Iterator[list[Row]]:
+    for batch in batches:
+        due_s = time.monotonic() + len(batch) / rows_per_s
+        yield batch
+        time.sleep(max(0.0, due_s - time.monotonic()))
+
+
 def _format_condition(condition: Condition) -> str:
     path, operator, value = condition
     name, *keys = path.split(".")
@@ -69,7 +101,7 @@ class Elanus:
             if self.read_cpu_ms() - before_ms < _IDLE_CPU_MS:
                 return
 
-    def fill_chunks(self, corpus: Corpus, partition_count: int = 0) -> None:
+    def fill_chunks(self, corpus: Corpus, partition_count: int = 0, rows_per_s: float = math.inf) -> None:
         """Store the chunks, partitioned by tenant if a count is given."""
         schema = self.client.create_schema(enable_dynamic_field=True)
         schema.add_field("id", DataType.VARCHAR, max_length=36, is_primary=True)
@@ -83,7 +115,9 @@ class Elanus:
         schema.add_field("sparse", DataType.SPARSE_FLOAT_VECTOR)
         schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["sparse"]))
         options = {"num_partitions": partition_count} if partition_count else {}
-        self._fill(CHUNKS, schema, {"vector": "COSINE", "sparse": "BM25"}, corpus.build_batches(), **options)
+        self._fill(
+            CHUNKS, schema, {"vector": "COSINE", "sparse": "BM25"}, _pace(corpus.build_batches(), rows_per_s), **options
+        )
 
     def fill_other_vectors(self, corpus: Corpus) -> None:
         """Store the learned sparse vectors and the vector lists."""

@@ -1,6 +1,7 @@
 """The server's CPU time for the reads of RAG applications, against qdrant-edge, tantivy and DuckDB.
 
-  python -m bench.parts.documents [--rows 105000] [--data FILE] [--only REGEX] [--servers]
+  python -m bench.parts.documents [--rows 105000] [--data FILE] [--only REGEX] [--keep DIR]
+                                  [--servers | --baseline-rows N]
 
 Rows have UUID keys, 768 dimensions, 1.6 KB of text with BM25, and JSON. Elanus has default settings and no scalar index
 of the user's. The peers have their indexes, and search as widely as a recall of 0.95 needs. Each call has new values.
@@ -9,7 +10,10 @@ of the user's. The peers have their indexes, and search as widely as a recall of
 from __future__ import annotations
 
 import argparse
+import json
+import math
 import re
+import shutil
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -27,7 +31,7 @@ from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.documents.calls import FULL_TEXT_READS, VECTOR_STORE_READS, WORKLOADS, Call, draw_calls, search_exactly
 from bench.documents.corpus import DOCUMENT_CHUNKS, Corpus
 from bench.documents.peers import DuckDb, Peer, Qdrant, Tantivy
-from bench.documents.server import CHUNKS, Elanus, serve
+from bench.documents.server import CHUNKS, Elanus, serve, watch_graph_files
 from bench.documents.server_comparison import compare_servers
 from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import MIB, disk_mib
@@ -40,6 +44,17 @@ COLLECTION_WAIT_S: Final = 35
 """Until the files that merges have replaced are deleted."""
 MEM0: Final = "JSON user ==, * (mem0)"
 LIKE: Final = "query text like %words%"
+FIXED_MATCHES: Final = (
+    "JSON document in 10 (Dify)",
+    "dynamic source == (LangChain)",
+    "document in 100",
+    "id in 10",
+    "id in 500",
+    "query iterator of a document",
+    "get 20, *",
+    "query JSON chunk == (Dify)",
+)
+"""The calls that match as many rows in a collection of any size."""
 PEERS: Final = (Qdrant, Tantivy, DuckDb)
 RATIO_GOALS: Final = {
     "tenant ==": 1.3,
@@ -188,6 +203,71 @@ def measure_partitions(directory: Path, corpus: Corpus) -> Figure:
     return Figure("A search of 64 small partitions, over one partition", costs_ms[0] / costs_ms[1], 2)
 
 
+def fill_store(
+    directory: Path, corpus: Corpus, rows_per_s: float, *, with_other_vectors: bool
+) -> tuple[Path, list[Figure]]:
+    """Return a store of the corpus and the figures of its ingestion. Reuse what an earlier run has completed."""
+    store = directory / f"store-{corpus.row_count}"
+    record = store.with_suffix(".json")
+    if not record.exists():
+        if store.exists():
+            raise SystemExit(f"{store} is incomplete: remove it")
+        with serve(store, size_memory(corpus)) as server, watch_graph_files(store) as graph_bytes:
+            server.fill_chunks(corpus, rows_per_s=rows_per_s)
+            time.sleep(COLLECTION_WAIT_S)
+            server.wait_until_idle()
+        live_bytes = sum(size_bytes for path, size_bytes in graph_bytes.items() if path.exists())
+        figures = [
+            Figure("Bytes on disk per byte of data", disk_mib(store / "objects") * MIB / corpus.size_bytes, 1.6),
+            Figure(
+                f"Times that a row is indexed, at up to {rows_per_s:g} rows/s",
+                sum(graph_bytes.values()) / live_bytes,
+                2,
+            ),
+        ]
+        record.write_text(json.dumps(figures))
+    if with_other_vectors:
+        with serve(store, size_memory(corpus)) as server:
+            if not server.client.has_collection("colbert"):
+                server.fill_other_vectors(corpus)
+    return store, [Figure(*figure) for figure in json.loads(record.read_text())]
+
+
+def size_memory(corpus: Corpus) -> str:
+    """Return a memory limit that is ample for the corpus."""
+    return f"{max(4096, round(2 * corpus.size_bytes / MIB))}M"
+
+
+def measure_growth(directory: Path, baseline: Corpus, corpus: Corpus) -> list[Figure]:
+    """Compare the calls that have a fixed number of matches in collections of two sizes."""
+    small_store, _ = fill_store(directory, baseline, math.inf, with_other_vectors=False)
+    large_store, _ = fill_store(directory, corpus, math.inf, with_other_vectors=False)
+    figures = []
+    with serve(small_store, size_memory(baseline)) as small, serve(large_store, size_memory(corpus)) as large:
+        warm_up(small, baseline)
+        warm_up(large, corpus)
+        for name in FIXED_MATCHES:
+            ratio = measure_warm(large, corpus, name).cpu_ms / measure_warm(small, baseline, name).cpu_ms
+            figures.append(Figure(f"{name}, over {baseline.row_count:,} chunks", ratio, 2))
+    return figures
+
+
+def measure_calls(directory: Path, corpus: Corpus, options: argparse.Namespace) -> list[Figure]:
+    """Measure the chosen calls beside the peers and, if all are chosen, under the other conditions."""
+    store, figures = fill_store(directory, corpus, options.rows_per_s, with_other_vectors=True)
+    with serve(store) as server:
+        warm_up(server, corpus)
+        costs = {name: measure_warm(server, corpus, name) for name in WORKLOADS if re.search(options.only, name)}
+        memory_bytes = server.process.own_memory_mib() * MIB
+    figures.append(Figure("Anonymous memory per byte of data", memory_bytes / corpus.size_bytes, 0.4))
+    figures += compare_with_peers(corpus, costs)
+    if not options.only:
+        with TemporaryDirectory(dir=directory) as scratch:  # The conditions include inserts.
+            figures += measure_conditions(shutil.copytree(store, Path(scratch, "store")), corpus, costs)
+            figures.append(measure_partitions(Path(scratch), Corpus(options.data, SMALL_ROWS)))
+    return figures
+
+
 def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -195,10 +275,13 @@ def main() -> int:
     parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
     parser.add_argument("--only", default="", help="measure just the calls whose names match this expression")
     parser.add_argument("--servers", action="store_true", help="compare latencies with Milvus and pgvector instead")
+    parser.add_argument("--keep", type=Path, help="keep Elanus's stores in this directory, and reuse those in it")
+    parser.add_argument("--rows-per-s", type=float, default=500, help="the pace of the ingestion; inf for no pauses")
+    parser.add_argument("--baseline-rows", type=int, default=0, help="compare with a collection of this size instead")
     options = parser.parse_args()
-    if options.rows <= 0 or options.rows % SMALL_ROWS:
-        parser.error(f"--rows must be a positive multiple of {SMALL_ROWS}")
-    if not options.servers and not all(find_spec(peer.module) for peer in PEERS):
+    if options.rows <= 0 or options.rows % SMALL_ROWS or options.baseline_rows % SMALL_ROWS:
+        parser.error(f"--rows and --baseline-rows must be positive multiples of {SMALL_ROWS}")
+    if not (options.servers or options.baseline_rows) and not all(find_spec(peer.module) for peer in PEERS):
         parser.error("install the peers: sh tools/install.sh .venv/bin/python 'qdrant-edge-py==0.9.*' tantivy duckdb")
     threadpool_limits(1)  # Idle BLAS threads would spin at the peers' expense.
     corpus = Corpus(options.data, options.rows)
@@ -206,21 +289,13 @@ def main() -> int:
         return (
             0 if compare_servers(corpus, [name for name in WORKLOADS if re.search(options.only, name)]) else GOAL_MISSED
         )
-    with TemporaryDirectory(prefix="elanus-documents-") as directory:
-        store, data_mib = Path(directory, "store"), corpus.size_bytes / MIB
-        with serve(store) as server:
-            server.fill_chunks(corpus)
-            time.sleep(COLLECTION_WAIT_S)
-            figures = [Figure("Bytes on disk per byte of data", disk_mib(store / "objects") / data_mib, 1.6)]
-            server.fill_other_vectors(corpus)
-        with serve(store) as server:
-            warm_up(server, corpus)
-            costs = {name: measure_warm(server, corpus, name) for name in WORKLOADS if re.search(options.only, name)}
-            figures.append(Figure("Anonymous memory per byte of data", server.process.own_memory_mib() / data_mib, 0.4))
-        figures += compare_with_peers(corpus, costs)
-        if not options.only:
-            figures += measure_conditions(store, corpus, costs)
-            figures.append(measure_partitions(Path(directory), Corpus(options.data, SMALL_ROWS)))
+    with TemporaryDirectory(prefix="elanus-documents-") as temporary:
+        directory = Path(options.keep or temporary).resolve()
+        directory.mkdir(parents=True, exist_ok=True)
+        if options.baseline_rows:
+            figures = measure_growth(directory, Corpus(options.data, options.baseline_rows), corpus)
+        else:
+            figures = measure_calls(directory, corpus, options)
     print_table(
         [f"{options.rows:,} chunks", "Measured", "Goal"],
         [(name, f"{value:.2f}", goal) for name, value, goal in figures],

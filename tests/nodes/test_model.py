@@ -7,12 +7,16 @@ After any sequence of writes, flushes, compactions, releases, restarts and power
 from __future__ import annotations
 
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from elanus.index.scalars import default_indexes, lookups
 from elanus.model.requests import Comparison, WriteCondition
+from elanus.nodes.coordinator.jobs import compaction_policy, index_builds
+from elanus.nodes.query import bundles
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import Client, at, python_values, row, run
 
@@ -143,6 +147,7 @@ class Player:
         assert await client.values() == expected
         assert await client.count() == self.model.count()
         keys = list(expected)
+        assert await client.ids('name in ["n1", "n4"]') == [key for key in keys if key in (1, 4)]
         assert await client.ids(limit=4, offset=3) == keys[3:7]
         reply = await client.search_reply([0, 0], 50, output_fields=("value",))
         found = dict(zip(python_values(reply.keys), python_values(reply.fields[0].column), strict=True))
@@ -179,6 +184,31 @@ def test_any_sequence_of_steps_equals_the_model(steps: list[Any], codec: bool, s
 @stories
 def test_many_more_sequences_equal_the_model(steps: list[Any], codec: bool, seed: int) -> None:
     play(steps, codec, seed)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("feature", ["default indexes", "bundles"])
+def test_features_of_larger_collections_equal_the_model(feature: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The other stories have too few rows and segments for them."""
+    if feature == "bundles":
+        monkeypatch.setattr(bundles, "MEMBERS_MIN", 1)
+        monkeypatch.setattr(bundles, "VISIT_US", 1e9)
+        spy = patch.object(bundles, "BundleReader", wraps=bundles.BundleReader)
+    else:
+        needs_index = compaction_policy.needs_index
+        monkeypatch.setattr(default_indexes, "ROWS_MIN", 1)
+        for module in (compaction_policy, index_builds):
+            monkeypatch.setattr(module, "needs_index", lambda *arguments: needs_index(*arguments[:3], rows_min=1))
+        spy = patch.object(lookups, "members", wraps=lookups.members)
+
+    @settings(max_examples=15, suppress_health_check=[HealthCheck.too_slow])
+    @stories
+    def check(steps: list[Any], codec: bool, seed: int) -> None:
+        play([("insert", list(range(12)), "p"), "flush", "rest", *steps], codec, seed)
+
+    with spy as uses:
+        check()
+    assert uses.called
 
 
 def play(steps: list[Any], codec: bool, seed: int) -> None:

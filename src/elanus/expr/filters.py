@@ -58,7 +58,7 @@ LONG_ENTRIES_MAX: Final = 256
 _CHARACTER_US: Final = 2.0
 _LISTED_CHARACTER_US: Final = 0.04
 """The cost of a character in a list of strings that the lexer decodes as JSON."""
-_STRING_LISTS: Final = re.compile(r""""[^"]*"|'[^']*'|(\[(?:"[^"]*", ?)*+"[^"]*"\])""")
+_STRING_LISTS: Final = re.compile(r""""[^"]*"|'[^']*'|(\[(?:"[^"]*", ?)*"[^"]*"\])""")
 """A string, which is skipped, or such a list."""
 _TEMPLATE_VALUE_US: Final = 0.2
 
@@ -147,11 +147,15 @@ def parsing_us(text: str, templates: Mapping[str, object] | None) -> float:
     """Estimate the cost of `parse_filter` for a filter that is not cached."""
     cost_us = _CHARACTER_US * len(text)
     if _LISTED_CHARACTER_US * len(text) < INLINE_US_MAX < cost_us and "\\" not in text:
-        listed_count = sum(map(len, _STRING_LISTS.findall(text)))
-        cost_us -= (_CHARACTER_US - _LISTED_CHARACTER_US) * listed_count
+        cost_us -= (_CHARACTER_US - _LISTED_CHARACTER_US) * _count_listed_characters(text)
     if templates:
         cost_us += _TEMPLATE_VALUE_US * sum(len(value) for value in templates.values() if isinstance(value, Sized))
     return cost_us
+
+
+@lru_cache(maxsize=1)  # Each role of the process asks in turn.
+def _count_listed_characters(text: str) -> int:
+    return sum(map(len, _STRING_LISTS.findall(text)))
 
 
 @lru_cache(maxsize=MEMO_ENTRIES_MAX)

@@ -15,12 +15,15 @@ import numpy as np
 
 from elanus.base.telemetry.metrics import METRICS
 from elanus.expr.binding.bound_tree import (
+    Always,
+    And,
     Compare,
     IsNull,
     Leaf,
     MatchElements,
     Not,
     OperandKind,
+    Or,
     RowLeaf,
     Tree,
     cost,
@@ -84,7 +87,7 @@ def normalize_for_lookup(tree: Leaf | Not) -> LookupLeaf:
 
 def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     """Return an index lookup for this leaf if there is one that is cheaper than a scan."""
-    if not isinstance(tree, Leaf | Not) or not _has_indexes(scope.source):
+    if isinstance(tree, (And, Or, Always)) or not _has_indexes(scope.source):
         return None
     leaf = normalize_for_lookup(tree).leaf
     if isinstance(leaf, MatchElements) or (isinstance(leaf, IsNull) and leaf.operand.kind is OperandKind.ELEMENT):
@@ -92,8 +95,8 @@ def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     if tree not in scope.lookups:
         scope.lookups[tree] = scope.source.lookup(leaf)
     lookup: Lookup | None = scope.lookups[tree]
-    if lookup is None:
-        return None
+    if lookup is None or lookup.cost < scope.count:  # No scan costs less.
+        return lookup
     scan_cost = cost(leaf) * scope.count
     if operands(leaf)[0].kind is OperandKind.JSON:
         scan_cost += _PARSE_COST * scope.count

@@ -173,6 +173,13 @@ class Vectors:
         """Estimate the wait for the object store if this many scattered rows are read."""
         return 0.0
 
+    def require(self, rows: Rows) -> None:
+        """Raise one CacheMissError for all of these rows that are absent."""
+
+    def view_for(self, rows: Rows) -> Floats | None:
+        """Return the column for a kernel that reads only these rows, or None if it must `take` them."""
+        return self.values if self.is_wide else None
+
     def prefetch(self, rows: Rows) -> None:
         """Start reading these rows from disk, all at once and without those around them. `take` reads one by one."""
         address, row_bytes = self.values.ctypes.data, self.values.strides[0]

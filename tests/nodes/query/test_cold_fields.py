@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 import msgspec
 import numpy as np
@@ -30,6 +32,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.objects.checksums import write_file
 from elanus.objects.memory import MemoryObjectStore
+from elanus.objects.sparse_copy import SparseCopy
 from elanus.objects.store import ObjectInfo
 from elanus.search.execute import SegmentExecutor
 from elanus.search.plan.queries import SegmentQueryPlan
@@ -278,6 +281,26 @@ def test_gets_keep_a_cache_smaller_than_one_file_within_its_limit(segment_count:
         assert all(file.may_be_sparse for file in nodes.cold._loaded.file_cache._near)
 
     nodes.play(scenario)
+
+
+def test_evicted_copies_are_unmapped_without_a_garbage_collection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A deleted file takes disk space for as long as it is mapped."""
+    nodes = Nodes(cache_bytes=4 * MB)
+    alive: WeakSet[SparseCopy] = WeakSet()
+    adopt_tail = SparseCopy.adopt_tail
+    monkeypatch.setattr(SparseCopy, "adopt_tail", lambda copy, start: alive.add(copy) or adopt_tail(copy, start))
+
+    async def scenario() -> None:
+        for filter_ in ("id in [1020000, 2020002, 3020000]", "", "shelf == 7", "title like 'ab%'"):
+            await nodes.compare(filter_, TITLE, BODY, vector=nearest())
+            await asyncio.sleep(1)
+            assert set(alive) <= {file.sparse for file in nodes.cold._loaded.file_cache._near}, filter_
+
+    gc.disable()
+    try:
+        nodes.play(scenario)
+    finally:
+        gc.enable()
 
 
 def test_reads_go_on_when_the_disk_is_full_or_wiped() -> None:

@@ -43,8 +43,8 @@ def scan_column(query: Floats, vectors: Vectors, squared_distance: bool) -> Floa
 
 def scan_column_rows(query: Floats, vectors: Vectors, rows: Rows, squared_distance: bool) -> Floats:
     """Return the pair scores (m,) of one query with `rows`, like `faiss_kernels.scan_rows`."""
-    if vectors.is_wide:
-        return scan_rows(query, vectors.values, rows, squared_distance)
+    if (values := vectors.view_for(rows)) is not None:
+        return scan_rows(query, values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)
     for start, stop in _spans(len(rows), vectors.dimension):
         block = vectors.take(rows[start:stop])
@@ -56,8 +56,8 @@ def score_column_pairs(
     queries: Floats, positions: Rows, vectors: Vectors, rows: Rows, squared_distance: bool
 ) -> Floats:
     """Return the pair scores (m,) of queries[places[i]] with row rows[i], like `faiss_kernels.score_pairs`."""
-    if vectors.is_wide:
-        return score_pairs(queries, positions, vectors.values, rows, squared_distance)
+    if (values := vectors.view_for(rows)) is not None:
+        return score_pairs(queries, positions, values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)
     for start, stop in _spans(len(rows), vectors.dimension):
         block = vectors.take(rows[start:stop])
@@ -158,8 +158,8 @@ class ShortScan:
 
 def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
     """Return the top k among `rows`, which must be distinct and ascending."""
-    if not vectors.is_local:
-        vectors.prefetch(rows)
+    if len(queries) > 1:  # Their products take the rows block by block, and each block would miss on its own.
+        vectors.require(rows)
     return _search(_task(vectors, queries, k, metric, rows, None))
 
 
@@ -213,8 +213,6 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
     task = _task(vectors, queries, k, metric, None, None)
     present = np.flatnonzero(candidates >= 0)
     positions, rows = present // max(1, candidates.shape[1]), candidates.reshape(-1)[present]
-    if not vectors.is_local:
-        vectors.prefetch(rows)
     scores = score_column_pairs(task.queries, positions, vectors, rows, task.is_distance)
     scores = _without_nan(_to_scores(scores, vectors, rows, metric), task)
     if len(queries) == 1:

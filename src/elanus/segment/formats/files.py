@@ -505,9 +505,9 @@ class ScalarFile:
         return len(self.block_bounds) <= 2 or (is_local and size_bytes <= WHOLE_BYTES_MAX)
 
     def is_decoded(self, field_id: int) -> bool:
-        """Return whether the whole column is cached, or mapped and verified."""
+        """Return whether the whole column is cached, or mapped and verified. Fetched blocks arrive verified."""
         if (included := self.included.get(field_id)) is not None:
-            return not isinstance(included, MappedColumn) or included.is_verified
+            return not isinstance(included, MappedColumn) or included.is_verified or not included.verifier.is_complete
         column = self._by_block.get(field_id)
         return field_id in self._scalars.columns or (column is not None and column.cache.whole is not None)
 

@@ -228,12 +228,15 @@ class KeyIndex:
 
     def _position(self, key: Key, *, after_equal: bool) -> int:
         """Return where the key would be inserted, and verify the keys on both sides."""
-        start, stop = self._find_window(key, after_equal) if self._may_be_absent else (0, len(self._positions))
+        keys, start, stop = self._keys, 0, len(self._positions)
+        if self._may_be_absent:
+            start, stop = self._find_window(key, after_equal)
+            keys = keys[start:stop]
         if isinstance(key, str):
             bisect = bisect_right if after_equal else bisect_left
             position = bisect(self._positions, key.encode(), start, stop, key=self._text_at)
         else:
-            position = start + int(self._keys[start:stop].searchsorted(key, "right" if after_equal else "left"))
+            position = start + int(keys.searchsorted(key, "right" if after_equal else "left"))
         if (mapped := self._mapped) is not None and not self._may_be_absent:  # A window is verified already.
             mapped.verify_span(max(position - 1, 0), min(position + 1, len(self._positions)))
         return position

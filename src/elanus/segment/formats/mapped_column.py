@@ -114,11 +114,9 @@ class MappedColumn(Column):
 
     def verify_rows(self, rows: Rows) -> None:
         """Verify these rows."""
-        if self.verifier.is_verified(self.start, self.stop):
-            _ = self.values
-        elif self.offsets is None and self.verifier.are_verified(self.start, self.row_bytes, rows):
+        if self.is_verified or (self.offsets is None and self.verifier.are_verified(self.start, self.row_bytes, rows)):
             return
-        elif len(rows) <= _FEW_ROWS:
+        if len(rows) <= _FEW_ROWS:
             listed, offsets = rows.tolist(), self.offsets
             if offsets is None or not self.verifier.are_strings_verified(self.start, offsets, self.text_start, listed):
                 map_gathering_misses(self._verify_row, listed)
@@ -189,6 +187,14 @@ class MappedVectors(Vectors):
         column = self.column
         rows_per_block = row_count * (BLOCK_BYTES + column.row_bytes) / column.nbytes
         return FETCHED_BYTE_US * column.absent_bytes * (1 - math.exp(-rows_per_block))
+
+    def require(self, rows: Rows) -> None:
+        self.column.verify_rows(rows)
+
+    def view_for(self, rows: Rows) -> Floats | None:
+        self.column.verify_rows(rows)
+        values = np.asarray(self.column.unverified.values)
+        return values if values.dtype == np.float32 else None
 
     def prefetch(self, rows: Rows) -> None:
         """Raises one CacheMissError for all of these rows that are absent."""

@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from importlib.util import find_spec
+from itertools import count
 from pathlib import Path
 from statistics import fmean, geometric_mean, median
 from tempfile import TemporaryDirectory
@@ -199,8 +200,24 @@ def measure_partitions(directory: Path, corpus: Corpus) -> Figure:
     for partition_count in (64, 0):
         with serve(directory / f"partitions-{partition_count}") as server:
             server.fill_chunks(corpus, partition_count)
+            warm_up(server, corpus)
             costs_ms.append(measure_warm(server, corpus, "top 10").cpu_ms)
     return Figure("A search of 64 small partitions, over one partition", costs_ms[0] / costs_ms[1], 2)
+
+
+def measure_flushes(store: Path, corpus: Corpus) -> Figure:
+    """Compare mem0's search in an application that flushes after every document with one that has stopped writing."""
+    with serve(store) as server:
+        documents = count(corpus.document_count)
+
+        def write() -> None:
+            server.client.insert(CHUNKS, list(corpus.build_document(next(documents))))
+            server.client.flush(CHUNKS)
+
+        warm_up(server, corpus)
+        quiet = measure_warm(server, corpus, MEM0)
+        flushing = measure(server, corpus, draw_calls(corpus, MEM0, CALLS, "flush"), write)
+    return Figure("mem0's search after a flush, over a warm one", flushing.cpu_ms / quiet.cpu_ms, 2)
 
 
 def fill_store(
@@ -264,7 +281,9 @@ def measure_calls(directory: Path, corpus: Corpus, options: argparse.Namespace) 
     if not options.only:
         with TemporaryDirectory(dir=directory) as scratch:  # The conditions include inserts.
             figures += measure_conditions(shutil.copytree(store, Path(scratch, "store")), corpus, costs)
-            figures.append(measure_partitions(Path(scratch), Corpus(options.data, SMALL_ROWS)))
+            small = Corpus(options.data, SMALL_ROWS)
+            figures.append(measure_partitions(Path(scratch), small))
+            figures.append(measure_flushes(Path(scratch, "partitions-0"), small))
     return figures
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from elanus.index.scalars.default_indexes import ROWS_MIN
 from tests.model.config import choose_config
 from tests.model.run import run_model
 from tests.model.state import State
@@ -28,6 +29,15 @@ def test_the_server_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
 )
 def test_a_server_on_a_bucket_with_a_tiny_cache_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 30, replace(choose_config(seed), deployment="bucket"))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("is_enabled", ["true", "false"])
+def test_segments_with_and_without_default_indexes_agree_with_the_model(tmp_path: Path, is_enabled: str) -> None:
+    config = choose_config(0)
+    properties = config.properties | {"default_indexes.enabled": is_enabled}
+    large = replace(config, row_count=2 * ROWS_MIN, shard_count=1, has_partition_key=False, settings={})
+    run_model(tmp_path, 0, 40, replace(large, properties=properties))
 
 
 def test_a_difference_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -118,3 +118,10 @@ def test_fixed_arrays_are_aligned(offset: int) -> None:
     array = reader.fixed(data, offset, len(data), "<f8")
     assert array.tolist() == [0, 1, 2, 3]
     assert array.flags.aligned
+
+
+@pytest.mark.parametrize("number", [1, 300])
+def test_delimited_wide_rows(number: int) -> None:
+    rows = [np.random.default_rng(size).bytes(size) for size in (0, 127, 128, 70_000, 0, 16_384, 1)]
+    out, _ = writer.delimited(number, np.array(list(map(len, rows))), np.frombuffer(b"".join(rows), np.uint8))
+    assert out.tobytes() == b"".join(writer.chunk(number, row) for row in rows)

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from elanus.base.errors import QuarantinedError
+from elanus.index.native.graph import KernelGraph
 from elanus.model.errors import ReadTimeoutError
 from elanus.nodes.query import warmup
 from elanus.nodes.query.node import QueryNode
@@ -67,6 +70,31 @@ def test_an_index_is_opened_by_the_first_search_and_replaced_if_damaged() -> Non
         assert key not in (await keys_of(world)).values()
 
     play(scenario)
+
+
+@pytest.mark.extended
+def test_planning_a_graph_search_verifies_no_vectors(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Plans are made on the event loop."""
+    monkeypatch.setattr(mapped_column, "VERIFIED_BYTE_US", 1.0)
+    vectors = np.random.default_rng(1).standard_normal((5000, 128)).tolist()
+    were_verified, scored_by = list[bool](), KernelGraph.scored_by
+
+    def observe(graph: KernelGraph, column: Any) -> KernelGraph:
+        were_verified.append(column.column.is_verified)
+        return scored_by(graph, column)
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(FIELDS[0], replace(FIELDS[1], type_params={"dim": "128"})))
+        await client.create(index_type="AUTOINDEX")
+        await client.insert([{"id": key, "vector": vector} for key, vector in enumerate(vectors)])
+        await client.flush()
+        await client.wait_indexed()
+        await world.restart()
+        monkeypatch.setattr(KernelGraph, "scored_by", observe)
+        assert await client.search(vectors[7], 1, filter="id < 100") == [(7, 0.0)]
+
+    play(scenario, Options(growing_bytes_max=1 << 26, segment_bytes_max=1 << 26))
+    assert were_verified and all(were_verified)
 
 
 @pytest.mark.parametrize("codec", [False, True])

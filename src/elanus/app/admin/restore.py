@@ -40,8 +40,9 @@ from elanus.objects.checksums import checksum
 from elanus.objects.store import Content, ObjectStore, buffers
 from elanus.objects.transfers import WINDOW_REQUESTS_MAX, TransferWindow
 
-STAGED_BYTES_MAX: Final = GIB
+STAGED_BYTES_MAX: Final = 2 * GIB
 """Limit on the files whose parts wait at the server, where they expire."""
+SENDING_BYTES_MAX: Final = 512 * MIB
 PROGRESS_EVERY_BYTES: Final = 256 * MIB
 
 
@@ -156,6 +157,8 @@ class _Upload:
         self._queued: dict[str, FileRef] = {}
         """The files to copy, by their new keys."""
         self._ranges = TransferWindow()
+        self._staging = TransferWindow(bytes_max=SENDING_BYTES_MAX)
+        """Large files send their parts in turn, so that the server joins one while the next is on its way."""
         self._files = TransferWindow()
         """The server holds a file in memory while it joins the parts."""
         components = source_path.strip("/").split("/")
@@ -185,7 +188,9 @@ class _Upload:
     async def copy_queued(self) -> None:
         """Copy all queued files. Raises CorruptedError for a damaged one."""
         window = TransferWindow(bytes_max=STAGED_BYTES_MAX)
-        await window.map(self._copy, list(self._queued), lambda key: self._queued[key].size_bytes)
+        sizes = {key: file.size_bytes for key, file in self._queued.items()}
+        # Small files share the windows, which a large one between them would have to itself.
+        await window.map(self._copy, sorted(sizes, key=sizes.__getitem__), sizes.__getitem__)
 
     async def _copy(self, key: str) -> None:
         file = self._queued[key]
@@ -218,7 +223,10 @@ class _Upload:
             return await self._server.write_part(NewPart(restore_id=self._restore_id, data=await read(offset, length)))
 
         # Parts pass through the server's object store, so a file that fits into one call has none.
-        parts = await self._ranges.map_ranges(send_part, file.size_bytes) if file.size_bytes > CHUNK_BYTES_MAX else []
+        parts = []
+        if file.size_bytes > CHUNK_BYTES_MAX:
+            async with self._staging.admit(file.size_bytes):
+                parts = await self._ranges.map_ranges(send_part, file.size_bytes)
         async with self._files.admit(file.size_bytes):
             data = b"" if parts else b"".join(await self._ranges.map_ranges(read, file.size_bytes))
             await self._server.write_file(

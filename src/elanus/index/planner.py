@@ -76,6 +76,8 @@ A handful of rows is a poor estimate, and overshooting costs more than one extra
 """
 KERNEL_WIDENING_MAX: Final = 32
 """The most by which the graph kernel widens a walk beyond what the mask's selectivity suggests."""
+NUMPY_SETUP_US: Final = 50.0
+"""What a brute-force search of a few rows costs beyond its estimate, unlike a scan by the kernel."""
 SPARE_CANDIDATES: Final = 8
 """The fewest rows beyond k that an exact search takes from the kernel's scan, whose scores round differently."""
 WIDTH_ENTRIES_MAX: Final = 4 << 20
@@ -436,7 +438,7 @@ def _plan_kernel_scan(
     """Plan a scan of the passing rows: of their codes by the kernel, or of the vectors if that is cheaper."""
     coded_us = len(request.queries) * graph.scan_us(request.k, len(vectors) if mask is None else mask.count)
     exact_us = _exact_us(vectors, request, mask)
-    if exact_us <= coded_us:
+    if exact_us + NUMPY_SETUP_US <= coded_us:
         return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
     plan = _KernelPlan(graph.scan(request.k, mask), index, graph, vectors, mask, None)
     return VectorSearchPlan(coded_us, plan.run)

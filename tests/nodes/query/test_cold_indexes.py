@@ -27,8 +27,10 @@ from elanus.nodes.protocols.contracts import BuildTask, SegmentLoad, SegmentRead
 from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.objects.memory import MemoryObjectStore
+from elanus.objects.posix import PosixObjectStore
 from elanus.search.execute import SegmentExecutor
 from elanus.segment.formats.files import SegmentData
+from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.virtual_time import run
@@ -298,3 +300,21 @@ def test_release_stops_the_warmup() -> None:
         assert cold.node._loaded.file_cache.resident_bytes == 0
 
     cold.play(scenario)
+
+
+def test_opening_a_local_graph_verifies_its_vectors() -> None:
+    """Otherwise the first search would, on the event loop."""
+    cold = ColdNode("HNSW")
+
+    async def scenario(runtime: Runtime) -> None:
+        store = PosixObjectStore(runtime, "/objects")
+        store.prepare(shared=False)
+        for key, data in cold.objects.items():
+            await store.put(key, data)
+        cold.runtime = runtime
+        cold.node = QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2))
+        await cold.load()
+        column = cold.node._loaded.segments[0].column(VECTOR)
+        assert isinstance(column, MappedColumn) and column.is_verified
+
+    run(lambda runtime: scenario(replace(runtime, files=ForgettingDisk())))

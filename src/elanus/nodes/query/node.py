@@ -48,6 +48,7 @@ from elanus.index.registry import (
 from elanus.index.registry import load as load_index
 from elanus.index.scalar_types import has_key_pages, open_key_pages
 from elanus.index.scalars.contract import ScalarIndex
+from elanus.model.columns import Column
 from elanus.model.errors import SegmentNotFoundError
 from elanus.model.reads import Hits, QueryResult
 from elanus.model.segment import IndexFile, Manifest, SegmentEntry
@@ -67,6 +68,8 @@ from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import StartedRead
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
 from elanus.segment.deletes import Deletes
+from elanus.segment.formats.mapped_column import MappedColumn
+from elanus.segment.formats.open_files import VectorFile
 from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
 from elanus.segment.memory_estimate import footprint
 from elanus.segment.reader import Visibility
@@ -225,9 +228,8 @@ class QueryNode(LocalSegments):
         kind, run_io = index.resolved_type, self._runtime.compute.run_io
         is_on_disk = not is_scalar(kind) and is_disk_index(kind)
         in_memory = in_memory and (is_on_disk or self._loaded.has_memory(index.file))
-
-        vectors = None if self._loaded.file_cache.is_limited else segment.unverified_column(index.field_id)
-        vector_file = segment.entry.vectors.get(index.field_id)
+        vector_ref = None if self._loaded.file_cache.is_limited else segment.entry.vectors.get(index.field_id)
+        vector_file = next((file for file in files.all if file.ref == vector_ref), None)
 
         async def opened(data: memoryview) -> _OpenedIndex:
             # Off the event loop, because the first call imports a library.
@@ -236,10 +238,8 @@ class QueryNode(LocalSegments):
                 return await run_io(load_index, data, local, in_memory)
             data = await run_io(copy_to_heap, data) if in_memory else data
             loaded = await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load_index, data))
-            if isinstance(loaded, KernelSearchable) and vectors is not None and vector_file is not None:
-                # The graph kernel may read any vector. Reading the file keeps its pages out of the process's memory.
-                await verify_file(self._runtime, self._objects, vector_file)
-                vectors.verifier.mark_verified()
+            if isinstance(loaded, KernelSearchable) and not loaded.scores_exactly and vector_file is not None:
+                await self._verify_vectors(vector_file)
             return loaded
 
         def opened_lazily(data: memoryview, verifier: BlockVerifier) -> Awaitable[_OpenedIndex]:
@@ -255,6 +255,18 @@ class QueryNode(LocalSegments):
         is_read_by_block |= index.code_bytes > 0 and self._loaded.file_cache.is_limited
         lazily = opened_lazily if is_read_by_block and not in_memory else None
         return files.add(index.file, opened, stays=in_memory and not is_on_disk, open_lazily=lazily)
+
+    async def _verify_vectors(self, file: CachedFile[VectorFile]) -> None:
+        """Verify a local file of which the graph kernel may read any vector, so that no search does so on the loop."""
+
+        async def open_column() -> Column:
+            return file.get().column
+
+        column = await file.files.read(open_column)
+        if isinstance(column, MappedColumn) and not column.is_verified:
+            # Reading the file keeps its pages out of the process's memory.
+            await verify_file(self._runtime, self._objects, file.ref)
+            column.verifier.mark_verified()
 
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
         files = self._loaded.files.get(segment_id)

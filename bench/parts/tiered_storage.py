@@ -18,7 +18,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -37,8 +37,6 @@ BATCH_BYTES: Final = 8 * MIB
 PARAMS: Final = {"nprobe": 16, "ef": 64}
 RECALL_MIN: Final = 0.9
 LOAD_S_MAX: Final = 3600.0
-UNMAP_S_MAX: Final = 0.5
-"""A thread that has finished a search may hold its files until it is scheduled again."""
 LARGE: Final = "large"
 
 
@@ -90,8 +88,8 @@ class Watch:
         self.most_bytes = 0
         self._cache = cache
         self._maps = Path(f"/proc/{process_id}/maps")
-        self._deleted_s: dict[str, float] = {}
-        """When each mapping of a deleted file was first seen."""
+        self._sizes: dict[tuple[str, int], int] = {}
+        """The last scan, which knows how large a sparse file was before its deletion."""
         self._ends = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -101,20 +99,23 @@ class Watch:
             self.most_bytes = max(self.most_bytes, self._taken())
 
     def _taken(self) -> int:
-        total = 0
+        """Return the usage at one instant. A scan takes time, so only files that two scans both see have coexisted."""
+        first, second = self._scan(), self._scan()
+        return sum(min(first[file], second[file]) for file in first.keys() & second.keys())
+
+    def _scan(self) -> dict[tuple[str, int], int]:
+        """Return the allocated bytes of the cached and the mapped files, by path and inode."""
+        sizes = {}
         for path in self._cache.glob("objects/*"):
-            try:
-                total += path.stat().st_size
-            except FileNotFoundError:
-                continue
-        now_s, lines = time.monotonic(), self._maps.read_text().splitlines() if self._maps.exists() else ()
-        deleted = [line for line in lines if "/objects/" in line and line.endswith("(deleted)")]
-        self._deleted_s = {line: self._deleted_s.get(line, now_s) for line in deleted}
-        for line, since_s in self._deleted_s.items():
-            if now_s - since_s >= UNMAP_S_MAX:
-                start, _, end = line.split()[0].partition("-")
-                total += int(end, 16) - int(start, 16)
-        return total
+            with suppress(FileNotFoundError):
+                status = path.stat()
+                sizes[str(path), status.st_ino] = min(status.st_size, 512 * status.st_blocks)
+        for line in self._maps.read_text().splitlines() if self._maps.exists() else ():
+            if "/objects/" in line and line.endswith("(deleted)"):
+                inode, name = line.split()[4:6]
+                sizes[name, int(inode)] = self._sizes.get((name, int(inode)), 0)
+        self._sizes = sizes
+        return sizes
 
     def end(self) -> None:
         """Stop the thread."""

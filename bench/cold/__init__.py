@@ -1,0 +1,1 @@
+"""The corpus and the two systems of `bench.parts.cold`."""

@@ -16,7 +16,7 @@ from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskCache, MaskContext
 from elanus.search.pending import StartedRead, WaitReason, defer, finish
-from elanus.search.plan.disk_searches import DiskSearchPlan, rescores_late
+from elanus.search.plan.disk_searches import DiskSearchPlan, has_cold_lists, rescores_late
 from elanus.search.plan.drivers import Offloader
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.first_rows import FirstRowsPlan, fetches_late
@@ -69,7 +69,8 @@ class SegmentExecutor:
             filter_ = restrict(filter_, read.policy, schema)
         if read.vector is not None:
             search_kind = SegmentSearchPlan
-            if self.vectors_exceed_memory and rescores_late(read.vector, len(readers)):
+            are_rows_costly = self.vectors_exceed_memory or has_cold_lists(readers, read.vector.field_id)
+            if are_rows_costly and rescores_late(read.vector, len(readers)):
                 search_kind = DiskSearchPlan
             elif cuts_off_by_score(read.vector, len(readers)):
                 search_kind = ManySegmentsPlan

@@ -1,12 +1,14 @@
-"""The plan of a search whose vectors exceed the memory or the cache: it rescores after the merge of all segments."""
+"""The plan of a search whose vectors are on disk or in a bucket: it rescores after the merge of all segments."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
+from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.index.contract import BestRows
@@ -20,6 +22,9 @@ from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US
 from elanus.search.plan.searches import SearchTarget, SegmentSearchPlan
 from elanus.search.profiling import note_vector_search
+from elanus.segment.cache.file_cache import CachedFile
+from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
 
 HITS_MAX: Final = 1 << 18
 """Beyond this many hits from all segments together, their candidates would take too much memory."""
@@ -29,6 +34,14 @@ def rescores_late(vector: VectorQuery, segment_count: int) -> bool:
     """Return whether `DiskSearchPlan` applies."""
     is_top_k = vector.is_plain and vector.radius is None and not vector.params.get(EXACT)
     return is_top_k and vector.k * len(vector.queries) * segment_count <= HITS_MAX
+
+
+def has_cold_lists(readers: Sequence[SegmentReader], field_id: int) -> bool:
+    """Return whether there are several segments, and the first has a partly cached IVF index on the field."""
+    if len(readers) < 2 or not isinstance(segment := readers[0], SealedSegment):
+        return False
+    file = segment.indexes.get(field_id)
+    return isinstance(file, CachedFile) and isinstance(file.value, IvfIndex) and file.absent_bytes > 0
 
 
 class DiskSearchPlan(SegmentSearchPlan, kw_only=True):
@@ -72,7 +85,7 @@ class DiskSearchPlan(SegmentSearchPlan, kw_only=True):
         vector, readers = self.vector, [self.readers[position] for position in positions]
         targets, columns, estimates = zip(*map(self._candidates.__getitem__, positions), strict=True)
         found = rescore(columns, estimates, vector.queries, vector.k, targets[0].metric)
-        parts = [self._fetch_hits(readers[at], targets[at], nearest) for at, nearest in found.items()]
+        parts = map_gathering_misses(lambda at: self._fetch_hits(readers[at], targets[at], found[at]), found)
         if not parts or (hits := self.combine(parts)).counts.min() < min(vector.k, sum(one.passing for one in targets)):
             return None
         return replace(hits, searched_row_count=sum(reader.row_count for reader in readers))

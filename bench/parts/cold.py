@@ -1,7 +1,7 @@
 """What reads cost with an empty cache, behind S3's latency and beside LanceDB: `make bench PART=cold`.
 
 A server runs on MinIO behind a proxy that counts requests, round trips and bytes. Those of the collection's files are
-reported. The indexed rows stay in bench/.cache for the next run; 300,000 need 10 GB of disk.
+reported. The indexed rows stay in bench/.cache for the next run; 300,000 need 12 GB of disk.
 """
 
 from __future__ import annotations

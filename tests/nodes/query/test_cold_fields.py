@@ -206,6 +206,24 @@ def test_get_reads_the_blocks_of_its_row(long_field: int) -> None:
     nodes.play(scenario)
 
 
+@pytest.mark.extended
+def test_get_reads_no_more_of_ten_times_the_rows_with_a_tenth_cached(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in (("ROWS", 10 * ROWS), ("SEGMENTS", 1), ("write_segments", write_segments.__wrapped__)):
+        monkeypatch.setitem(globals(), name, value)
+    nodes = Nodes(cache_bytes=9 * MB)
+    nodes.disk.capacity_bytes = 9 * MB  # Beyond it, whole files would be fetched.
+    assert nodes.entries[0].size_bytes > 90 * MB
+
+    async def scenario() -> None:
+        rows = np.random.default_rng(1).integers(0, ROWS, 200)
+        costs = [await nodes.compare(f"id == {MB + 2 * row}", VECTOR, PRICE, TITLE, segment_ids=(1,)) for row in rows]
+        assert sum(cost.mb for cost in costs) > 2 * 9
+        reopening = [cost for cost in costs if cost.mb > 0.3 or cost.trips > 3]
+        assert len(reopening) <= 10 and max(cost.mb for cost in costs) < 0.6
+
+    nodes.play(scenario)
+
+
 def test_segments_share_their_trips_and_only_the_step_that_missed_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = Nodes()
     filtered = []

@@ -33,8 +33,8 @@ import hashlib
 import math
 import re
 from collections import Counter, OrderedDict
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -123,9 +123,12 @@ class CachedObjectStore:
         self._small: LruCache[str, bytes] = LruCache(bytes_max=limits.memory_bytes_max, budget=runtime.memory)
         self._fetching: dict[str, asyncio.Future[memoryview]] = {}
         self._partials: dict[str, _Partial] = {}
+        self._evicted: set[str] = set()
+        """The paths of files that `disk_bytes` no longer includes, until they are removed."""
+        self._removal_lock = asyncio.Lock()
         self._partials_max = _DESCRIPTORS_SHARE * (SYSTEM.descriptors_max() or math.inf)
         window = TransferWindow(bytes_max=runtime.memory.buffer_bytes(WINDOW_BYTES_MAX))
-        self._source = BlockSource(runtime, remote, window, self._count_blocks)
+        self._source = BlockSource(runtime, remote, window, self._reserve, self._count_blocks)
         self.disk_bytes = 0
         """Total size of the cached files, including downloads in progress."""
         self.hits = 0
@@ -227,6 +230,7 @@ class CachedObjectStore:
     async def purge(self) -> None:
         """Drop every copy except those of the collections' existing files, since the others may hold erased rows."""
         self._small.clear()
+        await self._remove_evicted()
         if self._fetching:
             await asyncio.wait(list(self._fetching.values()))
         names = {*self._copies, *self._partials}  # before the listing, which may miss newer objects
@@ -265,7 +269,7 @@ class CachedObjectStore:
         if partial is None:
             return None
         self._pins[name] += 1
-        self._remove_soon(self._count(partial))
+        self._count(partial)
         return partial.copy
 
     def give_back(self, file: FileRef) -> None:
@@ -289,6 +293,7 @@ class CachedObjectStore:
         try:
             async with self._source.window.admit():
                 tail = await fetch_tail(self._remote, ref)
+            async with self._reserve(len(tail)):
                 copy = await self._runtime.compute.run_io(self._create_sparse, files, ref, path, tail)
             if copy is not None and name not in self._partials:
                 self._partials[name] = _Partial(unused.pop(), copy)
@@ -312,7 +317,17 @@ class CachedObjectStore:
         copy.adopt_tail(start)
         return copy
 
-    async def _count_blocks(self, copy: SparseCopy) -> None:
+    @asynccontextmanager
+    async def _reserve(self, size_bytes: int) -> AsyncIterator[None]:
+        self.disk_bytes += size_bytes
+        try:
+            self._evicted.update(self._free_space())
+            await self._remove_evicted()
+            yield
+        finally:
+            self.disk_bytes -= size_bytes
+
+    def _count_blocks(self, copy: SparseCopy) -> None:
         """Account for a run of fetched blocks, and keep a complete copy under its final name."""
         self.misses += 1
         ref = copy.ref
@@ -320,7 +335,7 @@ class CachedObjectStore:
         partial = self._partials.get(name)
         if partial is None or partial.copy is not copy:
             return
-        evicted = self._count(partial)
+        self._count(partial)
         if copy.is_complete and name not in self._copies and name not in self._fetching:
             path = f"{self._root}/{name}-{ref.size_bytes}-{ref.checksum:08x}.copy"
             # On the event loop, so that no removal comes between. After a failure, it lasts as long as its pins.
@@ -329,13 +344,11 @@ class CachedObjectStore:
                 del self._partials[name]
                 self._copies[name] = _Copy(path, ref.size_bytes, ref.checksum)
                 self._verified.add(name)
-        await self._remove_all(evicted)
 
-    def _count(self, partial: _Partial) -> _Keys:
-        """Add the copy's new blocks to `disk_bytes`, and return the paths of the copies that they displace."""
+    def _count(self, partial: _Partial) -> None:
+        """Add the copy's new blocks to `disk_bytes`."""
         self.disk_bytes += partial.copy.present_bytes - partial.counted_bytes
         partial.counted_bytes = partial.copy.present_bytes
-        return [*self._free_space()]
 
     def _forget_partial(self, name: str) -> _Keys:
         """Stop tracking an incomplete copy, and return its path for removal."""
@@ -370,8 +383,8 @@ class CachedObjectStore:
             return memoryview(await self._remote.get(key))
         self.disk_bytes += needed
         try:
-            for doomed in self._free_space():
-                await self._remove(doomed)
+            self._evicted.update(self._free_space())
+            await self._remove_evicted()
             if self.disk_bytes > self._limits.disk_bytes_max and not may_exceed:
                 raise DiskFullError(f"{key}: no cache space, because the cached files are in use")
             copy = await self._copy(key, name, needed)
@@ -455,12 +468,16 @@ class CachedObjectStore:
 
     def _remove_soon(self, evicted: _Keys) -> None:
         if evicted:
-            self._runtime.tasks.spawn(self._remove_all(evicted), name="evict cached files")
+            self._evicted.update(evicted)
+            self._runtime.tasks.spawn(self._remove_evicted(), name="evict cached files")
 
-    async def _remove_all(self, evicted: _Keys) -> None:
-        for path in evicted:
-            with suppress(ElanusError):  # No read depends on it, and the next start tidies up.
-                await self._remove(path)
+    async def _remove_evicted(self) -> None:
+        async with self._removal_lock:
+            while self._evicted:
+                path = min(self._evicted)
+                with suppress(ElanusError):  # No read depends on it, and the next start tidies up.
+                    await self._remove(path)
+                self._evicted.discard(path)
 
     async def _remove(self, path: str) -> None:
         await self._runtime.compute.run_io(self._files.remove, path)

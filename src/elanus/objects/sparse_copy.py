@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeGuard, TypeVar
 
@@ -36,12 +37,16 @@ FILL_REQUESTS_MAX: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class BlockSource:
-    """What the sparse copies of one cache share. `on_growth` is awaited after blocks have become present."""
+    """What the sparse copies of one cache share.
+
+    `reserve` frees disk space for the duration of a write, and `on_growth` is called once its blocks are present.
+    """
 
     runtime: Runtime
     remote: ObjectStore
     window: TransferWindow
-    on_growth: Callable[[SparseCopy], Awaitable[None]]
+    reserve: Callable[[int], AbstractAsyncContextManager[None]]
+    on_growth: Callable[[SparseCopy], None]
     fill_window: TransferWindow = field(default_factory=lambda: TransferWindow(FILL_REQUESTS_MAX))
 
 
@@ -129,9 +134,10 @@ class SparseCopy(BlockVerifier):
     async def _fetch_run(self, run: range) -> None:
         start, stop = self._span_of(run)
         data = await self._source.remote.get_range(self._key, start, stop - start)
-        await self._source.runtime.compute.run_io(self._write, run, data)
+        async with self._source.reserve(len(data)):
+            await self._source.runtime.compute.run_io(self._write, run, data)
         self._mark_present(run)
-        await self._source.on_growth(self)
+        self._source.on_growth(self)
 
     def _write(self, run: range, data: bytes) -> None:
         self._check(run, data)

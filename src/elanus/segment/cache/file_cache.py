@@ -44,7 +44,7 @@ R = TypeVar("R")
 
 PREFETCH_USES_MIN: Final = 2.0
 """An optional file is fetched once its decayed use count reaches this value."""
-OVERDRAFT_SHARE: Final = 1 / 16
+OVERDRAFT_SHARE: Final = 1 / 20
 """Reads in flight may exceed the capacity by this share of it, which the disk cache leaves unpinned."""
 FILES_AT_ONCE: Final = 64
 """Files that one read fetches concurrently."""

@@ -169,7 +169,7 @@ class Benchmark:
         for key in range(FLUSHED_ROWS, row_count):
             server.client.insert("live", {"id": key, "vector": vectors[key]})
         server.kill()
-        with self._proxy.record(1.0) as traffic:
+        with self._proxy.record(1.0, SCRATCH) as traffic:
             start_s = time.monotonic()
             server.restart()
             (hits,) = server.client.search("live", [vectors[-1]], limit=1)

@@ -37,6 +37,8 @@ BATCH_BYTES: Final = 8 * MIB
 PARAMS: Final = {"nprobe": 16, "ef": 64}
 RECALL_MIN: Final = 0.9
 LOAD_S_MAX: Final = 3600.0
+HEATING_ROUNDS: Final = 8
+"""A file displaces others once it is used four times as often, and those have been searched in two rounds."""
 LARGE: Final = "large"
 
 
@@ -246,7 +248,8 @@ def scenarios(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[s
     large = fill(client, LARGE, data, options, options.mb * MIB // (4 * options.dim))
     yield "everything, for the first time", search(client, LARGE, large[LARGE])
     yield "everything, again", search(client, LARGE, large[LARGE])
-    search(client, LARGE, large["p3"], "p3")
+    for _ in range(HEATING_ROUNDS):
+        search(client, LARGE, large["p3"], "p3")
     yield "one partition, again and again", search(client, LARGE, large["p3"], "p3")
     small = {
         f"small_{number}": fill(client, f"small_{number}", Data(options.dim, 2 + number), options, options.small_rows)

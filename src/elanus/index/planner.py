@@ -417,6 +417,9 @@ def plan_kernel(
         ef, far = index.ef_for(k, k, params), max(2 * k, math.ceil(rank))
         per_rank = max(1.0, (index.ef_for(k, far, params) - ef) / (far - k))
     expected = int(ef + per_rank * (rank - k))
+    unfiltered_ef = index.ef_for(k, None, params)  # A filter never narrows the walk.
+    first_ef = max(unfiltered_ef, (ef + 3 * expected) // 4)
+    expected = max(unfiltered_ef, expected)
     walk_us = graph.walk_us(k, expected)
     is_alone = count == 1 or _plans_per_query(index, request, mask)
     if walk_us >= alone_us or (not is_alone and count * walk_us >= _scan_us(vectors, passing, count)):
@@ -425,7 +428,7 @@ def plan_kernel(
     if mask is not None:
         ef_max = max(2 * expected, min(graph.ef_within(alone_us), KERNEL_WIDENING_MAX * expected))
         widths, params = (
-            Widths(ef, per_rank, math.ceil(1.5 * rank), (ef + 3 * expected) // 4, ef_max),
+            Widths(ef, per_rank, math.ceil(1.5 * rank), first_ef, ef_max),
             {**params, "ef": expected},
         )
     plan = _KernelPlan(graph.walk(k, mask, widths), index, graph, vectors, mask, params)

@@ -75,12 +75,11 @@ def test_an_index_is_opened_by_the_first_search_and_replaced_if_damaged() -> Non
 @pytest.mark.extended
 def test_planning_a_graph_search_verifies_no_vectors(monkeypatch: pytest.MonkeyPatch) -> None:
     """Plans are made on the event loop."""
-    monkeypatch.setattr(mapped_column, "VERIFIED_BYTE_US", 1.0)
     vectors = np.random.default_rng(1).standard_normal((5000, 128)).tolist()
     were_verified, scored_by = list[bool](), KernelGraph.scored_by
 
     def observe(graph: KernelGraph, column: Any) -> KernelGraph:
-        were_verified.append(column.column.is_verified)
+        were_verified.append(not isinstance(column, mapped_column.MappedVectors) or column.column.is_verified)
         return scored_by(graph, column)
 
     async def scenario(world: World) -> None:

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import tracemalloc
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 
+from elanus.index import registry
+from elanus.index.contract import RowMask
+from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
+from elanus.index.native.graph import KernelGraph
+from elanus.index.planner import VectorSearch, plan_kernel
+from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
-from elanus.model.types import DataType
+from elanus.model.types import DataType, Metric
 from elanus.testing.client import ID, NAME, TEXT_ID, VECTOR, Client
 from elanus.testing.harness.standalone import Options, World, play
 
@@ -93,3 +100,16 @@ def test_recall_holds_for_a_tenant_whose_topic_the_query_lacks() -> None:
             assert hit_count >= 0.95 * 10 * len(queries), topic
 
     play(scenario, ONE_SEGMENT)
+
+
+def test_a_filter_does_not_narrow_the_walk() -> None:
+    """Easy samples calibrate a small ef, which is too narrow for queries from elsewhere."""
+    vectors = np.random.default_rng(1).standard_normal((20_000, 2)).astype(np.float32)
+    params = {"index_type": "HNSW", "metric_type": "L2", "M": "8", "efConstruction": "40"}
+    file = registry.build(registry.resolve(registry.validate_definition(params, VECTOR), VECTOR), vectors, 1)
+    index = registry.load(memoryview(b"".join(file)))
+    assert index.params_for(10, 10, {})["ef"] < EF_MIN_DEFAULT <= index.params_for(10, 12, {})["ef"]
+    mask = RowMask.of(np.arange(len(vectors)) % 8 > 0)
+    with patch.object(KernelGraph, "walk") as walk:
+        plan_kernel(index, Vectors(vectors), VectorSearch(vectors[:1], 10, Metric.L2), mask)
+    assert walk.call_args.args[2].first_ef >= EF_MIN_DEFAULT

@@ -174,9 +174,16 @@ class HnswIndex(KernelSearchable):
         return max(count, _rerank_count(k, self._ef(k, params))) if is_bytes else count
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        return self._ef(k, params if rank is None else self.params_for(k, rank, params))
+        return self._ef(k, params if rank is None else self._calibrate_params(k, rank, params))
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
+        """Return the calibrated parameters. Those for a filter (`rank` above k) are no narrower than the default."""
+        calibrated = self._calibrate_params(k, rank, params)
+        if rank > k and not self._requested_ef(params):
+            return {**calibrated, "ef": max(EF_MIN_DEFAULT, self._requested_ef(calibrated))}
+        return calibrated
+
+    def _calibrate_params(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Choose ef and the candidate count from the calibration. A larger given ef is scaled up for `rank`."""
         needed = self._needed_ef(rank)
         requested = self._requested_ef(params)

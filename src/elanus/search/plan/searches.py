@@ -21,7 +21,6 @@ from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, RowMask, VectorIndex
 from elanus.index.effort import BACKGROUND, plan_search
 from elanus.index.inverted_index.posting_search import InvertedIndex
-from elanus.index.native.graph import KERNEL, KernelSearchable
 from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Rows
@@ -151,18 +150,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         """Search the rows in `mask` (None: all), like `read_segment`."""
         if mask is not None and not mask.count:
             return None
-        reader, field_id = self.readers[position], self.vector.field_id
-        verify_us = reader.decode_us((field_id,), reader.row_count)
-        if verify_us > INLINE_US_MAX and _maps_all_vectors(reader, field_id):
-            return self._verify_and_search(position, mask, verify_us)
+        reader = self.readers[position]
         target = self._find_target(reader, mask, self._targets_of(reader, mask))
         return None if target is None else self._search_target(position, target, budget)
-
-    def _verify_and_search(self, position: int, mask: RowMask | None, verify_us: float) -> Steps[None]:
-        """Verify the vectors in a step of their own, since planning would do so on the event loop."""
-        column = self.readers[position].column(self.vector.field_id)
-        yield verify_us, lambda: column.values
-        yield from self._search_mask(position, mask, LoopBudget(-1.0)) or ()
 
     def _search_target(self, position: int, target: SearchTarget, budget: LoopBudget) -> Steps[None] | None:
         if target.kernel is not None and not target.may_repeat_keys and budget.covers(target.cost_us):
@@ -452,15 +442,6 @@ def _full_counts(query_count: int, k: int) -> Rows:
 def _decisions_of(target: SearchTarget) -> tuple[object, ...]:
     """Return what determines a target's hits. Its costs may change while it is cached, and with them its kernel."""
     return target.metric, id(target.mask), target.passing, target.may_repeat_keys, target.orders_ties, target.first_k
-
-
-def _maps_all_vectors(reader: SegmentReader, field_id: int) -> bool:
-    """Return whether the graph kernel would score from the segment's vectors, of which it may read any."""
-    index = reader.index(field_id)
-    if not isinstance(index, KernelSearchable) or index.kernel_graph is None or index.scores_exactly:
-        return False
-    vectors = reader.vectors(field_id)
-    return KERNEL.is_possible and isinstance(vectors, Vectors) and vectors.is_local
 
 
 def _plan_kernel(target: SearchTarget, request: VectorSearch) -> VectorSearchPlan:

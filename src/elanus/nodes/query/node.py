@@ -237,7 +237,9 @@ class QueryNode(LocalSegments):
                 local = await open_local(self._runtime, self._objects, index.file)
                 return await run_io(load_index, data, local, in_memory)
             data = await run_io(copy_to_heap, data) if in_memory else data
-            loaded = await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load_index, data))
+            if is_scalar(kind):
+                return await run_io(load_scalar, kind, data)
+            loaded = await run_io(load_index, data)
             if isinstance(loaded, KernelSearchable) and not loaded.scores_exactly and vector_file is not None:
                 await self._verify_vectors(vector_file)
             return loaded

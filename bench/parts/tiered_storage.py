@@ -37,6 +37,8 @@ BATCH_BYTES: Final = 8 * MIB
 PARAMS: Final = {"nprobe": 16, "ef": 64}
 RECALL_MIN: Final = 0.9
 LOAD_S_MAX: Final = 3600.0
+SPARSE_OVERHEAD_BYTES: Final = 8192
+"""What the file system adds to a sparse file, and the limit does not count: its last page's rest, and its extents."""
 HEATING_ROUNDS: Final = 8
 """A file displaces others once it is used four times as often, and those have been searched in two rounds."""
 LARGE: Final = "large"
@@ -111,7 +113,7 @@ class Watch:
         for path in self._cache.glob("objects/*"):
             with suppress(FileNotFoundError):
                 status = path.stat()
-                sizes[str(path), status.st_ino] = min(status.st_size, 512 * status.st_blocks)
+                sizes[str(path), status.st_ino] = _data_bytes(status)
         for line in self._maps.read_text().splitlines() if self._maps.exists() else ():
             if "/objects/" in line and line.endswith("(deleted)"):
                 inode, name = line.split()[4:6]
@@ -123,6 +125,13 @@ class Watch:
         """Stop the thread."""
         self._ends.set()
         self._thread.join()
+
+
+def _data_bytes(status: os.stat_result) -> int:
+    allocated_bytes = 512 * status.st_blocks
+    if allocated_bytes >= status.st_size:
+        return status.st_size
+    return max(0, allocated_bytes - SPARSE_OVERHEAD_BYTES)
 
 
 class Cluster(NamedTuple):
@@ -302,7 +311,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             holds &= recall >= RECALL_MIN
         lives = running.query_node.poll() is None
         most_mb = running.watch.most_bytes / MIB
-        print(f"the cache took {most_mb:.0f} MiB at most; the query node {'lives' if lives else 'was killed'}")
+        print(f"the cache took {most_mb:.2f} MiB at most; the query node {'lives' if lives else 'was killed'}")
         return 0 if holds and lives and most_mb <= options.cache_mb else 1
 
 

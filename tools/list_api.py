@@ -253,9 +253,9 @@ def attributes_of(cls: type) -> frozenset[str]:
 
 
 def bound_protocol(cls: type, name: str) -> type | None:
-    """Return the protocol from which the constructor gives each instance the call `name`, through `bind_calls`."""
+    """Return the protocol from which the constructor gives each instance the call `name`, through `attach_calls`."""
     constructor = inspect.unwrap(cls.__init__)
-    if not inspect.isfunction(constructor) or "bind_calls" not in constructor.__code__.co_names:
+    if not inspect.isfunction(constructor) or "attach_calls" not in constructor.__code__.co_names:
         return None
     names = constructor.__code__.co_names
     scopes = [constructor.__globals__, vars(import_module("elanus.nodes.protocols.contracts"))]

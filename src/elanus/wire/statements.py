@@ -34,7 +34,7 @@ class Statement:
         self._runtime = runtime
         self._call = CALLS[name]
         self._caller = caller
-        decode, self._bind, encode = CODECS[name]
+        decode, self._fill, encode = CODECS[name]
         self._request = decode(message, caller.database)
         if encode is not None:
             self._call = dataclasses.replace(self._call, encode=lambda _, reply: encode(reply))
@@ -44,7 +44,7 @@ class Statement:
         try:
             cost_us = _ARGUMENT_BYTE_US * len(arguments)
             values = await run_or_offload(self._runtime.compute, cost_us, decode_arguments, arguments)
-            request = self._bind(self._request, values)
+            request = self._fill(self._request, values)
         except BAD_ARGUMENTS:
             return None
         caller = self._caller

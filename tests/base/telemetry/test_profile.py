@@ -13,8 +13,8 @@ import pytest
 from elanus.base.telemetry import profile
 from elanus.base.telemetry.profile import (
     Stage,
-    bind_to_profile,
     breakdown,
+    carry_profile,
     is_recording,
     note,
     record,
@@ -41,7 +41,7 @@ def test_hooks_do_nothing_unless_a_profile_is_recorded() -> None:
     with stage("filter") as span:
         note(rows=1)
         assert span is None and not is_recording()
-    assert bind_to_profile(len) is len
+    assert carry_profile(len) is len
     with pytest.raises(KeyError), stage("filter"):
         raise KeyError
 
@@ -60,7 +60,7 @@ def test_threads_and_tasks_add_to_the_open_stage_until_it_ends() -> None:
             task = asyncio.ensure_future(background())
             await asyncio.sleep(0)
             with stage("threaded"):
-                thread = threading.Thread(target=bind_to_profile(note), kwargs={"rows": 3})
+                thread = threading.Thread(target=carry_profile(note), kwargs={"rows": 3})
                 thread.start()
                 thread.join()
         go_on.set()

@@ -214,7 +214,7 @@ def leave_profile() -> None:
     _OPEN.set(None)
 
 
-def bind_to_profile(function: Callable[..., T]) -> Callable[..., T]:
+def carry_profile(function: Callable[..., T]) -> Callable[..., T]:
     """Return `function` bound to the open stage, for one call on another thread."""
     return function if _OPEN.get() is None else partial(copy_context().run, function)
 

@@ -28,7 +28,7 @@ from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols import contracts
-from elanus.nodes.protocols.facade import bind_calls
+from elanus.nodes.protocols.facade import attach_calls
 
 
 class Coordinator:
@@ -67,7 +67,7 @@ class Coordinator:
             self._snapshots,
             self._exports,
         )
-        bind_calls(self, contracts.Coordinator, services)
+        attach_calls(self, contracts.Coordinator, services)
 
     @property
     def leader(self) -> Leader:

@@ -9,7 +9,7 @@ from elanus.base.compat import MemberAlias
 from elanus.base.errors import check
 
 
-def bind_calls(
+def attach_calls(
     role: object, protocol: type, services: Sequence[object], functions: Mapping[str, object] | None = None
 ) -> None:
     """Give `role` each call of `protocol`, bound to the service whose class defines it, or from `functions`.

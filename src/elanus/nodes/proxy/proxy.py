@@ -26,7 +26,7 @@ from elanus.nodes.protocols.contracts import (
     ProxyCache,
     Streaming,
 )
-from elanus.nodes.protocols.facade import bind_calls
+from elanus.nodes.protocols.facade import attach_calls
 from elanus.nodes.proxy.access import PolicyCache
 from elanus.nodes.proxy.admission import CallAdmission
 from elanus.nodes.proxy.backups import StoredFiles
@@ -126,7 +126,7 @@ class Proxy(Frontend, ProxyCache):
             Maintenance(coordinator, cache, flusher),
             ServerStatus(coordinator, routes, self._admission),
         )
-        bind_calls(self, Frontend, parts, {name: forward(coordinator, name) for name in FORWARDED})
+        attach_calls(self, Frontend, parts, {name: forward(coordinator, name) for name in FORWARDED})
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""

@@ -18,7 +18,7 @@ import msgspec
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.metrics import METRICS
-from elanus.base.telemetry.profile import bind_to_profile, note, stage
+from elanus.base.telemetry.profile import carry_profile, note, stage
 from elanus.expr import Filter, parse_filter
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.expr.filters import parsing_us
@@ -255,7 +255,7 @@ class ShardReader(msgspec.Struct, eq=False):
             return self._collect(state, [*results, *sources], self._merge)
 
         async def prune_on_thread() -> StartedRead:
-            return search(await self.services.runtime.compute.run(bind_to_profile(prune)))
+            return search(await self.services.runtime.compute.run(carry_profile(prune)))
 
         if merging_us(results) > INLINE_US_MAX:
             return defer(WaitReason.THREADS, prune_on_thread, state.view)
@@ -265,7 +265,7 @@ class ShardReader(msgspec.Struct, eq=False):
         counter = _AWAITED if self._has_waited else _INLINE
         counter.value += 1
         if len(results) > 1 and merging_us(results) > INLINE_US_MAX:
-            merge = bind_to_profile(_merge_sources)
+            merge = carry_profile(_merge_sources)
             return defer(WaitReason.THREADS, partial(self.services.runtime.compute.run, merge, state, results))
         return _merge_sources(state, results)
 

@@ -1,4 +1,4 @@
-"""Binds a prepared statement's request to the arguments of a call, and encodes the reply (`model.statements`)."""
+"""Fills a prepared statement's request with the arguments of a call, and encodes the reply (`model.statements`)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from elanus.wire.convert import decode_data, encode_data
 
 decode_arguments: Final = msgspec.msgpack.Decoder(Arguments).decode
 BAD_ARGUMENTS: Final = (msgspec.DecodeError, ValueError)
-"""What decoding and binding arguments may raise."""
+"""What decoding and filling in arguments may raise."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _FLOAT32: Final = np.dtype("<f4")
 _FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
@@ -57,14 +57,14 @@ _DEFAULTS: Final = {
 
 
 class StatementCodec(NamedTuple):
-    """Decodes a request without its arguments, and binds it to some. `encode` replaces the call's own encoding."""
+    """Decodes a request without its arguments, and fills some in. `encode` replaces the call's own encoding."""
 
     decode: Callable[[bytes, str], Any]
-    bind: Callable[[Any, Arguments], Any]
+    fill: Callable[[Any, Arguments], Any]
     encode: Callable[[Any], bytes] | None = None
 
 
-def _bind_search(request: SearchRequest, arguments: Arguments) -> SearchRequest:
+def _fill_search(request: SearchRequest, arguments: Arguments) -> SearchRequest:
     count, vectors = arguments.vector_count, arguments.vectors
     if arguments.texts:
         count, queries, kind = len(arguments.texts), np.array(arguments.texts, object), DataType.VARCHAR
@@ -84,7 +84,7 @@ def _bind_search(request: SearchRequest, arguments: Arguments) -> SearchRequest:
     )
 
 
-def _bind_query(request: QueryRequest, arguments: Arguments) -> QueryRequest:
+def _fill_query(request: QueryRequest, arguments: Arguments) -> QueryRequest:
     return replace(
         request,
         filter=arguments.filter,
@@ -94,7 +94,7 @@ def _bind_query(request: QueryRequest, arguments: Arguments) -> QueryRequest:
     )
 
 
-def _bind_delete(request: DeleteRequest, arguments: Arguments) -> DeleteRequest:
+def _fill_delete(request: DeleteRequest, arguments: Arguments) -> DeleteRequest:
     return replace(request, filter=arguments.filter, templates=arguments.templates, principal=arguments.principal)
 
 
@@ -146,8 +146,8 @@ def _list_values(column: Column) -> Sequence[object]:
 
 
 CODECS: Final[Mapping[str, StatementCodec]] = {
-    "Search": StatementCodec(decode_data.search_without_queries, _bind_search, _encode_search),
-    "Query": StatementCodec(decode_data.query, _bind_query, _encode_query),
-    "Delete": StatementCodec(decode_data.delete, _bind_delete),
+    "Search": StatementCodec(decode_data.search_without_queries, _fill_search, _encode_search),
+    "Query": StatementCodec(decode_data.query, _fill_query, _encode_query),
+    "Delete": StatementCodec(decode_data.delete, _fill_delete),
 }
 """The calls that can be prepared."""

@@ -1,6 +1,6 @@
 """The calls that the proxy only validates, and then passes to the coordinator's call of the same name.
 
-A call that is in neither this table nor a service of the proxy is not served: `facade.bind_calls` rejects it.
+A call that is in neither this table nor a service of the proxy is not served: `facade.attach_calls` rejects it.
 """
 
 from __future__ import annotations

@@ -166,7 +166,7 @@ bench: $(READY_DEV) ## Compare speed, recall and memory with Milvus, PostgreSQL,
 
 bench-docs: $(READY_DEV) ## Measure all figures of the manual and the README again; resumes; needs root, an idle machine and hours
 	@sh tools/cluster_services.sh
-	@.venv/bin/uv pip install --quiet --python $(PY) --extra bench --requirements pyproject.toml
+	@.venv/bin/uv pip install --quiet --python $(PY) --extra bench --requirements pyproject.toml 'qdrant-edge-py==0.9.*'
 	@$(PY) -m bench.publish $(ARGS)
 
 sim: $(READY_DEV) ## Replay one simulated run with its timeline: make sim SEED=7 (SHAPE=standalone for one process)

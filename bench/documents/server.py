@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import os
-import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
@@ -16,6 +15,7 @@ from typing import Any, Final
 
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 from pymilvus.client.embedding_list import EmbeddingList
+from tests.support.launcher import ELANUS, serve_words
 
 from bench.documents.calls import Call, Condition
 from bench.documents.corpus import TOKEN_DIMENSIONS, Corpus, Row
@@ -32,8 +32,8 @@ _IDLE_CPU_MS: Final = 40
 def serve(directory: Path, memory: str = "4G") -> Iterator[Elanus]:
     """Run one process on a store. The slow-query log is off, since a slow call would have the next ones profiled."""
     (port,) = free_ports(1)
-    command = [sys.executable, "-m", "elanus", "serve", "--data", str(directory), "--port", str(port)]
-    command += ["--metrics-port", "-1", "--processes", "1", "--memory", memory, "--set", "monitoring.slow_query_s=-1"]
+    flags = ("--port", str(port), "--memory", memory, "--set", "monitoring.slow_query_s=-1")
+    command = [*ELANUS, *serve_words(directory, *flags)]
     with Server(command, directory.with_suffix(".log"), {}, directory.parent) as process:
         first_answer(Milvus(port), 120)
         with closing(MilvusClient(f"http://127.0.0.1:{port}")) as client:
@@ -71,6 +71,44 @@ def _pace(batches: Iterable[list[Row]], rows_per_s: float) -> Iterator[list[Row]
         time.sleep(max(0.0, due_s - time.monotonic()))
 
 
+def fill_chunks(client: Any, corpus: Corpus, partition_count: int = 0, rows_per_s: float = math.inf) -> None:
+    """Store the chunks, partitioned by tenant if a count is given."""
+    schema = client.create_schema(enable_dynamic_field=True)
+    schema.add_field("id", DataType.VARCHAR, max_length=36, is_primary=True)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=corpus.vectors.shape[1])
+    schema.add_field("text", DataType.VARCHAR, max_length=65535, enable_analyzer=True, enable_match=True)
+    schema.add_field("metadata", DataType.JSON)
+    schema.add_field("groups", DataType.ARRAY, element_type=DataType.VARCHAR, max_length=32, max_capacity=16)
+    schema.add_field("tenant", DataType.VARCHAR, max_length=36, is_partition_key=bool(partition_count))
+    schema.add_field("document", DataType.VARCHAR, max_length=36)
+    schema.add_field("created", DataType.INT64)
+    schema.add_field("sparse", DataType.SPARSE_FLOAT_VECTOR)
+    schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["sparse"]))
+    options = {"num_partitions": partition_count} if partition_count else {}
+    _fill(
+        client,
+        CHUNKS,
+        schema,
+        {"vector": "COSINE", "sparse": "BM25"},
+        _pace(corpus.build_batches(), rows_per_s),
+        **options,
+    )
+
+
+def _fill(
+    client: Any, name: str, schema: Any, metrics: dict[str, str], batches: Iterable[list[Row]], **options: int
+) -> None:
+    indexes = client.prepare_index_params()
+    for field, metric in metrics.items():
+        indexes.add_index(field, index_type="AUTOINDEX", metric_type=metric)
+    client.create_collection(name, schema=schema, index_params=indexes, **options)
+    for batch in batches:
+        client.insert(name, batch)
+    client.flush(name)
+    while any(client.describe_index(name, field)["pending_index_rows"] for field in metrics):
+        time.sleep(1)
+
+
 def _format_condition(condition: Condition) -> str:
     path, operator, value = condition
     name, *keys = path.split(".")
@@ -102,29 +140,16 @@ class Elanus:
                 return
 
     def fill_chunks(self, corpus: Corpus, partition_count: int = 0, rows_per_s: float = math.inf) -> None:
-        """Store the chunks, partitioned by tenant if a count is given."""
-        schema = self.client.create_schema(enable_dynamic_field=True)
-        schema.add_field("id", DataType.VARCHAR, max_length=36, is_primary=True)
-        schema.add_field("vector", DataType.FLOAT_VECTOR, dim=corpus.vectors.shape[1])
-        schema.add_field("text", DataType.VARCHAR, max_length=65535, enable_analyzer=True, enable_match=True)
-        schema.add_field("metadata", DataType.JSON)
-        schema.add_field("groups", DataType.ARRAY, element_type=DataType.VARCHAR, max_length=32, max_capacity=16)
-        schema.add_field("tenant", DataType.VARCHAR, max_length=36, is_partition_key=bool(partition_count))
-        schema.add_field("document", DataType.VARCHAR, max_length=36)
-        schema.add_field("created", DataType.INT64)
-        schema.add_field("sparse", DataType.SPARSE_FLOAT_VECTOR)
-        schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["sparse"]))
-        options = {"num_partitions": partition_count} if partition_count else {}
-        self._fill(
-            CHUNKS, schema, {"vector": "COSINE", "sparse": "BM25"}, _pace(corpus.build_batches(), rows_per_s), **options
-        )
+        """Store the chunks, and wait for the background work."""
+        fill_chunks(self.client, corpus, partition_count, rows_per_s)
+        self.wait_until_idle()
 
     def fill_other_vectors(self, corpus: Corpus) -> None:
         """Store the learned sparse vectors and the vector lists."""
         schema = self.client.create_schema().add_field("id", DataType.INT64, is_primary=True)
         schema.add_field("sparse", DataType.SPARSE_FLOAT_VECTOR)
         batches = ([{"id": key, "sparse": vector} for key, vector in batch] for batch in corpus.build_sparse_batches())
-        self._fill("splade", schema, {"sparse": "IP"}, batches)
+        _fill(self.client, "splade", schema, {"sparse": "IP"}, batches)
         token = self.client.create_struct_field_schema()
         token.add_field("vector", DataType.FLOAT_VECTOR, dim=TOKEN_DIMENSIONS)
         schema = self.client.create_schema().add_field("id", DataType.INT64, is_primary=True)
@@ -133,20 +158,7 @@ class Elanus:
             [{"id": key, "tokens": [{"vector": vector} for vector in tokens]} for key, tokens in batch]
             for batch in corpus.build_token_batches()
         )
-        self._fill("colbert", schema, {"tokens[vector]": "MAX_SIM_COSINE"}, batches)
-
-    def _fill(
-        self, name: str, schema: Any, metrics: dict[str, str], batches: Iterable[list[Row]], **options: int
-    ) -> None:
-        indexes = self.client.prepare_index_params()
-        for field, metric in metrics.items():
-            indexes.add_index(field, index_type="AUTOINDEX", metric_type=metric)
-        self.client.create_collection(name, schema=schema, index_params=indexes, **options)
-        for batch in batches:
-            self.client.insert(name, batch)
-        self.client.flush(name)
-        while any(self.client.describe_index(name, field)["pending_index_rows"] for field in metrics):
-            time.sleep(1)
+        _fill(self.client, "colbert", schema, {"tokens[vector]": "MAX_SIM_COSINE"}, batches)
         self.wait_until_idle()
 
     def run(self, call: Call) -> Iterable[str]:

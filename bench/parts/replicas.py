@@ -18,6 +18,10 @@ from typing import Final
 import numpy as np
 from pymilvus import MilvusClient
 
+from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.documents.calls import CONTENT, Draw
+from bench.documents.corpus import Corpus
+from bench.documents.server import CHUNKS, fill_chunks
 from bench.parts.availability import Cluster
 from bench.parts.cluster_cpu import cpu_s
 from bench.parts.processes import CONNECTIONS, SHARE, calls_per_s, held
@@ -30,6 +34,7 @@ ROLES: Final = ("streaming", "query", "proxy")
 COUNT: Final = 4
 ROUNDS: Final = 5
 RATIO_MIN: Final = 3.4
+CHUNK_ROWS: Final = 20_000
 INSERT_ROWS: Final = 20
 BALANCE_S_MAX: Final = 120.0
 
@@ -81,7 +86,17 @@ def calls_of(client: MilvusClient, port: int, vectors: np.ndarray) -> dict[str, 
     }
 
 
-def start_cluster(count: int, stack: ExitStack) -> tuple[Cluster, dict[str, Call]]:
+def draw_tenant_searches(corpus: Corpus) -> Call:
+    """Return the documents' filtered search, with another tenant and vector in each request."""
+    draw = Draw(corpus, "replicas")
+    searches = []
+    for _ in range(1000):
+        vectors = np.array([corpus.draw_vector(draw.rng)], np.float32)
+        searches.append(search_call(vectors, 10, CHUNKS, expr=f'tenant == "{draw.tenant()}"', output_fields=CONTENT))
+    return varied(searches)
+
+
+def start_cluster(count: int, corpus: Corpus, stack: ExitStack) -> tuple[Cluster, dict[str, Call]]:
     """Start and fill a cluster with `count` nodes of each role. Return it and the calls to measure."""
     cluster = Cluster(Path(stack.enter_context(TemporaryDirectory(prefix="elanus-replicas-"))), stack)
     for role in ("data", "coordinator", *(count * ROLES)):
@@ -89,9 +104,11 @@ def start_cluster(count: int, stack: ExitStack) -> tuple[Cluster, dict[str, Call
     port, vectors = ports_of(cluster)[0], plain_vectors()
     fill(port, vectors)
     with closing(MilvusClient(f"http://127.0.0.1:{port}")) as client:
-        client.release_collection(NAME)
-        client.load_collection(NAME, replica_number=count)
-        calls = calls_of(client, port, vectors)
+        fill_chunks(client, corpus)
+        for name in (NAME, CHUNKS):
+            client.release_collection(name)
+            client.load_collection(name, replica_number=count)
+        calls = {"tenant searches": draw_tenant_searches(corpus), **calls_of(client, port, vectors)}
         wait_balanced(cluster, client.describe_collection(INSERTED)["collection_id"], calls["single inserts"])
     return cluster, calls
 
@@ -99,9 +116,10 @@ def start_cluster(count: int, stack: ExitStack) -> tuple[Cluster, dict[str, Call
 def main() -> int:
     """Measure and print."""
     compile_kernel()
+    corpus = Corpus(FULL_DATA if FULL_DATA.exists() else SAMPLE, CHUNK_ROWS)
     ratios = {}
     with ExitStack() as stack:
-        clusters = [start_cluster(count, stack) for count in (1, COUNT)]
+        clusters = [start_cluster(count, corpus, stack) for count in (1, COUNT)]
         costs = (f"{role}, CPU µs each" for role in ROLES)
         print_table([f"1 → {COUNT} of each role", "Per second", *costs, "Ratio (range)"])
         for name in clusters[0][1]:
@@ -110,7 +128,7 @@ def main() -> int:
             low, ratios[name], high = np.percentile(rounds[:, 1, 0] / rounds[:, 0, 0], (0, 50, 100))
             cells = map("{:,.0f} → {:,.0f}".format, *np.median(rounds, axis=0))
             print_row(name, *cells, f"{ratios[name]:.2f} ({low:.2f} to {high:.2f})")
-    return GOAL_MISSED if min(ratios["searches"], ratios["single inserts"]) < RATIO_MIN else 0
+    return GOAL_MISSED if min(ratios["tenant searches"], ratios["single inserts"]) < RATIO_MIN else 0
 
 
 if __name__ == "__main__":

@@ -98,10 +98,10 @@ def rows_of(vectors: np.ndarray, start: int, stop: int) -> list[dict[str, Any]]:
     ]
 
 
-def search_call(vectors: np.ndarray, limit: int, **more: Any) -> Call:
+def search_call(vectors: np.ndarray, limit: int, collection: str = NAME, **more: Any) -> Call:
     """Return a search call with one query per vector."""
     param = {"metric_type": "COSINE", "params": {}}
-    request = Prepare.search_requests_with_expr(NAME, "vector", param, limit, data=list(vectors), **more)
+    request = Prepare.search_requests_with_expr(collection, "vector", param, limit, data=list(vectors), **more)
     return Call("Search", request.SerializeToString())
 
 

@@ -42,8 +42,8 @@ def test_writes_are_rejected_when_memory_or_disk_is_full(error: type[ElanusError
         await world.sleep(1.0)
         with pytest.raises(error) as caught:
             await client.insert(rows(range(10, 20)))
-        assert await client.ids() == list(range(10))
         assert [one.reason for one in await world.proxy.restrictions()] == [caught.value.message]
+        assert await client.ids() == list(range(10))
         memory_share, free_bytes = 0.5, 1 << 40
         await world.sleep(1.0)
         await client.insert(rows(range(10, 20)))

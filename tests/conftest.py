@@ -50,6 +50,11 @@ def pytest_xdist_auto_num_workers() -> int:
     return WORKERS_A_CORE * available_cores()
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Hypothesis looks for what refers to its own generator, and cannot see objects that `gc.freeze` has exempted."""
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
+
+
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Have the kernels of the graph indexes cached before a parallel run.
 

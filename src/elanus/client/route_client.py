@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from http.client import HTTPException
 from typing import NamedTuple
 
@@ -41,6 +42,7 @@ class RouteClient:
                 connection = None
             return result
         except (OSError, HTTPException) as error:
+            self.close()  # After a restart of the server, each idle connection would cost another attempt.
             reason = str(error) or type(error).__name__
             raise UnavailableError(f"{self._endpoint.address} does not answer {path}: {reason}") from error
         finally:
@@ -55,5 +57,6 @@ class RouteClient:
 
     def close(self) -> None:
         """Close the idle connections."""
-        while self._idle:
-            self._idle.pop().close()
+        with suppress(IndexError):  # Another thread may take the last one.
+            while self._idle:
+                self._idle.pop().close()

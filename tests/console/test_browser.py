@@ -446,7 +446,7 @@ def test_a_collection_is_created_changed_and_dropped(uri: str, open_tab: OpenTab
         assert f"one_{noun}" in rest(uri, f"{route}/list", {"collectionName": "made"})
         tab.button(f"Drop {noun} one_{noun}").click()
         if noun != "alias":
-            tab.page.keyboard.type(f"one_{noun}")
+            tab.field(f"Type “one_{noun}” to confirm").fill(f"one_{noun}")
         confirm(tab, f"Drop {noun}", f"Dropped one_{noun}")
     assert "year" in rest(uri, "indexes/list", {"collectionName": "made"})
 
@@ -458,6 +458,7 @@ def test_a_collection_is_created_changed_and_dropped(uri: str, open_tab: OpenTab
 
     tab.open("/")
     tab.page.keyboard.press("Control+k")
+    expect(tab.field("Name")).to_be_focused()
     tab.page.keyboard.type("mad")
     expect(tab.page.get_by_role("dialog").get_by_role("link")).to_have_count(1)
     tab.page.keyboard.press("Enter")
@@ -469,6 +470,26 @@ def test_a_collection_is_created_changed_and_dropped(uri: str, open_tab: OpenTab
     tab.page.keyboard.type("e\n")
     tab.shows("Dropped made")
     assert "made" not in rest(uri, "collections/list")
+
+
+def test_the_end_of_a_load_closes_no_dialog(uri: str, open_tab: OpenTab) -> None:
+    create(uri, "loading", {}, [{"id": 1}])
+    described = rest(uri, "collections/describe", {"collectionName": "loading"}) | {"load": "LoadStateLoading"}
+    tab = open_tab(uri)
+    for route, data in (("describe", described), ("get_load_state", {"loadState": "LoadStateLoading"})):
+        tab.page.route(
+            f"**/collections/{route}", lambda call, _, data=data: call.fulfill(json={"code": 0, "data": data})
+        )
+    tab.open("/collections/default/loading/schema")
+    tab.button("Add field").click()
+    tab.field("Field name").fill("year")
+    tab.page.unroute_all(behavior="wait")
+    for _ in range(2):
+        with tab.page.expect_response("**/get_load_state"):
+            pass
+    expect(tab.field("Field name")).to_have_value("year")
+    tab.button("Cancel").click()
+    tab.shows("Loaded")
 
 
 def test_a_dropped_collection_with_a_history_is_restored(uri: str, open_tab: OpenTab) -> None:

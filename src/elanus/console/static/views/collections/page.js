@@ -70,7 +70,8 @@ async function content(context, collection, tab) {
   if (load === "LoadStateLoading") {
     const check = async () => {
       const { loadState } = await call("collections/get_load_state", collection.target, { signal: context.signal });
-      if (loadState !== load) refresh();
+      const isInUse = document.querySelector("dialog[open], .menu:popover-open"); // A refresh would close it.
+      if (loadState !== load && !isInUse) refresh();
     };
     poll(context.signal, 500, check, reportFailure);
     if (tab.reads) return loading("Loading the collection into memory…");

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -72,11 +73,13 @@ def test_commands_resume_after_server_is_killed(tmp_path: Path) -> None:
             server = LocalServer(tmp_path / "store", "--port", str(port)).wait_ready()
             _, output = running.communicate(timeout=120)
             assert running.returncode == 0, output
-        client = MilvusClient(server.uri)
-        assert sorted(client.list_collections()) == ["notes", "notes0", "notes1"]
-        for name in client.list_collections():
-            found = client.query(name, "", output_fields=["count(*)"], consistency_level="Strong")
-            assert found[0]["count(*)"] == 20_000
+            # Counting also waits for the loads. A second kill during the same one would quarantine its collection.
+            with closing(MilvusClient(server.uri)) as client:
+                names = sorted(client.list_collections())
+                assert names == ["notes", "notes0", "notes1"][: turn + 1]
+                for name in names:
+                    rows = client.query(name, "", output_fields=["count(*)"], consistency_level="Strong")
+                    assert rows[0]["count(*)"] == 20_000
     finally:
         server.kill()
 

@@ -176,7 +176,10 @@ def azure_environment(port: int) -> dict[str, str]:
 
 
 def make_bucket(port: int) -> None:
-    """Create the bucket of the tests on an S3-compatible server, which may answer 503 for a while after it listens."""
+    """Create the bucket of the tests on an S3-compatible server, which may answer 503 for a while after it listens.
+
+    It may also refuse a connection after it has accepted one: MinIO listens briefly to see whether its port is free.
+    """
     boto3 = pytest.importorskip("boto3", reason="needs boto3, which moto brings: pip install 'moto[server]'")
     botocore = pytest.importorskip("botocore.exceptions")
     client = boto3.client(
@@ -197,7 +200,7 @@ def make_bucket(port: int) -> None:
         except client.exceptions.ClientError as error:
             if error.response["ResponseMetadata"]["HTTPStatusCode"] < 500:
                 raise
-        except botocore.HTTPClientError:
+        except (botocore.HTTPClientError, botocore.ConnectionError):
             pass
         time.sleep(0.1)
     raise AssertionError(f"nobody makes a bucket on port {port}")

@@ -2,7 +2,7 @@
 
 `stored/N.tar.*` is the data directory of a server of format version N that was killed after `fill`: some rows are
 flushed, indexed, deleted and replaced, and others are only in the WAL. `stored/backup-N.tar.*` holds a backup of such
-a store. Version 2 also has what `fill_version_2` adds, and version 3 what `fill_version_3` adds.
+a store. From version 2, an example also has what the function for its version adds, such as `fill_version_2`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pymilvus import DataType, MilvusClient
+from pymilvus import DataType, Function, FunctionType, MilvusClient
 
 from tests.support.servers import LocalServer, elanus
 from tests.wire.rest.rest_client import RestClient
@@ -22,6 +22,7 @@ from tests.wire.rest.rest_client import RestClient
 STORED = Path(__file__).parent / "stored"
 DELETED = {*range(0, 60, 6), 1, 2, 61}
 LARGE_ROWS = 20_000
+CHUNK_ROWS = 4200
 REPLACED = set(range(1, 60, 10))
 
 
@@ -111,6 +112,28 @@ def fill_version_3(client: MilvusClient) -> None:
     client.create_row_policy("large", "own", "permissive", "query", "owner == $current_principal")
 
 
+def chunk_row(key: int) -> dict[str, Any]:
+    text = f"chapter{key % 100} verse{key // 100} " + "é and so on " * 6
+    metadata = {"user": f"user {key % 50}", "path": "/folder" * 9} if key % 9 else None
+    return {"id": key, "text": text, "metadata": metadata, "vector": [key % 64, key // 64] * 32}
+
+
+def fill_version_4(client: MilvusClient) -> None:
+    """Add a segment with row-addressed columns, compressed postings, default indexes and a graph without vectors."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=200, enable_analyzer=True, enable_match=True)
+    schema.add_field("metadata", DataType.JSON, nullable=True)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=64)
+    schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+    schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["terms"]))
+    index = client.prepare_index_params("vector", index_type="HNSW", metric_type="L2", params={"M": 4})
+    index.add_index("terms", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
+    client.create_collection("chunks", schema=schema, index_params=index)
+    client.insert("chunks", list(map(chunk_row, range(CHUNK_ROWS))))
+    client.flush("chunks")
+
+
 def start(directory: Path, example: str) -> LocalServer:
     """Start a server on a stored example, or on a new store into which a stored backup is restored."""
     is_backup = example.startswith("backup")
@@ -172,8 +195,27 @@ def test_large_segments_and_row_policies_of_version_3_open(tmp_path: Path, examp
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("example", ["4", pytest.param("backup-4", marks=pytest.mark.extended)])
+def test_documents_of_version_4_open(tmp_path: Path, example: str) -> None:
+    server = start(tmp_path, example)
+    try:
+        client = MilvusClient(server.uri)
+        query = partial(client.query, "chunks", output_fields=["text", "metadata", "vector"])
+        assert list(query("id >= 0")) == list(map(chunk_row, range(CHUNK_ROWS)))
+        expected = [chunk_row(key) for key in range(7, CHUNK_ROWS, 50) if key % 9]
+        assert list(query('metadata["user"] == "user 7"')) == expected
+        assert list(query('phrase_match(text, "chapter34 verse12")')) == [chunk_row(1234)]
+        for field, value in (("terms", "verse12 chapter34"), ("vector", chunk_row(1234)["vector"])):
+            (hits,) = client.search("chunks", [value], anns_field=field, limit=1)
+            assert [hit["id"] for hit in hits] == [1234]
+        assert "damaged" not in server.errors()
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "example", [*"123", "new", *(pytest.param(f"backup-{version}", marks=pytest.mark.extended) for version in "123")]
+    "example", [*"1234", "new", *(pytest.param(f"backup-{version}", marks=pytest.mark.extended) for version in "1234")]
 )
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]

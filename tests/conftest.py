@@ -55,8 +55,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
 
 
-def pytest_sessionstart(session: pytest.Session) -> None:
-    """Have the kernels of the graph indexes cached before a parallel run.
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtestloop(session: pytest.Session) -> None:
+    """Have the kernels of the graph indexes cached before a parallel run, while the workers collect the tests.
 
     Then no server changes from faiss to a kernel within a test, and no DISKANN build waits for a compiler, whose low
     priority leaves it almost no CPU time beside the tests.

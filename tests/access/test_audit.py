@@ -63,6 +63,7 @@ def test_events_name_actor_and_objects_but_no_secret(log: Path) -> None:
     assert [event.get("repeats") for event in read_events(log, user="leaver")] == [None, 2]
 
 
+@pytest.mark.extended
 def test_every_call_ends_with_one_event(log: Path) -> None:
     expected: Counter[tuple[str, str, bool]] = Counter()
     with serve_books(log.parent, f"--set=audit.file={log}", ALL_CLASSES) as server:

@@ -201,6 +201,7 @@ OPEN_PATHS: Final = {
 }
 
 
+@pytest.mark.extended
 def test_rest_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, served: tuple[Served, int]) -> None:
     server, port = served
     made: set[str] = set()

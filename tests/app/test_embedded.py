@@ -353,6 +353,7 @@ def test_address_works_with_any_client(folder: Path) -> None:
         one.close()
 
 
+@pytest.mark.extended
 def test_server_lives_as_long_as_process_that_requested_address(folder: Path) -> None:
     program = "import sys, elanus; print(elanus.address(sys.argv[1]), flush=True); sys.stdin.read()"
     caller = subprocess.Popen(

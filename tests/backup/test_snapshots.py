@@ -166,7 +166,7 @@ def test_snapshot_is_exported_as_backup_and_restored() -> None:
     _play(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_export_resumes_after_crash() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -58,7 +58,7 @@ def answered_during(servers: list[Serving], seconds: float) -> list[int]:
     return [len(server.observed) - count for server, count in zip(servers, before, strict=True)]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("age_s", [AGE_S, 0.0])
 def test_old_connections_end_so_that_a_new_server_gets_its_share(age_s: float) -> None:
     with serving(connection_age_s_max=age_s) as one, serving(connection_age_s_max=age_s) as other:
@@ -79,7 +79,7 @@ def test_old_connections_end_so_that_a_new_server_gets_its_share(age_s: float) -
             assert shares[1] == 0, "without an age the connections stay where they were"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("age_s", [0.0, AGE_S])
 def test_nginx_spreads_requests_and_survives_a_server_that_leaves(tmp_path: Path, age_s: float) -> None:
     with serving(connection_age_s_max=age_s) as one, serving(connection_age_s_max=age_s) as other:

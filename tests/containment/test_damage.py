@@ -44,6 +44,7 @@ def test_derived_file_is_replaced(kind: str, damage: str) -> None:
     run(scenario, CODEC)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("kind", "damage"), cells("scalars", "vectors", "deletes", "manifest"))
 def test_damaged_data_quarantines_its_collection_only(kind: str, damage: str) -> None:
     async def scenario(world: World) -> None:

@@ -92,7 +92,7 @@ def test_cell(template: Template, tmp_path: Path, capsys: Capture, kind: str, da
         assert "loses: nothing" in output and (found, other) == (C_IDS, OTHER_IDS)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_intact_store_passes_and_is_not_changed(template: Template, tmp_path: Path, capsys: Capture) -> None:
     directory = template.copy(tmp_path)
 

@@ -22,7 +22,7 @@ async def fork(served: Served) -> None:
     await served.proxy.drop_snapshot(SnapshotRequest(collection="c", name="s"))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_damage_to_a_linked_file_is_reported_and_repaired_in_both(
     template: Template, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

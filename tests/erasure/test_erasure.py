@@ -141,7 +141,7 @@ async def check_erased(client: Client) -> None:
     assert await client.ids() == LIVE_IDS
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("on_request", [False, True])
 @pytest.mark.parametrize("death", [delete_sealed, delete_growing, upsert, expire, drop_partition, drop_fields])
 def test_dead_rows_leave_all_files_even_without_compaction(death: Death, on_request: bool) -> None:
@@ -180,7 +180,7 @@ def with_cache_and_object_wal(context: ProcessContext) -> Roles:
     return Roles(replace(context, objects=cache, log=ObjectLog(context.runtime, context.objects)))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("victim", ["", "coordinator", "streaming 1", "query 1"])
 def test_a_cluster_erases_its_wal_objects_and_caches(victim: str) -> None:
     """Without a victim by the deadline; otherwise on request, while that process is killed."""
@@ -198,7 +198,7 @@ def test_a_cluster_erases_its_wal_objects_and_caches(victim: str) -> None:
     play_cluster(scenario, ClusterOptions(coordinators=2, **({} if victim else SHORT)), make=with_cache_and_object_wal)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("on_request", [False, True])
 def test_a_busy_neighbour_in_the_wal_delays_nothing_and_loses_nothing(on_request: bool) -> None:
     async def scenario(world: World) -> None:

@@ -40,6 +40,7 @@ def rows_in(path: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
+@pytest.mark.extended
 def test_import_and_export(
     server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -108,6 +108,7 @@ def save(directory: Path, content: str | bytes, name: str = "films.csv") -> Path
     return path
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", SPELLINGS)
 def test_csv_variants_yield_the_same_table(tmp_path: Path, name: str) -> None:
     proposal, table, faults = taken(save(tmp_path, SPELLINGS[name](PLAIN)))
@@ -301,6 +302,7 @@ def test_numbers_with_thousands_separators_round_trip(numbers: list[float], mark
     assert is_valid.all() and values.to_pylist() == numbers
 
 
+@pytest.mark.extended
 @given(
     st.lists(st.datetimes(datetime(1000, 1, 1), datetime(9000, 1, 1)), min_size=1, max_size=30),
     st.sampled_from(["%Y-%m-%dT%H:%M:%S.%f", "%d.%m.%Y %H:%M:%S.%f", "%d/%m/%Y, %H:%M:%S.%f", "%d %b %Y %H:%M:%S.%f"]),

@@ -149,6 +149,7 @@ TABLES: dict[str, Callable[[], Any]] = {
 }
 
 
+@pytest.mark.extended
 def test_every_kind_of_table(client: MilvusClient) -> None:
     name = collection(client, "kinds", KEY, VECTOR, ("more", DataType.JSON, {"nullable": True}))
     for kind, make in TABLES.items():

@@ -106,6 +106,7 @@ def test_one_column_per_dimension(tmp_path: Path) -> None:
     assert outcome_of(tmp_path / "e.csv").proposal.fields["week15"].type == "DOUBLE"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["embedding", "x"])
 @pytest.mark.parametrize("extension", ["csv", "parquet", "jsonl"])
 @pytest.mark.parametrize(

@@ -112,7 +112,7 @@ def test_leaves_match_reference(cases: tuple[Case, ...], rows: list[Row], picks:
     _check(cases, rows, picks, order)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @_SETTINGS
 @given(
     st.tuples(CASES, CASES, CASES), ROWS, st.lists(st.integers(0, 11), max_size=6), st.randoms(use_true_random=False)

@@ -52,6 +52,7 @@ def chained(random_: random.Random) -> str:
     )
 
 
+@pytest.mark.extended
 def test_equality_chain_fast_path_matches_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """Both paths give the same tree or the same error."""
     random_ = random.Random(11)

@@ -32,7 +32,7 @@ def _check_one(case: Case, rows: list[Row], picks: list[int], source: MemorySour
     assert evaluate(parsed, MemorySource(rows), chosen).tolist() == expected
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @_SETTINGS
 @given(st.tuples(LEAVES, LEAVES, LEAVES), ROWS, st.lists(st.integers(0, 11), max_size=6))
 def test_leaves_match_reference(cases: tuple[Case, ...], rows: list[Row], picks: list[int]) -> None:

@@ -87,6 +87,7 @@ def test_scanning_matches_decoding(documents: list[bytes | None], paths: Any, st
     assert len(locate.dispatcher().signatures) == 1, "it was compiled twice, the second time while a filter waited"
 
 
+@pytest.mark.extended
 def test_plain_documents_are_not_decoded() -> None:
     """Numbers, strings and booleans after other members and inside lists are found by scanning alone."""
     document = {"o": {"a": [1, {"z": "}"}], "b": "x,]"}, "n": -12, "f": 2.5, "s": "é中", "t": True, "l": [[], 7]}

@@ -302,7 +302,7 @@ _WORD_TEXT = (
 _WORDS = st.sampled_from(_WORD_TEXT.split())
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=300, deadline=None)
 @given(st.one_of(st.text(max_size=40), st.lists(_WORDS, max_size=14).map(" ".join)))
 def test_no_text_raises_anything_but_filter_error(text: str) -> None:

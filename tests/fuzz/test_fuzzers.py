@@ -24,7 +24,7 @@ def test_extreme_requests_cause_no_internal_error(tmp_path, seed, count):
     assert all(fuzzer.accepted[call] for call in ("entities/insert", "entities/search", "Search", "Query", "Insert"))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", NAMES)
 def test_parsers_accept_their_seeds_and_refuse_changed_bytes_with_typed_errors(name):
     target, rng, accepted = TARGETS[name], random.Random(0), []

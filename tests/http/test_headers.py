@@ -16,6 +16,7 @@ VALUES = some.sampled_from(["POST", "application/grpc", "", "ü", "0123456789" *
 BLOCKS = some.lists(some.lists(some.tuples(NAMES, VALUES), max_size=8), min_size=1, max_size=12)
 
 
+@pytest.mark.extended
 @given(blocks=BLOCKS, sizes=some.lists(some.sampled_from([0, 64, 4096]), max_size=3), coded=some.booleans())
 def test_decoding_matches_hpack(blocks: list[list[tuple[str, str]]], sizes: list[int], coded: bool) -> None:
     encoder, reference, reader = Encoder(), Decoder(), HeaderReader(1 << 20)

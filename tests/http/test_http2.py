@@ -36,6 +36,7 @@ def serving(request: pytest.FixtureRequest) -> Serving:
     return through_link if request.param else sites.serving
 
 
+@pytest.mark.extended
 def test_calls_of_any_size(serving: Serving) -> None:
     with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}", UNBOUNDED) as channel:
         echo = channel.unary_unary(ECHO)

@@ -82,6 +82,7 @@ def calibrate_ivf(vectors: Floats, similar: tuple[Effort, ...] = ()) -> tuple[Ef
     return registry.read_reusable_efforts(resolved, registry.build(resolved, vectors, 1))
 
 
+@pytest.mark.extended
 def test_a_calibration_is_reused_only_where_it_suffices() -> None:
     kinds = [one for one in CORPUS if one.metric is Metric.L2 and one.is_foreseeable]
     firsts, seconds = zip(*(np.split(one.draw(4000, 1, 16).buildable, 2) for one in kinds), strict=True)

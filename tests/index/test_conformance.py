@@ -29,40 +29,47 @@ QUICK = (check_file, check_masks, check_small)
 SLOW_TYPES = ("DISKANN", "HNSW_SQ", "HNSW_PQ", "HNSW_PRQ", "IVF_PQ")
 """Types that take seconds to build; for the first, mostly compile time."""
 ALL_TYPES = ("HNSW", "IVF_FLAT", "BIN_IVF_FLAT", "SPARSE_INVERTED_INDEX")
-"""Types tested with every vector type by default, since they cover the differences.
+"""Types tested with every vector type in CI, since they cover the differences.
 
-Others run on non-float vectors only in the extended tier.
+Of the others' cases with non-float vectors, CI runs a sample.
 """
 FILTERED = {
     FieldType.FLOAT16_VECTOR: Metric.L2,
     FieldType.BFLOAT16_VECTOR: Metric.IP,
     FieldType.INT8_VECTOR: Metric.COSINE,
 }
-"""The metric with which each vector type's filter checks run by default.
+"""The metric with which each vector type's filter checks always run in CI.
 
 The planner sees only scores, and float vectors cover all metrics.
 """
 
 
-def is_extended(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
+def is_sampled(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
     if check in (check_planned, check_correlated) and case.metric is not FILTERED.get(case.data_type, case.metric):
         return True
     return check is check_time or not (case.data_type is FieldType.FLOAT_VECTOR or case.index_type in ALL_TYPES)
 
 
+def choose_tier(check: Callable[[IndexCase], None], case: IndexCase) -> list[pytest.MarkDecorator]:
+    if is_sampled(check, case):
+        return [pytest.mark.extended, pytest.mark.sampled(40)]
+    if case.label not in FIRST_OF_ITS_TYPE:
+        return [pytest.mark.extended]
+    if check in QUICK and case.index_type not in SLOW_TYPES:
+        return []
+    return [pytest.mark.slow]
+
+
 def tried() -> Iterator[Any]:
-    """Yield every check of every case; some checks of each type's first case are not marked `slow`."""
+    """Yield every check of every case."""
     for check in CHECKS:
         for case in CASES:
-            quick = case.label in FIRST_OF_ITS_TYPE and check in QUICK and case.index_type not in SLOW_TYPES
-            cost = (pytest.mark.extended,) if is_extended(check, case) else () if quick else (pytest.mark.slow,)
             # Keep a case's checks on one worker, because they share its index file.
-            marks = (*cost, pytest.mark.xdist_group(case.label))
+            marks = (*choose_tier(check, case), pytest.mark.xdist_group(case.label))
             yield pytest.param(check, case, id=f"{check.__name__.removeprefix('check_')}-{case.label}", marks=marks)
 
 
 @pytest.mark.parametrize(("check", "case"), list(tried()))
-@pytest.mark.sampled(40)
 def test_index_conforms(check: Callable[[IndexCase], None], case: IndexCase) -> None:
     check(case)
 

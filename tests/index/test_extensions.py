@@ -53,6 +53,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield directory
 
 
+@pytest.mark.extended
 def test_the_suite_accepts_the_example(installed: Path) -> None:
     check_index(CASE)
 

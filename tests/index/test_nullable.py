@@ -57,7 +57,7 @@ def index_of(index_type: str, which: str) -> tuple[VectorIndex, Data]:
     return registry.load(memoryview(file_of(index_type, stored, GIVEN[which]))), data
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("which", GIVEN)
 @pytest.mark.parametrize("index_type", TYPES)
 def test_non_null_vectors_are_found(index_type: str, which: str) -> None:

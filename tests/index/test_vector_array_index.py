@@ -95,7 +95,7 @@ def test_max_sim_is_an_alias_of_max_sim_cosine() -> None:
         assert one.scores.tobytes() == other.scores.tobytes()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("in_memory", [False, True])
 def test_disk_index_reads_ranges_of_its_file(tmp_path: Path, in_memory: bool) -> None:
     _, queries = data()

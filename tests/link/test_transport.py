@@ -66,6 +66,7 @@ def play(scenario: Callable[[Loopback], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 def test_case(case: Case) -> None:
     play(case)
@@ -169,7 +170,7 @@ def test_keep_alive_detects_silent_peer() -> None:
     play(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_paused_process_times_out_and_successor_is_not_mistaken_for_it() -> None:
     async def scenario(network: Loopback) -> None:
         port = free_port()

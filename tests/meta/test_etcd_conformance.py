@@ -19,7 +19,7 @@ from tests.meta.etcd_worlds import Harness, etcdctl, fresh, play
 from tests.support.certificates import Authority
 from tests.support.services import Service, start_etcd
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)
@@ -86,7 +86,6 @@ async def follow(store: EtcdMetaStore, seen: list[str], after: int) -> None:
             break
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("trouble", ["killed", "paused"])
 def test_outcomes_are_accurate_and_watches_complete_across_outage(own_etcd: Service, trouble: str) -> None:
     async def scenario(harness: Harness) -> None:
@@ -190,7 +189,6 @@ def test_two_endpoints_one_dead(etcd: Service) -> None:
     play(msgspec.structs.replace(fresh(etcd), endpoints=both), scenario)
 
 
-@pytest.mark.extended
 def test_tls(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     server = authority.issue("server")

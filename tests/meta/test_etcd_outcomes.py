@@ -18,7 +18,7 @@ from elanus.testing.fault_proxy import CALM, FaultProxy, Outage
 from tests.meta.etcd_worlds import Harness, fresh, play
 from tests.support.services import Service, start_etcd, start_etcd_members
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 VALUE = b"x" * 16 * KIB
 SMALL = ("--quota-backend-bytes", str(8 * 1024 * KIB), "--unsafe-no-fsync")

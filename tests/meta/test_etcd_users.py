@@ -12,7 +12,7 @@ from elanus.testing.conformance.meta import keys, put
 from tests.meta.etcd_worlds import Harness, etcdctl, play
 from tests.support.services import Service
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def as_user(service: Service, user: str = "root", password: str = "secret") -> Options:

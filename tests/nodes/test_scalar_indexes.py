@@ -79,7 +79,7 @@ def test_built_merged_and_dropped(composed: Any) -> None:
     composed(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_killed_at_any_step_of_a_build(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -107,7 +107,7 @@ def volume(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         yield directory
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 def test_case_on_a_mounted_volume(volume: Path, case: Case) -> None:
     play("posix", volume / case_name(case), case)

@@ -44,7 +44,7 @@ async def everything(runtime: Runtime) -> None:
 POINTS = points_of(everything)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=150, deadline=None)
 @given(at=st.integers(0, POINTS), seed=st.integers(0, 1000), hard_links=st.booleans())
 def test_power_cuts_lose_no_acknowledged_put(at: int, seed: int, hard_links: bool) -> None:

@@ -60,10 +60,7 @@ STARTS: dict[str, Callable[[Path], Service]] = {
 prefixes = (f"test/number-{number}" for number in itertools.count())
 
 
-EXTENDED = [pytest.param(name, marks=pytest.mark.extended) for name in ("minio", "radosgw")]
-
-
-@pytest.fixture(scope="module", params=["moto", "azurite", *EXTENDED])
+@pytest.fixture(scope="module", params=[pytest.param(name, marks=pytest.mark.extended) for name in STARTS])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
     service = STARTS[request.param](tmp_path_factory.mktemp(request.param))
     yield service

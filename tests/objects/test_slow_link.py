@@ -156,6 +156,7 @@ def test_case_over_a_link_that_is_cut(server: SlowS3, case: Case) -> None:
     play(server, scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize("cuts", [1, 4, 1 << 30])
 def test_interrupted_large_put_falls_back_to_multipart(server: SlowS3, cuts: int) -> None:

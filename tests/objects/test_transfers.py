@@ -98,7 +98,7 @@ class DistantBucket(MemoryObjectStore):
         return Roles(replace(context, objects=self, log=ObjectLog(context.runtime, self)))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(("partition_count", "row_count"), [(64, 1), (1, 3000)], ids=["many_files", "large_files"])
 def test_flush_backup_and_restore_take_few_round_trips(
     partition_count: int, row_count: int, monkeypatch: pytest.MonkeyPatch

@@ -29,6 +29,7 @@ def hits_of(queries: list[Found], *, larger: bool) -> Hits:
     )
 
 
+@pytest.mark.extended
 @given(st.lists(FOUND, min_size=1, max_size=3), st.sampled_from([MAX, SUM, AVERAGE]), st.integers(0, 3), st.booleans())
 @settings(max_examples=300)
 def test_element_hits_collapse_to_rows(queries: list[Found], strategy: str, top: int, larger: bool) -> None:

@@ -149,7 +149,7 @@ def rankers(count: int) -> st.SearchStrategy[AnyRanker]:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(st.data(), st.integers(1, 4), st.integers(1, 3), st.booleans())
 def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
     metrics = [data.draw(METRICS) for _ in range(searches)]
@@ -177,6 +177,7 @@ def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
     assert fused.searched_row_count == sum(hits.searched_row_count for hits, _ in made) or not start
 
 
+@pytest.mark.extended
 @given(st.data(), st.integers(1, 3), st.integers(1, 3), st.sampled_from([MAX, SUM, AVERAGE]))
 def test_fusion_in_groups(data: Any, searches: int, size: int, scorer: str) -> None:
     # Powers of two sum exactly in any order, so both implementations see the same ties.

@@ -159,7 +159,7 @@ def distinct_rows(count: int) -> st.SearchStrategy[list[Row]]:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=150)
 @given(
     st.data(), st.sampled_from(list(GROUPINGS)), st.integers(1, 4), st.integers(1, 3), st.booleans(), st.integers(0, 3)

@@ -73,7 +73,7 @@ def triples(hits: Hits) -> set[tuple[int, int, float]]:
     return set(zip(np.repeat(np.arange(len(QUERIES)), hits.counts), hits.keys.values, hits.scores, strict=True))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(("index_type", "metric"), [("IVF_RABITQ", "COSINE"), ("IVF_SQ8", "IP"), ("SCANN", "L2")])
 def test_searches_from_disk_keep_their_recall_and_exact_scores(index_type: str, metric: str) -> None:
     readers = [segment(number, index_type, metric) for number in range(SEGMENTS - 1)]

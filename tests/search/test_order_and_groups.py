@@ -180,7 +180,7 @@ def plain_groups(rows: list[Row], aggregation: Aggregation) -> dict[tuple[Any, .
     return {key: [plain_aggregate(one, own) for one in aggregation.aggregates] for key, own in groups.items()}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=200, deadline=None)
 @given(ROWS, GROUPS, AGGREGATES, st.integers(1, 3), st.booleans())
 def test_groups(

@@ -66,6 +66,7 @@ def test_frequently_used_files_replace_scanned_ones() -> None:
     assert disk.hits[1] - before >= 10 * (5 + 50)
 
 
+@pytest.mark.extended
 def test_a_large_collection_does_not_push_out_small_ones() -> None:
     disk, large = Disk(1000), [File(0) for _ in range(400)]
     small = [File(number) for number in range(1, 21)]

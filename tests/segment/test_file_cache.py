@@ -98,6 +98,7 @@ async def opened(data: memoryview) -> memoryview:
     return data
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(20))
 def test_readers_find_what_was_written_and_the_limit_holds(seed: int) -> None:
     store = run(lambda runtime: bounded(world(runtime, seed, FileCache, LIMIT // FILES)), seed)
@@ -159,6 +160,7 @@ class Refusing(FileCache):
             await asyncio.Event().wait()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", [Hasty, Clinging, Loose, Jostling, Refusing])
 def test_disabled_rule_is_detected(kind: type[FileCache]) -> None:
     def fails(seed: int) -> bool:

@@ -90,7 +90,7 @@ def seen(
     return sorted(found)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(RECORDS, st.booleans())
 def test_growing_segment_matches_reference(records: list[Any], strings: bool) -> None:
     written = Written(records, strings)
@@ -100,7 +100,7 @@ def test_growing_segment_matches_reference(records: list[Any], strings: bool) ->
         assert seen(reader, at, 1) == written.reference.alive(at, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(RECORDS, RECORDS, st.booleans())
 def test_reader_is_unaffected_by_later_writes(before: list[Any], after: list[Any], strings: bool) -> None:
     written = Written(before, strings)
@@ -167,7 +167,7 @@ def test_merged_segments_match_reference_from_purge_horizon(
         assert sorted(row for segment in found for row in seen(segment, at, of=1)) == written.reference.alive(at, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(RECORDS, st.booleans(), st.integers(0, 130))
 def test_expired_rows_are_omitted(records: list[Any], strings: bool, expire_before: int) -> None:
     written = Written(records, strings)
@@ -188,6 +188,7 @@ def _table(files: SegmentFiles) -> pa.Table:
 RUNS = st.lists(st.tuples(st.integers(0, 20), st.integers(1, 9)), min_size=1, max_size=5)
 
 
+@pytest.mark.extended
 @given(st.lists(KEYS, min_size=1, max_size=4), RUNS, st.sampled_from([1, 2, 1000]))
 def test_zero_copy_rows_are_written_like_copied_ones(
     parts: list[list[int]], wanted: list[tuple[int, int]], run_rows_min: int

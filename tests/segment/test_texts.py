@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import numpy as np
 import pyarrow as pa
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -49,6 +50,7 @@ def part_of(texts: list[str | None], file_bytes: int, number: int) -> Column:
     )
 
 
+@pytest.mark.extended
 @given(PARTS, st.data())
 def test_moved_texts_still_match_their_rows(parts: list[tuple[list[str | None], int]], data: st.DataObject) -> None:
     columns = [part_of(texts, file_bytes, number) for number, (texts, file_bytes) in enumerate(parts)]

@@ -18,7 +18,7 @@ LONG = FieldSchema(
 SHORT = FieldSchema(0, "short", DataType.INT64, nullable=True, default=7)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("flushes_first", [False, True])
 def test_added_fields_stay_virtual(flushes_first, monkeypatch):
     filled, fill = [], VirtualColumn._filled

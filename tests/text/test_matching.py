@@ -137,6 +137,7 @@ def edits_between(left: str, right: str) -> int:
     return min(options)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(12))
 def test_fuzzy_match_agrees_with_reference_on_sealed_and_growing_rows(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -281,6 +282,7 @@ def test_index_serves_only_its_own_analyzer() -> None:
     assert len(ids) == 2
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("slop", [0, 1, 2**32 - 1])
 def test_a_long_phrase_needs_memory_for_one_term_at_a_time(slop: int) -> None:
     texts = ["w " * 3000] * 8

@@ -115,7 +115,7 @@ class Compared:
                 assert np.array_equal(self.kind.read(row["vec"]), requested) or self.kind.read(row["vec"]) == requested
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(("name", "metric"), CASES)
 def test_vector_type_lifecycle(client: MilvusClient, name: str, metric: str) -> None:
     kind, collection = KINDS[name], f"life_{name}_{metric}"

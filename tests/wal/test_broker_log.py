@@ -30,7 +30,7 @@ def hostile(copies: float, losses: float) -> Connect:
     return connect
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(("copies", "losses"), [(0.5, 0.0), (0.3, 0.05)])
 def test_nothing_acknowledged_is_lost_between_overlapping_owners(copies: float, losses: float) -> None:
     acked = terms = 0

@@ -71,6 +71,7 @@ def test_objects_on_the_simulated_disk(case: Case) -> None:
     run(main)
 
 
+@pytest.mark.extended
 @shared_cases
 @pytest.mark.parametrize("copies", [0.0, 0.5])
 @pytest.mark.parametrize("seed", range(2))

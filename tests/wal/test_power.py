@@ -101,7 +101,7 @@ lives = st.builds(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=150, deadline=None)
 @given(st.lists(lives, min_size=1, max_size=6))
 def test_any_history_keeps_acknowledged_records(story: list[Life]) -> None:

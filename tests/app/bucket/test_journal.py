@@ -43,6 +43,7 @@ class ErraticBucket(MemoryObjectStore):
         return await super().get(key)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(8))
 def test_readers_and_successors_of_a_busy_writer_lose_nothing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "CHECKPOINT_RECORDS", 4)

@@ -47,7 +47,7 @@ def test_etcd_version_that_can_lose_writes_is_reported() -> None:
     assert "h:1: etcd 3.5.1 " in report("h:1", old, GIB).warning
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_suggested_commands_recover_a_full_etcd(tmp_path: Path) -> None:
     if shutil.which("etcdctl") is None:
         pytest.skip("needs etcdctl: apt-get install etcd-client")

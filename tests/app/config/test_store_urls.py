@@ -81,7 +81,7 @@ VARIABLES: list[dict[str, str]] = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_aws_configuration_matches_botocore(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     session = pytest.importorskip("botocore.session", reason="needs botocore, which moto brings")
     (tmp_path / "config").write_text(CONFIG)

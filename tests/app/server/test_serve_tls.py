@@ -18,7 +18,7 @@ from tests.support.servers import LocalServer
 FOLLOWED_S_MAX = 20.0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_server_reloads_renewed_certificate(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     pair = authority.issue("server", days=10)

@@ -219,7 +219,7 @@ print(json.dumps({"grown": grown, "recall": recall, "reads": file.chunk_count, "
 """Memory that any first search in a process needs is not counted."""
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="memory is read from /proc")
 def test_search_memory_is_at_most_a_quarter_of_the_data(stored: tuple[Path, np.ndarray]) -> None:
     """`python -m bench.parts.diskann` measures the same on 600 MB."""

@@ -173,6 +173,7 @@ def test_filtered_walk_keeps_recall_however_the_filter_correlates(
         assert np.mean(recalls) + 2 * np.std(recalls) / np.sqrt(len(recalls)) >= 0.95, share
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 def test_copies_are_found_without_being_walked(metric: Metric, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "EF_US", 1e-3)  # so that the planner always walks
@@ -238,6 +239,7 @@ def small_graph(vectors: Floats, metric: Metric, code: str = "BYTE") -> KernelGr
     return described
 
 
+@pytest.mark.extended
 @settings(max_examples=150)
 @given(
     metric=st.sampled_from(METRICS),
@@ -325,6 +327,7 @@ def test_exact_search_reads_only_the_index(metric: Metric, monkeypatch: pytest.M
     assert recall(plan) == 1
 
 
+@pytest.mark.extended
 def test_faiss_serves_until_the_kernel_is_ready_and_plans_then_switch(monkeypatch: pytest.MonkeyPatch) -> None:
     (vectors, queries), entries, calls = drawn(), KERNEL.entries, list[str]()
     by_kernel = usual(Metric.L2)
@@ -355,6 +358,7 @@ def test_a_pool_beyond_the_scratch_memory_and_the_row_count_finds_all_reachable_
     assert (found.rows >= 0).sum(axis=1).min() > 290
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 def test_a_column_replaces_the_copy_of_the_vectors(metric: Metric) -> None:
     vectors, queries = drawn()

@@ -57,6 +57,7 @@ def found_share(codes: TwoBitCodes, vectors: Vectors, queries: Floats, k: int) -
     return float(np.mean(shares)) if shares else 1.0
 
 
+@pytest.mark.extended
 @settings(max_examples=60, deadline=None)
 @given(
     metric=st.sampled_from(METRICS),
@@ -103,6 +104,7 @@ def test_out_of_distribution_queries_keep_most_recall(metric: Metric) -> None:
             assert found_share(codes, vectors, values_of(request, QUERIES, 100, 2), 10) >= 0.8
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 def test_few_candidates_are_left_of_many_rows(metric: Metric) -> None:
     vectors, queries = Vectors(values_of("clustered", 20_000, 128, 1)), values_of("clustered", QUERIES, 128, 2)
@@ -128,6 +130,7 @@ def test_codes_are_extended_over_later_rows(metric: Metric, first_count: int, co
     assert found_share(before, first, queries, 10) >= 0.99
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("later", ["far", "skewed", "one is long", "equal"])
 def test_drifted_rows_are_found_or_extension_is_declined(later: str, metric: Metric) -> None:

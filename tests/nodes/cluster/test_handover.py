@@ -72,6 +72,7 @@ def test_owner_flushes_a_long_wal_before_it_leaves(
     play_cluster(scenario, ClusterOptions(pchannel_count=1), check=check_all)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("load_s", "has_coordinator", "is_complete", "stays_s"),
     [(20, True, True, 20), (20, False, False, 2), (90, True, False, 32)],

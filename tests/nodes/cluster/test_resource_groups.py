@@ -290,6 +290,7 @@ def test_invalid_resource_group_requests_are_rejected(clustered: Callable[..., N
     clustered(scenario)
 
 
+@pytest.mark.extended
 def test_new_leader_keeps_segment_placement(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = Client(cast("Any", world), "c")

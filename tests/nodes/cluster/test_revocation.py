@@ -185,6 +185,7 @@ FORGETFUL: dict[str, tuple[Trouble, Any, str, Any]] = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("fault", FORGETFUL)
 def test_mutant_coordinator_is_detected(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     failure, *instead = FORGETFUL[fault]

@@ -341,6 +341,7 @@ def test_flush_commit_reply_arrives_after_newer_manifest(clustered: Callable[...
     clustered(scenario)
 
 
+@pytest.mark.extended
 def test_channels_are_balanced_over_nodes_that_come_and_go(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -392,6 +393,7 @@ def count_of(vchannel: str) -> ShardRead:
 
 
 # --- coordinators ---------------------------------------------------------------------------------------------------
+@pytest.mark.extended
 def test_a_standby_takes_over_and_owners_stay(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -538,6 +540,7 @@ async def read_during(world: ClusterWorld, client: Client, disturb: Callable[[],
     return reads
 
 
+@pytest.mark.extended
 def test_with_two_replicas_the_death_of_a_query_node_delays_no_read(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -559,6 +562,7 @@ def test_with_two_replicas_the_death_of_a_query_node_delays_no_read(clustered: C
     clustered(scenario, query=4, compacts=False)
 
 
+@pytest.mark.extended
 def test_segments_of_a_dead_query_node_are_loaded_by_others(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -593,6 +597,7 @@ def test_small_shard_is_placed_on_one_query_node(clustered: Callable[..., None])
     clustered(scenario, query=3, compacts=False)
 
 
+@pytest.mark.extended
 def test_segments_are_balanced_over_query_nodes_that_come_and_go(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -742,6 +747,7 @@ def test_follower_returns_same_results_as_owner(clustered: Callable[..., None]) 
     clustered(scenario, pchannel_count=1)
 
 
+@pytest.mark.extended
 def test_with_two_replicas_the_death_of_an_owner_delays_no_read(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -834,6 +840,7 @@ class CountingRoles(Roles):
         return Counting(self.context.runtime, self.context.objects, self.execution)
 
 
+@pytest.mark.extended
 def test_many_segments_are_loaded_in_few_calls() -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)

@@ -49,6 +49,7 @@ async def restart(world: ClusterWorld, _: Client) -> None:
         await world.join(role)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("event", "waits"),
     [(load_again, True), (drain, True), (kill, False), (kill_while_draining, False), (restart, False)],

@@ -30,6 +30,7 @@ READER = (
 )
 
 
+@pytest.mark.extended
 def test_policy_starts_without_record_and_survives_crashes(composed: Any) -> None:
     async def scenario(world: World) -> None:
         frontend = world.proxy

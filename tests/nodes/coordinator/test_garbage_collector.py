@@ -78,7 +78,7 @@ def test_file_is_garbage_only_after_its_fencing_token_is_stale() -> None:
 
 
 # --- writers that die -----------------------------------------------------------------------------------------------
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("codec", [False, True], ids=["direct", "codec"])
 def test_orphans_of_crashed_flush_are_collected(codec: bool) -> None:
     async def scenario(world: ClusterWorld) -> None:

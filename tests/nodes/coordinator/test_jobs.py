@@ -188,7 +188,7 @@ def _witness(world: World) -> Witness:
     return node
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_merged_segment_has_its_index_before_it_replaces_others() -> None:
     async def scenario(world: World) -> None:
         client, witness = Client(world), _witness(world)
@@ -496,7 +496,7 @@ def test_manual_compaction_covers_every_segment(composed: Any) -> None:
     composed(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_target_size_bounds_segments_and_persists(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

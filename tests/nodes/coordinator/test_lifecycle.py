@@ -134,6 +134,7 @@ def test_wal_is_truncated_after_sealing(composed: Any) -> None:
     composed(scenario, log_file_bytes_max=16 * 1024)
 
 
+@pytest.mark.extended
 def test_growing_segments_seal_themselves_when_full_and_when_idle(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -239,6 +240,7 @@ def test_two_query_nodes_share_the_segments(composed: Any) -> None:
 CLUSTERED = (ID, VECTOR, msgspec.structs.replace(VALUE, is_clustering_key=True), NAME)
 
 
+@pytest.mark.extended
 def test_rows_are_partitioned_by_clustering_key(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world, fields=CLUSTERED)
@@ -446,6 +448,7 @@ def test_partitions_are_listed_and_counted(composed: Any) -> None:
 
 
 # --- indexes --------------------------------------------------------------------------------------------------------
+@pytest.mark.extended
 @pytest.mark.parametrize(("index_type", "metric"), [("HNSW", "COSINE"), ("IVF_FLAT", "L2"), ("AUTOINDEX", "IP")])
 def test_an_index_is_built_used_and_kept(composed: Any, index_type: str, metric: str) -> None:
     async def scenario(world: World) -> None:

@@ -19,7 +19,7 @@ def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     assert broken and len(steps) >= 3
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_all_rules_together_hold() -> None:
     count, broken, steps = model.explore(model.Rules(), model.TIGHT)
     assert (broken, steps) == ("", []) and count > 10_000

@@ -86,7 +86,7 @@ def test_generated_keys_hash_to_requested_shards(shards: list[int], text: bool) 
     asyncio.run(main())
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(st.lists(st.integers(1, 15_000), min_size=1, max_size=6))
 def test_generated_ids_are_unique(counts: list[int]) -> None:
     async def main() -> None:

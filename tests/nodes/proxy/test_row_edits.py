@@ -45,6 +45,7 @@ async def create(world: World, count: int, **options: Any) -> Client:
     return client
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("seed", range(3))
 def test_beside_other_writers_no_update_is_lost_and_no_row_returns(seed: int) -> None:
@@ -145,6 +146,7 @@ def test_edits_obey_row_policies() -> None:
     play(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("small_pages")
 def test_an_update_waits_for_its_quota_reports_its_progress_and_outlasts_its_timestamp() -> None:
     async def scenario(world: World) -> None:

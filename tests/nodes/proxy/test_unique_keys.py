@@ -127,7 +127,7 @@ def bytes_written(properties: dict[str, str], key: FieldSchema, batch_rows: int)
     return sum(sizes)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(("key", "batch_rows"), [(ID, 1), (TEXT_ID, 100)])
 def test_ingesting_new_keys_writes_at_most_a_fifth_more(key: FieldSchema, batch_rows: int) -> None:
     assert bytes_written(UNIQUE, key, batch_rows) <= 1.2 * bytes_written({}, key, batch_rows)

@@ -283,6 +283,7 @@ def test_concurrent_reads_match_a_local_node(format_max: int, has_text_keys: boo
     nodes.play(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("segment_count", [1, 3])
 def test_gets_keep_a_cache_smaller_than_one_file_within_its_limit(segment_count: int) -> None:
     nodes = Nodes(cache_bytes=2 * MB)
@@ -334,6 +335,7 @@ def test_reads_go_on_when_the_disk_is_full_or_wiped() -> None:
     nodes.play(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("has_lost_power", [False, True])
 def test_only_complete_copies_survive_a_crash(has_lost_power: bool) -> None:
     nodes = Nodes()

@@ -172,6 +172,7 @@ class ColdNode:
         return {index.index_type for index in indexes if index is not None}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("index_type", "metric", "has_nulls"), KINDS)
 def test_first_search_reads_codes_and_candidates(index_type: str, metric: str, has_nulls: bool) -> None:
     cold = ColdNode(index_type, metric, has_nulls)

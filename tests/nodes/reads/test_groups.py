@@ -48,6 +48,7 @@ def test_strict_groups_are_filled_across_segments(composed: Callable[..., World]
     composed(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("shards", [1, 3])
 def test_members_of_strict_groups_are_the_nearest_of_all(composed: Callable[..., World], shards: int) -> None:
     """This includes members in segments that have enough other groups with nearer rows."""

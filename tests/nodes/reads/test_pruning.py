@@ -81,7 +81,7 @@ async def answers(client: Client, text: str) -> list[Any]:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_pruning_does_not_change_results(monkeypatch: pytest.MonkeyPatch) -> None:
     everything: Callable[..., Sequence[SegmentEntry]] = lambda self, filter_: self._entries  # noqa: E731
 

@@ -84,7 +84,7 @@ def test_the_reply_has_each_querys_recall() -> None:
     on_server(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_background_samples_have_the_searches_true_recall() -> None:
     async def scenario(world: World) -> None:
         async def serve(queries: np.ndarray) -> list[float]:

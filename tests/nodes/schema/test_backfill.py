@@ -132,6 +132,7 @@ async def filled(world: World, texts: dict[int, str], **more: Any) -> Notes:
     return client
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("seed", "protocol"), [(0, 2), (1, 2), (2, 1)])
 def test_no_pending_rows_means_that_every_row_is_found(provider: Provider, seed: int, protocol: int) -> None:
     async def scenario(world: World) -> None:

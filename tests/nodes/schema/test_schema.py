@@ -52,6 +52,7 @@ async def killed_after(world: World, call: Awaitable[Any], steps: int) -> bool:
     return ended
 
 
+@pytest.mark.extended
 def test_added_fields_are_read_everywhere(composed: Any) -> None:
     """Covers sealed, growing and later rows, with filters, searches, partial upserts and compaction, restarting after
     each.

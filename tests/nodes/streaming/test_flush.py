@@ -35,6 +35,7 @@ async def _growing_rows(world: World) -> int:
     return sum([sum((await world.process.streaming.status(name)).row_counts.values()) for name in names])
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("timed", [False, True])
 def test_flush_state_by_segment_ids_alone(composed: Any, timed: bool) -> None:
     async def scenario(world: World) -> None:

@@ -94,7 +94,7 @@ def test_many_collections_share_the_budget(peaks: list[int]) -> None:
     run(scenario, ONE_CHANNEL, parts=roles_with(BUDGET_BYTES))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("eager_shards_max", [0, 32])
 def test_replay_fits_in_less_memory_than_the_run(peaks: list[int], eager_shards_max: int) -> None:
     async def scenario(world: World) -> None:

@@ -49,7 +49,7 @@ def test_disabling_any_part_of_the_rule_is_detected(name: str) -> None:
     print(f"\n{name}: {output[:140]}")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_complete_rule_passes() -> None:
     assert not play(with_copies(BROKER_EVERY)).failure
 

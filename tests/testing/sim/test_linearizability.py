@@ -66,6 +66,7 @@ def histories(draw: st.DrawFn) -> tuple[list[Write], list[Read]]:
     return writes, reads
 
 
+@pytest.mark.extended
 @given(histories())
 def test_checker_agrees_with_brute_force(history: tuple[list[Write], list[Read]]) -> None:
     writes, reads = history

@@ -41,7 +41,7 @@ def test_replay_yields_to_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> Non
     play(scenario, Options(pchannel_count=1, log_file_bytes_max=1 << 20))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_shard_that_pins_many_objects_is_flushed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log, "REPLAY_SLOTS_MAX", 32)
     monkeypatch.setattr(log, "HORIZON_STEP_SLOTS", 4)

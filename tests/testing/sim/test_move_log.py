@@ -81,7 +81,7 @@ def test_wal_move_survives_kill_at_any_point(seed: int) -> None:
     simulate(scenario, seed=seed)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_old_wal_location_is_not_served() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client = Client(cluster)

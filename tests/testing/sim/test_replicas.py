@@ -43,6 +43,7 @@ async def replicated(cluster: VirtualCluster, shard_count: int = 1) -> Client:
     return client
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("victim", ["streaming-1", "query-1"])
 def test_bounded_reads_go_on_beside_a_paused_node(victim: str) -> None:
     async def scenario(cluster: VirtualCluster) -> None:
@@ -222,6 +223,7 @@ def test_rule_holds_and_its_mutant_is_detected(name: str, monkeypatch: pytest.Mo
         simulate(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_overtaken", [False, True])
 def test_new_follower_catches_up_with_one_request_for_each_object(
     monkeypatch: pytest.MonkeyPatch, is_overtaken: bool

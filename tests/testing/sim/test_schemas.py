@@ -99,7 +99,7 @@ def play(seed: int) -> None:
     simulate(scenario, seed=seed)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_schema_changes_are_atomic() -> None:
     play(0)
 

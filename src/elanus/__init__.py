@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from elanus.client.sync_client import ElanusClient
     from elanus.exchange import read, write
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 __all__ = [
     "AsyncElanusClient",
     "ElanusClient",

@@ -13,36 +13,20 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import psutil  # type: ignore[import-untyped]
 
+from bench import summary
 from bench.support.environment import ROOT, compile_kernel
-from bench.support.results import GOAL_MISSED, find_tables, format_table, read_row
+from bench.support.results import GOAL_MISSED, find_tables
 
 PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
 BLOCK: Final = re.compile(r"<!-- python -m (?P<command>[^\n]+) -->\n.*?<!-- end ?(?P<build>\w*) -->", re.DOTALL)
 SOURCE: Final = ("src", "pyproject.toml")
 IDLE_PERCENT_MAX: Final = 10.0
 IDLE_WAIT_S_MAX: Final = 300.0
-
-_SERVERS: Final = ("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
-_EMBEDDED: Final = ("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
-_LARGE: Final = ("Two million rows", "pymilvus-tcp", ("milvus", "lancedb", "pgvector"))
-HEADLINES: Final = {
-    "Server with pymilvus, 60,000 rows: search, ms": ("single search p50, ms", *_SERVERS),
-    "… with a filter, ms": ("filtered search p50, ms", *_SERVERS),
-    "… insert, index and load, s": ("first insert to indexed and loaded, s", *_SERVERS),
-    "Embedded, 60,000 rows: search, µs": ("search, µs", *_EMBEDDED),
-    "… with a filter that 1 % pass, µs": ("search, 1 % passes, µs", *_EMBEDDED),
-    "… get by key, µs": ("get by key, µs", *_EMBEDDED),
-    "… durable insert, µs": ("insert one row, durably, µs", *_EMBEDDED),
-    "Server with pymilvus, 2 million rows of 64 dimensions, IVF_FLAT: search, µs": ("search, µs", *_LARGE),
-    "… during ingestion, µs": ("search during ingestion, µs", *_LARGE),
-}
-"""For each row of the README: the page's row and section, our column, and how those of the other systems begin."""
 
 
 def find_build() -> str:
@@ -116,34 +100,6 @@ def describe_build(page: Path, build: str) -> str:
     return f"{line} These sections are from earlier builds: {', '.join(older)}." if older else line
 
 
-def list_headlines(page: Path) -> Iterator[tuple[str, ...]]:
-    """Yield the README's rows: our figure, that of the fastest other system, and their ratio."""
-    sections = read_sections(page)
-    for title, (label, section, ours, others) in HEADLINES.items():
-        cells = read_row(sections[section], label)
-        values = {name: float(cell.replace(",", "")) for name, cell in cells.items() if cell}
-        best = min((name for name in values if name.startswith(others)), key=values.__getitem__)
-        call = re.escape(label.rpartition(", ")[0])
-        paired = re.search(
-            rf"^\| {ours}: {call} \| (\S+) \((\S+) to (\S+)\) {re.escape(best)} ", sections[section], re.M
-        )
-        ratios = map(float, paired.groups()) if paired else [values[ours] / values[best]] * 3
-        yield title, cells[ours], f"{cells[best]} ({best})", describe_ratio(*ratios)
-
-
-def describe_ratio(median: float, lower_quartile: float, upper_quartile: float) -> str:
-    """Return our time over a peer's in words. A difference within the quartiles is level."""
-    factor = round(max(median, 1 / median), 1)
-    if factor == 1 or lower_quartile <= 1 <= upper_quartile:
-        return "level"
-    return f"{factor}× {'slower' if median > 1 else 'faster'}"
-
-
-def format_headlines(page: Path) -> str:
-    """Return the README's table."""
-    return format_table(("", "Elanus", "The fastest other system", "Elanus is"), list_headlines(page))
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("selection", nargs="?", default="", help="a regular expression that the commands must match")
@@ -151,8 +107,9 @@ def main() -> None:
     compile_kernel()
     if failed := update_blocks(PAGE, find_build(), options.selection):
         raise SystemExit(f"bench: these failed, and keep their earlier figures: {'; '.join(failed)}")
-    if not options.selection:
-        write_block(ROOT / "README.md", "make bench-docs", format_headlines(PAGE))
+    comparisons = summary.compare_headlines(read_sections(PAGE))
+    write_block(ROOT / "README.md", "make bench-docs", summary.format_comparisons(comparisons))
+    summary.draw_chart(comparisons, PAGE.with_name("summary.png"))
 
 
 if __name__ == "__main__":

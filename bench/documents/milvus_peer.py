@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -18,8 +19,10 @@ class MilvusPeer:
     """HNSW, and an index on each field that can have one."""
 
     system = MILVUS
+    title = "Milvus"
 
     def __init__(self, process: Server, port: int) -> None:
+        logging.disable(logging.WARNING)  # pymilvus warns about this old server for each iterator.
         self._client = MilvusClient(f"http://127.0.0.1:{port}")
         self._caller = Elanus(process, port, self._client)
         self._width = 0
@@ -61,3 +64,4 @@ class MilvusPeer:
 
     def close(self) -> None:
         self._client.close()
+        logging.disable(logging.NOTSET)

@@ -81,7 +81,7 @@ def compare_servers(corpus: Corpus, names: Sequence[str]) -> bool:
     for kind in PEERS:
         kind.system.setup()
     ours = measure_elanus(corpus, names)
-    peers = {f"{kind.system.name} {kind.system.version()}": measure_peer(kind, corpus, names) for kind in PEERS}
+    peers = {f"{kind.title} {kind.system.version()}": measure_peer(kind, corpus, names) for kind in PEERS}
     print_table([f"{corpus.row_count:,} chunks: ms (recall)", "Elanus", *peers])
     for name in names:
         print_row(name, ours[name], *(latencies.get(name, "") for latencies in peers.values()))

@@ -105,7 +105,9 @@ def enter() -> None:
     if not requirements or SERVER_PYTHON in os.environ:
         return
     python = str(virtual_environment("bench", *requirements) / "bin/python")
-    os.execve(python, [python, "-m", "bench", *sys.argv[1:]], {**os.environ, SERVER_PYTHON: sys.executable})
+    source = str(ROOT / "src")  # That environment lacks Elanus, whose platform layer starts the servers.
+    variables = {**os.environ, SERVER_PYTHON: sys.executable, "PYTHONPATH": source}
+    os.execve(python, [python, "-m", "bench", *sys.argv[1:]], variables)
 
 
 def compile_kernel() -> None:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
+import sysconfig
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from bench import publish
+from bench import publish, summary
+from bench.support import environment
 from bench.support.results import GOAL_MISSED, read_row
 
 
@@ -29,6 +34,38 @@ def test_publishing_resumes_and_names_the_sections_that_are_older(
     assert "earlier builds: Failed." in page.read_text()
     assert run(3, "0") == ([], ["2", "2", "3"])
     assert "earlier builds" not in page.read_text()
+
+
+@pytest.mark.parametrize(
+    ("ours", "paired", "verdict"),
+    [
+        ("1,200", "", "level"),
+        ("500 (0.99)", "", "2.0× better"),
+        ("1,200", "1.20 (1.10 to 1.30) near", "1.2× worse"),
+        ("1,500", "1.50 (0.90 to 1.70) near", "level"),
+    ],
+)
+def test_a_difference_within_the_noise_is_level(ours: str, paired: str, verdict: str) -> None:
+    section = f"| | we | near | far | unable |\n| get, µs | {ours} | 1,000 | 9,000 | |\n\n| we: get | {paired} |"
+    headline = summary.Headline("", summary.Columns("", "we", ("near", "far", "unable")), "get, µs")
+    assert summary.compare(headline, section).verdict == verdict
+
+
+def test_the_readme_has_the_figures_of_the_page() -> None:
+    comparisons = summary.compare_headlines(publish.read_sections(publish.PAGE))
+    assert summary.format_comparisons(comparisons) in (publish.ROOT / "README.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+def test_the_server_comparison_starts_in_an_environment_without_elanus(monkeypatch: pytest.MonkeyPatch) -> None:
+    variables: dict[str, str] = {}
+    monkeypatch.setattr(environment, "requirements_missing", lambda versions: ("pymilvus",))
+    monkeypatch.setattr(environment, "virtual_environment", lambda *requirements: Path())
+    monkeypatch.setattr(os, "execve", lambda program, words, given: variables.update(given))
+    environment.enter()
+    # Without `site`, Python finds the dependencies but not the editable install.
+    code = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r}); import bench.compare.cli"
+    subprocess.run([sys.executable, "-S", "-c", code], cwd=publish.ROOT, env=variables, check=True)
 
 
 def test_every_table_of_the_page_comes_from_a_command() -> None:

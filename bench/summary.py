@@ -1,0 +1,114 @@
+"""The headline figures of the benchmarks page, as the README's table and as a chart."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench.support.results import format_table, read_row
+
+RUN_TO_RUN_FACTOR: Final = 1.25
+"""How much times vary between runs. It takes the place of the quartiles where a table has none."""
+
+
+class Columns(NamedTuple):
+    """A section of the page, our column in its tables, and how those of the other systems begin."""
+
+    section: str
+    ours: str
+    peers: tuple[str, ...]
+
+
+class Headline(NamedTuple):
+    """A figure of the page, of which less is better. `position` chooses among a cell's numbers."""
+
+    title: str
+    columns: Columns
+    row: str
+    position: int = 0
+
+
+_DOCUMENTS: Final = Columns("Documents", "Elanus", ("Milvus", "PostgreSQL"))
+_COLD: Final = Columns("Cold reads", "Elanus", ("LanceDB",))
+_SERVERS: Final = Columns("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
+_EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
+HEADLINES: Final = (
+    Headline("Server, 105,000 document chunks: top 10 with text, ms", _DOCUMENTS, "top 10"),
+    Headline("… within a tenant, ms", _DOCUMENTS, "tenant =="),
+    Headline("… within 500 documents, by a JSON key, ms", _DOCUMENTS, "JSON document in 500"),
+    Headline("… look up one chunk by a JSON key, ms", _DOCUMENTS, "query JSON chunk == (Dify)"),
+    Headline("Bucket with an empty cache, 1 GB: IVF search, round trips", _COLD, "search", 2),
+    Headline("… MB read", _COLD, "search"),
+    Headline("Server, 60,000 short rows: search, ms", _SERVERS, "single search p50, ms"),
+    Headline("… insert, index and load, s", _SERVERS, "first insert to indexed and loaded, s"),
+    Headline("Embedded, 60,000 short rows: search, µs", _EMBEDDED, "search, µs"),
+    Headline("… with a new filter that 1 % pass, µs", _EMBEDDED, "search, 1 % passes, a changing literal, µs"),
+    Headline("… get by key, µs", _EMBEDDED, "get by key, µs"),
+    Headline("… durable insert, µs", _EMBEDDED, "insert one row, durably, µs"),
+)
+
+
+class Comparison(NamedTuple):
+    """Our figure and the best peer's as the page prints them, and ours over theirs."""
+
+    title: str
+    ours: str
+    theirs: str
+    peer: str
+    ratio: float
+    is_level: bool
+
+    @property
+    def verdict(self) -> str:
+        if self.is_level:
+            return "level"
+        return f"{self.ratio:.1f}× worse" if self.ratio > 1 else f"{1 / self.ratio:.1f}× better"
+
+
+def compare(headline: Headline, section: str) -> Comparison:
+    """Compare by the median of paired rounds if the section has it. A difference within the quartiles is level."""
+    ours = headline.columns.ours
+    cells = read_row(section, headline.row)
+    figures = {name: re.findall(r"[\d,.]+", cell)[headline.position] for name, cell in cells.items() if cell}
+    values = {name: float(figure.replace(",", "")) for name, figure in figures.items()}
+    peer = min((name for name in values if name.startswith(headline.columns.peers)), key=values.__getitem__)
+    call = re.escape(headline.row.rpartition(", ")[0])
+    if paired := re.search(rf"^\| {ours}: {call} \| (\S+) \((\S+) to (\S+)\) {re.escape(peer)} ", section, re.M):
+        ratio, low, high = map(float, paired.groups())
+    else:
+        ratio = values[ours] / values[peer]
+        low, high = ratio / RUN_TO_RUN_FACTOR, ratio * RUN_TO_RUN_FACTOR
+    is_level = low <= 1 <= high or round(ratio, 1) == 1
+    short_name = "pgvector" if "pgvector" in peer else peer
+    return Comparison(headline.title, figures[ours], figures[peer], short_name, ratio, is_level)
+
+
+def compare_headlines(sections: Mapping[str, str]) -> list[Comparison]:
+    """Compare all headlines, given the page's sections by their titles."""
+    return [compare(headline, sections[headline.columns.section]) for headline in HEADLINES]
+
+
+def format_comparisons(comparisons: Sequence[Comparison]) -> str:
+    """Return the README's table."""
+    rows = [(row.title, row.ours, f"{row.theirs} ({row.peer})", row.verdict) for row in comparisons]
+    return format_table(("", "Elanus", "The best other system", "Elanus is"), rows)
+
+
+def draw_chart(comparisons: Sequence[Comparison], path: Path) -> None:
+    """Draw each ratio as a bar from 1, on a logarithmic axis. Needs matplotlib."""
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(11, 5), layout="constrained")
+    axes = figure.subplots()
+    for row in reversed(comparisons):
+        colour = "#d1495b" if row.ratio > 1 else "#30638e"
+        bars = axes.barh(row.title, row.ratio - 1, left=1, color="#8d8d8d" if row.is_level else colour)
+        axes.bar_label(bars, [f"{row.verdict} ({row.peer})"], padding=4, fontsize=8)
+    ratios = [row.ratio for row in comparisons]
+    axes.set(xscale="log", xlim=(min(ratios) / 20, max(ratios) * 20))
+    axes.set_xlabel("Elanus over the best other system; less is better")
+    axes.xaxis.set_major_formatter("{x:g}")
+    axes.axvline(1, color="black", linewidth=0.8)
+    figure.savefig(path, dpi=100)

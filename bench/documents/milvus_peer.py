@@ -19,7 +19,6 @@ class MilvusPeer:
     """HNSW, and an index on each field that can have one."""
 
     system = MILVUS
-    title = "Milvus"
 
     def __init__(self, process: Server, port: int) -> None:
         logging.disable(logging.WARNING)  # pymilvus warns about this old server for each iterator.

@@ -42,7 +42,6 @@ class PostgresPeer:
     """HNSW with iterative scans, and an index on every filtered column and JSON path. Dynamic keys are columns."""
 
     system = POSTGRES
-    title = "PostgreSQL"
 
     def __init__(self, process: Server, port: int) -> None:
         import_from("postgres")

@@ -10,6 +10,7 @@ from statistics import fmean, geometric_mean, median
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
+from bench.compare.page import NAMES
 from bench.documents.calls import Call, draw_calls, search_exactly
 from bench.documents.corpus import Corpus
 from bench.documents.milvus_peer import MilvusPeer
@@ -81,7 +82,7 @@ def compare_servers(corpus: Corpus, names: Sequence[str]) -> bool:
     for kind in PEERS:
         kind.system.setup()
     ours = measure_elanus(corpus, names)
-    peers = {f"{kind.title} {kind.system.version()}": measure_peer(kind, corpus, names) for kind in PEERS}
+    peers = {f"{NAMES[kind.system.name]} {kind.system.version()}": measure_peer(kind, corpus, names) for kind in PEERS}
     print_table([f"{corpus.row_count:,} chunks: ms (recall)", "Elanus", *peers])
     for name in names:
         print_row(name, ours[name], *(latencies.get(name, "") for latencies in peers.values()))

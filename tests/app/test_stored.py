@@ -3,6 +3,7 @@
 `stored/N.tar.*` is the data directory of a server of format version N that was killed after `fill`: some rows are
 flushed, indexed, deleted and replaced, and others are only in the WAL. `stored/backup-N.tar.*` holds a backup of such
 a store. From version 2, an example also has what the function for its version adds, such as `fill_version_2`.
+The release 3d98ea92 was the second to write version 2, so its examples are named by its commit.
 """
 
 from __future__ import annotations
@@ -134,6 +135,11 @@ def fill_version_4(client: MilvusClient) -> None:
     client.flush("chunks")
 
 
+def list_cases(*names: str) -> list[object]:
+    """Return the test cases of these examples: each store, and in the extended tier its backup."""
+    return [*names, *(pytest.param(f"backup-{name}", marks=pytest.mark.extended) for name in names)]
+
+
 def start(directory: Path, example: str) -> LocalServer:
     """Start a server on a stored example, or on a new store into which a stored backup is restored."""
     is_backup = example.startswith("backup")
@@ -159,7 +165,7 @@ def start_on_a_new_store(directory: Path) -> LocalServer:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", ["2", pytest.param("backup-2", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("example", list_cases("2", "3d98ea92"))
 def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, example: str) -> None:
     server = start(tmp_path, example)
     try:
@@ -172,7 +178,7 @@ def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, examp
         assert rows_of("texts") == [text_row(key) for key in range(3)]
         assert rest.data("users/describe", userName="reader") == ["readers"]
         assert [grant["privilege"] for grant in rest.data("roles/describe", roleName="readers")] == ["Query"]
-        if example == "2":  # A backup does not include snapshots.
+        if not example.startswith("backup"):  # A backup does not include snapshots.
             names = {"sourceCollectionName": "texts", "targetCollectionName": "restored"}
             job = rest.data("snapshots/restore", snapshotName="two_rows", **names)
             while rest.data("jobs/snapshot/describe", jobId=job["jobId"])["state"] == "RestoreSnapshotExecuting":
@@ -183,7 +189,7 @@ def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, examp
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", ["3", pytest.param("backup-3", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("example", list_cases("3"))
 def test_large_segments_and_row_policies_of_version_3_open(tmp_path: Path, example: str) -> None:
     server = start(tmp_path, example)
     try:
@@ -195,7 +201,7 @@ def test_large_segments_and_row_policies_of_version_3_open(tmp_path: Path, examp
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", ["4", pytest.param("backup-4", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("example", list_cases("4"))
 def test_documents_of_version_4_open(tmp_path: Path, example: str) -> None:
     server = start(tmp_path, example)
     try:
@@ -214,9 +220,7 @@ def test_documents_of_version_4_open(tmp_path: Path, example: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "example", [*"1234", "new", *(pytest.param(f"backup-{version}", marks=pytest.mark.extended) for version in "1234")]
-)
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4"), "new"])
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
     server = start_on_a_new_store(tmp_path) if example == "new" else start(tmp_path, example)

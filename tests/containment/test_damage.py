@@ -74,6 +74,24 @@ def test_damaged_data_quarantines_its_collection_only(kind: str, damage: str) ->
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("damage", ["flipped", "missing"])
+def test_each_call_that_reads_a_damaged_manifest_names_the_way_out(damage: str) -> None:
+    async def scenario(world: World) -> None:
+        client, _ = await fill(world)
+        await client.release()  # Otherwise its load would find the damage before any call does.
+        key = (await keys_of(world))["manifest"]
+        await world.stop()
+        DAMAGES[damage](disk_of(world), path_of(world, key))
+        for call in (client.compact, client.segment_count, client.wait_indexed, client.load):
+            await world.start()
+            await refused(call(), QuarantinedError, key)
+            await refused(call(), QuarantinedError, "elanus repair")
+            await world.stop()
+
+    play(scenario, CODEC)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["scalars", "manifest"])
 def test_quarantine_ends_when_the_file_is_restored(kind: str) -> None:
     async def scenario(world: World) -> None:

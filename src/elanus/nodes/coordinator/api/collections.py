@@ -352,7 +352,8 @@ class CollectionDdl(Service):
 
     async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]:
         record = self.leader.catalog.collection(CollectionRequest(collection_id=collection_id)).record
-        return await describe.segments(self.leader, record)
+        async with self.leader.quarantine.reading_manifests(collection_id):
+            return await describe.segments(self.leader, record)
 
 
 def check_unprotected(record: Collection, action: str) -> None:

@@ -35,7 +35,8 @@ class Compaction(Service):
                 return CompactReply(-1, 0)
             if key.data_type in UNORDERED_TYPES:
                 raise UnsupportedError(f"clustering by a field of type {key.data_type.label}")
-        planned = await leader.background.compact(record, compaction_id, request, key)
+        async with leader.quarantine.reading_manifests(record.collection_id):
+            planned = await leader.background.compact(record, compaction_id, request, key)
         return CompactReply(compaction_id, planned) if planned else CompactReply(-1, 0)
 
     async def compaction_state(self, compaction_id: int) -> CompactionState:

@@ -70,7 +70,8 @@ class IndexService(Service):
         found = matching_indexes(record, request)
         if not found:
             raise IndexNotFoundError(request.index_name) if request.index_name else NoIndexError(record.name)
-        return tuple([await index_reply(leader, record, index) for index in found])
+        async with leader.quarantine.reading_manifests(record.collection_id):
+            return tuple([await index_reply(leader, record, index) for index in found])
 
     @uninterrupted
     async def drop_index(self, request: IndexRequest) -> None:

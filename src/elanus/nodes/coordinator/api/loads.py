@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import CorruptedError, UnavailableError
 from elanus.base.limits import REPLICA_COUNT_MAX
 from elanus.meta.catalog import create_or_replace, remove, replace
 from elanus.meta.records import Collection, LoadRecord
@@ -29,7 +28,6 @@ from elanus.model.types import LoadStatus
 from elanus.nodes.coordinator.api.base import Service, confirm_on_rejection, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.describe import loaded_partition_ids
 from elanus.nodes.coordinator.leader import Leader
-from elanus.objects.store import ObjectNotFoundError
 
 LOAD_WAIT_S: Final = 0.5
 REPLICAS_PROPERTY: Final = "replica.number"
@@ -74,12 +72,8 @@ class QueryViews(Service):
         changes = [(stored.get(new.collection_id), new) for new in loads]
         changes = [(old, new) for old, new in changes if old is None or old.record != new]
         for _, new in changes:
-            try:
+            async with leader.quarantine.reading_manifests(new.collection_id):
                 await leader.placement.check_memory(leader.catalog.collections[new.collection_id].record, new)
-            except (CorruptedError, ObjectNotFoundError) as error:  # a manifest
-                await leader.quarantine.investigate(new.collection_id, error.message)
-                leader.quarantine.check(new.collection_id)
-                raise UnavailableError(f"{error.message}; it can be read now, so retry the request") from error
         for old, new in changes:
             leader.placement.expect(new.collection_id)
             await self.ddl.commit(create_or_replace(old, new), new.collection_id)

@@ -35,7 +35,8 @@ async def live_range(leader: Leader, record: Collection) -> HistoryRange | None:
     """Return the times that the collection's own files hold, or None if there are none."""
     if leader.quarantine.reason(record.collection_id):
         return None
-    states = [await leader.placement.shard_as_seen(vchannel) for vchannel in record.vchannels]
+    async with leader.quarantine.reading_manifests(record.collection_id):
+        states = [await leader.placement.shard_as_seen(vchannel) for vchannel in record.vchannels]
     purged = max((state.manifest.readable_from for state in states if state is not None), default=0)
     earliest_ms = max(_earliest_ms(record, purged), leader.background.purge_ms(record))
     now_ms = leader.context.runtime.clock.now_ms()

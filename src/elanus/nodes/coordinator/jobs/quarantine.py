@@ -14,13 +14,21 @@ damaged files are verified periodically, and the quarantine ends once all of the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
 
-from elanus.base.errors import CorruptedError, ElanusError, FencedError, QuarantinedError, suppress_transient
+from elanus.base.errors import (
+    CorruptedError,
+    ElanusError,
+    FencedError,
+    QuarantinedError,
+    UnavailableError,
+    suppress_transient,
+)
 from elanus.base.limits import MIB
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.telemetry.metrics import METRICS
@@ -87,6 +95,19 @@ class Quarantine:
         """Raise QuarantinedError if the collection is quarantined."""
         if reason := self.reason(collection_id):
             raise QuarantinedError(f"the collection is quarantined: {reason}")
+
+    @asynccontextmanager
+    async def reading_manifests(self, collection_id: int) -> AsyncIterator[None]:
+        """Wrap a request's reads of the collection's manifests, which may be the first to meet a damaged one.
+
+        Raises QuarantinedError if the damage is confirmed, and UnavailableError if the file is intact after all.
+        """
+        try:
+            yield
+        except (CorruptedError, ObjectNotFoundError) as error:
+            await self.investigate(collection_id, error.message)
+            self.check(collection_id)
+            raise UnavailableError(f"{error.message}; it can be read now, so retry the request") from error
 
     def suspect(self, collection_id: int, error: ElanusError) -> None:
         """Investigate in the background if the error says that a file is corrupt or missing."""

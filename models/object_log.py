@@ -8,6 +8,7 @@ Breadth-first search visits every reachable state, so each counterexample is a s
 
 Invariants
   kept      the opener of term t has found every record of a lower term that is ever acknowledged
+  forward   a fence names a higher term than that of its slot, so the chain has no cycle
   strong    a follower that serves a read has every record acknowledged before the read arrived
 
 Rules (each can be switched off)
@@ -16,6 +17,7 @@ Rules (each can be switched off)
   follow_links   an opener reads from replay_from and follows fences to the terms they name, instead of reading
                  only the term below its own
   read_late      replay_from is read after the opener's term is in the meta store
+  start_below    an opener gives up if replay_from is in its own or a higher term, since it would not meet that fence
   compare_term   replay_from moves only while the owner's term is the current one
   confirm        the opener checks its term in the meta store again, after its fence and before its first append
   keep_fences    truncation deletes no fence
@@ -48,6 +50,7 @@ class Rules:
     in_order: bool = True
     follow_links: bool = True
     read_late: bool = True
+    start_below: bool = True
     compare_term: bool = True
     confirm: bool = True
     keep_fences: bool = True
@@ -151,13 +154,16 @@ def initial(bounds: Bounds) -> State:
 
 
 def broken(state: State) -> str:
-    """Return the violated invariant, or '' if both hold."""
+    """Return the violated invariant, or '' if all hold."""
     for low, high in itertools.combinations(range(1, len(state.owners)), 2):
         old, new = state.owners[low], state.owners[high]
         if old is not None and new is not None:
             lost = {(low, number) for number in old.acked} - new.found
             if lost:
                 return f"kept: term {high} serves without {sorted(lost)}"
+    for key, (kind, term) in state.slots:
+        if kind == "fence" and term <= key[0]:
+            return f"forward: the fence at {key} names term {term}"
     return "strong: a follower answered without an acknowledged record" if state.follower.stale else ""
 
 
@@ -212,7 +218,9 @@ def _opener_steps(state: State, term: int, rules: Rules) -> Iterator[tuple[str, 
         return state._replace(openers=_with(state.openers, term, new))
 
     if opener is None:
-        if (state.term == term or not rules.read_late) and state.mark <= state.replay_from:
+        may_read = state.term >= term or not rules.read_late
+        is_overtaken = rules.start_below and state.replay_from[0] >= term
+        if may_read and not is_overtaken and state.mark <= state.replay_from:
             start = state.replay_from if rules.follow_links else max(state.replay_from, (term - 1, 0))
             yield f"opener {term} reads replay_from {start}", become(Opener("walking", start, state.flushed))
     elif opener.state == "walking" and state.term >= term:

@@ -42,8 +42,6 @@ class World:
         self.term += 1
         term, log = self.term, self.connect(self.runtime)
         await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.5)
-        if self.term != term:
-            return
         replay_from = self.replay_from
         covered = set(self.covered)
         await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.5)

@@ -184,6 +184,19 @@ async def a_slow_opener_that_was_superseded_never_serves(harness: LogHarness) ->
     assert (await everything(harness.log, Position(5, 0, 0))) == entries(7, [[b"b"]])
 
 
+async def an_opener_that_replays_from_a_later_term_fences_nothing(harness: LogHarness) -> None:
+    """Term 6 stalls until term 7 has moved `replay_from` beyond the start of term 7."""
+    await harness.log.open(PCHANNEL, 5, ORIGIN, confirmed)
+    seven = await harness.log.open(PCHANNEL, 7, ORIGIN, confirmed)
+    replay_from = await seven.append([b"a"])
+    for term in (6, 7):
+        await raises(FencedError, harness.log.open(PCHANNEL, term, replay_from, refused))
+    await seven.append([b"b"])
+    await harness.restart()
+    await harness.log.open(PCHANNEL, 8, replay_from, confirmed)
+    assert await everything(harness.log) == entries(7, [[b"a"], [b"b"]])
+
+
 async def confirm_comes_after_the_fence(harness: LogHarness) -> None:
     old = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     calls = []
@@ -345,6 +358,7 @@ CASES: Final[list[Case]] = [
     appends_in_flight_at_a_fence_report_their_true_outcome,
     a_term_that_was_never_opened_is_no_gap,
     a_slow_opener_that_was_superseded_never_serves,
+    an_opener_that_replays_from_a_later_term_fences_nothing,
     confirm_comes_after_the_fence,
     a_refused_confirmation_changes_nothing,
     every_term_replays_all_earlier_terms,

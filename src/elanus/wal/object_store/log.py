@@ -10,7 +10,8 @@ Opening term t:
 
 1. Check that the truncation marker is not after `replay_from` and that the slot before it exists. Otherwise the log and
    the meta store are out of sync: raise CorruptedError without writing anything.
-2. Walk from there, following each fence to the term that it names. A fence of t or a higher term raises FencedError.
+2. Walk from there, following each fence to the term that it names. A fence of t or a higher term raises FencedError, and
+   so does a start in such a term, whose fence the walk would never meet.
 3. Put the fence in the first free slot, unless later slots prove that it was lost, which raises CorruptedError.
    If another writer wins it, keep walking. After `CHASE_CLAIMS` losses, also put
    a fence ahead of the busy owner, at a multiple of `SLOT_STRIDE`, which its slots never skip.
@@ -309,6 +310,8 @@ class ObjectLog:
         self, slots: Slots, walk: SlotCursor, opened: _OpenState, replay_from: Position
     ) -> Slot | None:
         """Walk until our own fence is in place, and return the last data slot before it."""
+        if walk.key.term >= opened.term:
+            raise _superseded(slots, opened.term, walk.key.term)
         last: Slot | None = None
         lost = 0
         is_racing = False  # with a live owner, whose next slot cannot be a hole
@@ -335,9 +338,7 @@ class ObjectLog:
             if slot.fence_term == opened.term and slot.writer == opened.writer:
                 return last
             if slot.fence_term >= opened.term:
-                raise FencedError(
-                    f"{slots.pchannel}: cannot open term {opened.term}: term {slot.fence_term} was opened already"
-                )
+                raise _superseded(slots, opened.term, slot.fence_term)
             self._fences.setdefault(slots.pchannel, set()).add(slot.key)
 
     async def _claim(self, slots: Slots, key: Key, opened: _OpenState) -> bool:
@@ -437,6 +438,10 @@ def deletable(below: Sequence[Key], fences: Set[Key]) -> list[Key]:
     data = [key for key in below if key not in fences]
     retained = max((key for key in data if key.term not in ends or key < ends[key.term]), default=None)
     return [key for key in data if key != retained]
+
+
+def _superseded(slots: Slots, term: int, opened_term: int) -> FencedError:
+    return FencedError(f"{slots.pchannel}: cannot open term {term}: term {opened_term} was opened already")
 
 
 def _ahead_of(key: Key) -> Key:

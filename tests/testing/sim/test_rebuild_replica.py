@@ -100,8 +100,12 @@ def check_replica(primary: Primary, keys: set[str]) -> RebuildReport:
         await cluster.operate(rebuild)
         await cluster.start()
         served = {}
+        has_lost_ddl = any(loss.startswith("DDL operations after") for loss in reports[0].lost)
         for collection, points in reports[0].recovery_points.items():
             name = collection.removeprefix("default/")
+            if has_lost_ddl:  # which may include the collection's index and its load
+                await Client(cluster, name).index("vector", {"index_type": "FLAT", "metric_type": "L2"})
+                await Client(cluster, name).load()
             values = await Client(cluster, name).values()
             with_point = {key: value for key, value in values.items() if points[shard_of(name, key)] is not None}
             assert with_point == primary.values(name, points)

@@ -10,8 +10,8 @@ Opening term t:
 
 1. Check that the truncation marker is not after `replay_from` and that the slot before it exists. Otherwise the log and
    the meta store are out of sync: raise CorruptedError without writing anything.
-2. Walk from there, following each fence to the term that it names. A fence of t or a higher term raises FencedError, and
-   so does a start in such a term, whose fence the walk would never meet.
+2. Walk from there, following each fence to the term that it names. A fence of t or a higher term raises FencedError.
+   So does a start in such a term, whose fence the walk would never meet.
 3. Put the fence in the first free slot, unless later slots prove that it was lost, which raises CorruptedError.
    If another writer wins it, keep walking. After `CHASE_CLAIMS` losses, also put
    a fence ahead of the busy owner, at a multiple of `SLOT_STRIDE`, which its slots never skip.

@@ -109,5 +109,7 @@ def namespace(cluster: Kubernetes) -> Iterator[Release]:
     finally:
         logs = cluster.ssh(f"tail -n 2000 /var/log/pods/{release.namespace}_*/*/*.log 2>&1 || true")
         (STATE / f"{release.namespace}.log").write_text(release.kubectl("events") + logs)
+        # Controllers go first, or they would replace the pods with ones that keep their whole grace period.
+        release.kubectl("delete", "deployments,replicasets,statefulsets", "--all", "--cascade=orphan")
         release.kubectl("delete", "all", "--all", "--grace-period=1", "--wait=false")
         run("kubectl", "delete", "namespace", release.namespace)

@@ -158,7 +158,7 @@ def test_wrong_settings_are_refused_by_name(flags: list[str], words: str) -> Non
 @pytest.mark.slow
 def test_second_server_on_same_directory_is_rejected(serve: Serve, tmp_path: Path) -> None:
     first = serve()
-    ended = servers.elanus("serve", "--data", str(first.folder), "--port", "0", "--metrics-port", "-1")
+    ended = servers.elanus("serve", "--data", str(first.folder), "--port", "0")
     assert ended.returncode == 3
     assert str(first.folder) in ended.stderr
     assert str(first.process.pid) in ended.stderr
@@ -169,7 +169,7 @@ def test_second_server_on_same_directory_is_rejected(serve: Serve, tmp_path: Pat
 def test_the_second_server_on_a_port_is_refused(serve: Serve, tmp_path: Path) -> None:
     first = serve()
     port = first.address.rpartition(":")[2]
-    ended = servers.elanus("serve", "--data", str(tmp_path / "other"), "--port", port, "--metrics-port", "-1")
+    ended = servers.elanus("serve", "--data", str(tmp_path / "other"), "--port", port)
     assert ended.returncode == 3
     assert port in ended.stderr
     assert "Traceback" not in ended.stderr
@@ -179,7 +179,7 @@ def test_the_second_server_on_a_port_is_refused(serve: Serve, tmp_path: Path) ->
 def test_a_port_of_another_program_is_refused(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as holder:
         port = str(holder.getsockname()[1])
-        ended = servers.elanus("serve", "--data", str(tmp_path), "--port", port, "--metrics-port", "-1")
+        ended = servers.elanus("serve", "--data", str(tmp_path), "--port", port)
     assert ended.returncode == 3
     assert port in ended.stderr
 

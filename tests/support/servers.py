@@ -89,6 +89,8 @@ class LocalServer:
 
 def elanus(*words: str) -> subprocess.CompletedProcess[str]:
     """Run an `elanus` command to completion through the fork server."""
+    if words[0] in ("serve", "run"):
+        words = (*words, "--metrics-port", "-1")  # parallel tests would compete for the default port
     if not forked.serves(os.environ):
         command = [*ELANUS, *words]
         return subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_S_MAX)

@@ -61,7 +61,7 @@ def test_the_log_of_a_cluster_moves(tmp_path: Path) -> None:
             moved = when_stopped(*words)
             assert moved.returncode == 0 and "moved: 16 channels" in moved.stdout, moved.stderr
             assert "moved: 0 channels" in elanus(*words).stdout
-            refused = elanus("run", "query", *urls, "--wal", here, "--metrics-port", "-1")
+            refused = elanus("run", "query", *urls, "--wal", here)
             assert refused.returncode == 2 and f"start with `--wal {there}`" in refused.stderr, refused.stderr
     finally:
         etcd.kill()

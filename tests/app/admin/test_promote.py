@@ -74,7 +74,7 @@ def test_promote_and_demote_keep_all_rows(
 
     moved = elanus("promote", str(directory), *urls)
     assert moved.returncode == 0 and "moved: " in moved.stdout, moved.stderr
-    again = elanus("serve", "--data", str(directory), "--port", "0", "--metrics-port", "-1")
+    again = elanus("serve", "--data", str(directory), "--port", "0")
     assert again.returncode != 0 and "was moved to" in again.stderr
     twice = elanus("promote", str(directory), *urls)
     assert twice.returncode != 0 and "complete already" in twice.stderr
@@ -126,7 +126,7 @@ def test_promote_resumes_after_kill_at_any_point(
     last = elanus("promote", str(directory), *urls)
     assert last.returncode == 0 or "complete already" in last.stderr, last.stderr
     assert elanus("promote", str(directory), *urls).stderr.count("complete already") == 1
-    assert "was moved to" in elanus("serve", "--data", str(directory), "--port", "0", "--metrics-port", "-1").stderr
+    assert "was moved to" in elanus("serve", "--data", str(directory), "--port", "0").stderr
 
 
 def test_damaged_file_aborts_promote_and_source_stays_usable(

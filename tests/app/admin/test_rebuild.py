@@ -411,7 +411,7 @@ def test_etcd_is_wiped_and_every_row_is_there(tmp_path: Path) -> None:
     etcd = start_etcd(second)
     try:
         urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", *store)
-        refused = elanus("run", "query", *urls, "--metrics-port", "-1")
+        refused = elanus("run", "query", *urls)
         assert refused.returncode != 0 and "elanus rebuild" in refused.stderr, refused.stderr
         made = elanus("rebuild", *urls)
         assert made.returncode == 0 and "rebuilt: 4 shards" in made.stdout, made.stdout + made.stderr

@@ -7,10 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench.support.results import format_table, read_row
-
-RUN_TO_RUN_FACTOR: Final = 1.25
-"""How much times vary between runs. It takes the place of the quartiles where a table has none."""
+from bench.support.results import RUN_TO_RUN_FACTOR, format_table, read_row
 
 
 class Columns(NamedTuple):

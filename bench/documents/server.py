@@ -24,7 +24,7 @@ from bench.systems.client import first_answer
 from bench.systems.milvus import Milvus
 
 CHUNKS: Final = "chunks"
-_IDLE_CPU_MS: Final = 40
+_IDLE_CPU_S: Final = 0.045
 """A server that uses less in two seconds has no background work."""
 
 
@@ -132,11 +132,11 @@ class Elanus:
         return 1000 * time.clock_gettime((~self.process.pid << 3) | 2)
 
     def wait_until_idle(self) -> None:
-        """Wait for loads, merges and index builds."""
+        """Wait for loads, merges and index builds, and for the subprocesses that compile kernels."""
         while True:
-            before_ms = self.read_cpu_ms()
+            before_s = self.process.cpu_s()
             time.sleep(2)
-            if self.read_cpu_ms() - before_ms < _IDLE_CPU_MS:
+            if self.process.cpu_s() - before_s < _IDLE_CPU_S:
                 return
 
     def fill_chunks(self, corpus: Corpus, partition_count: int = 0, rows_per_s: float = math.inf) -> None:

@@ -35,7 +35,7 @@ from bench.documents.peers import DuckDb, Peer, Qdrant, Tantivy
 from bench.documents.server import CHUNKS, Elanus, serve, watch_graph_files
 from bench.documents.server_comparison import compare_servers
 from bench.support.results import GOAL_MISSED, print_row, print_table
-from bench.support.server_process import MIB, disk_mib
+from bench.support.server_process import MIB, disk_mib, prefetch_files
 
 CALLS: Final = 30
 RECALL_MIN: Final = 0.95
@@ -124,17 +124,25 @@ def warm_up(server: Elanus, corpus: Corpus) -> None:
     server.wait_until_idle()
 
 
-def compare_with_peers(corpus: Corpus, costs: dict[str, Cost]) -> list[Figure]:
-    """Print each call's cost beside its peer's."""
-    ratios = {}
+def compare_with_peers(
+    server: Elanus, store: Path, corpus: Corpus, selection: str
+) -> tuple[dict[str, Cost], list[Figure]]:
+    """Print each selected call's cost beside its peer's, and return Elanus's costs and the figures.
+
+    The peer runs a workload right after Elanus, because a machine's speed drifts within minutes.
+    """
+    costs, ratios = {}, {}
     print_table(["Call", "Elanus, ms (recall)", "Peer", "Peer, ms (recall)", "Ratio"])
     for kind in PEERS:
-        names = [name for name in costs if name in kind.workloads]
+        names = [name for name in kind.workloads if re.search(selection, name)]
         if not names:
             continue
         with TemporaryDirectory() as directory, closing(kind()) as peer:
             peer.fill(corpus, Path(directory))
+            prefetch_files(store)
+            warm_up(server, corpus)
             for name in names:
+                costs[name] = measure_warm(server, corpus, name)
                 for width in peer.widths:
                     peer.width = width
                     if (cost := measure_warm(peer, corpus, name)).has_recall:
@@ -147,7 +155,8 @@ def compare_with_peers(corpus: Corpus, costs: dict[str, Cost]) -> list[Figure]:
     if to_qdrant := [ratio for name, ratio in ratios.items() if name in VECTOR_STORE_READS]:
         figures.append(Figure("Over qdrant-edge, geometric mean", geometric_mean(to_qdrant), 0.9))
         figures.append(Figure("Over qdrant-edge, worst", max(to_qdrant), 2))
-    return [*figures, Figure("Calls with too low a recall", sum(not cost.has_recall for cost in costs.values()), 0)]
+    figures.append(Figure("Calls with too low a recall", sum(not cost.has_recall for cost in costs.values()), 0))
+    return costs, figures
 
 
 def measure_stall_ms(server: Elanus, corpus: Corpus) -> float:
@@ -273,11 +282,10 @@ def measure_calls(directory: Path, corpus: Corpus, options: argparse.Namespace) 
     """Measure the chosen calls beside the peers and, if all are chosen, under the other conditions."""
     store, figures = fill_store(directory, corpus, options.rows_per_s, with_other_vectors=True)
     with serve(store) as server:
-        warm_up(server, corpus)
-        costs = {name: measure_warm(server, corpus, name) for name in WORKLOADS if re.search(options.only, name)}
+        costs, peer_figures = compare_with_peers(server, store, corpus, options.only)
         memory_bytes = server.process.own_memory_mib() * MIB
     figures.append(Figure("Anonymous memory per byte of data", memory_bytes / corpus.size_bytes, 0.4))
-    figures += compare_with_peers(corpus, costs)
+    figures += peer_figures
     if not options.only:
         with TemporaryDirectory(dir=directory) as scratch:  # The conditions include inserts.
             figures += measure_conditions(shutil.copytree(store, Path(scratch, "store")), corpus, costs)

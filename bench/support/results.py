@@ -8,6 +8,8 @@ from typing import Final
 
 GOAL_MISSED: Final = 3
 """The exit code of a run whose figures are valid but miss a goal."""
+RUN_TO_RUN_FACTOR: Final = 1.25
+"""How much times vary between runs. It takes the place of the quartiles where a table has none."""
 
 
 def format_table(header: Sequence[object], rows: Iterable[Sequence[object]] = ()) -> str:

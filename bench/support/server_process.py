@@ -102,6 +102,16 @@ def disk_mib(directory: Path) -> float:
     return blocks * 512 / MIB
 
 
+def prefetch_files(directory: Path) -> None:
+    """Read a directory tree into the page cache, which may have evicted the files of a server that was idle."""
+    for parent, _, names in os.walk(directory):
+        for path in (Path(parent, name) for name in names):
+            if path.is_file():
+                with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+                    while file.read(MIB):
+                        pass
+
+
 def own_pss_mib() -> float:
     """Return this process's proportional set size in MiB."""
     return _pss_bytes(os.getpid()) / MIB

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle
+from statistics import fmean
 from typing import Any, Final
 
 import numpy as np
@@ -146,6 +147,13 @@ def draw_calls(corpus: Corpus, name: str, count: int, seed: str = "") -> list[Ca
     """Return calls of a workload; the same for every system."""
     draw = Draw(corpus, name + seed)
     return [WORKLOADS[name](draw) for _ in range(count)]
+
+
+def measure_recall(corpus: Corpus, calls: Sequence[Call], answers: Sequence[Iterable[str]]) -> float | None:
+    """Return the mean recall, if the calls are dense top-k searches."""
+    pairs = zip((search_exactly(corpus, call) for call in calls), answers, strict=True)
+    recalls = [len(exact.intersection(keys)) / len(exact) for exact, keys in pairs if exact]
+    return fmean(recalls) if recalls else None
 
 
 def search_exactly(corpus: Corpus, call: Call) -> set[str]:

@@ -24,7 +24,7 @@ from bench.systems.client import first_answer
 from bench.systems.milvus import Milvus
 
 CHUNKS: Final = "chunks"
-_IDLE_CPU_S: Final = 0.045
+_IDLE_CPU_MS: Final = 40
 """A server that uses less in two seconds has no background work."""
 
 
@@ -136,7 +136,7 @@ class Elanus:
         while True:
             before_s = self.process.cpu_s()
             time.sleep(2)
-            if self.process.cpu_s() - before_s < _IDLE_CPU_S:
+            if round(1000 * (self.process.cpu_s() - before_s)) < _IDLE_CPU_MS:
                 return
 
     def fill_chunks(self, corpus: Corpus, partition_count: int = 0, rows_per_s: float = math.inf) -> None:

@@ -6,12 +6,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from statistics import fmean, geometric_mean, median
+from statistics import geometric_mean, median
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
 from bench.compare.page import NAMES
-from bench.documents.calls import Call, draw_calls, search_exactly
+from bench.documents.calls import Call, draw_calls, measure_recall
 from bench.documents.corpus import Corpus
 from bench.documents.milvus_peer import MilvusPeer
 from bench.documents.postgres_peer import PostgresPeer
@@ -42,13 +42,6 @@ class Latency(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.wall_ms:.2f}" + ("" if self.recall is None else f" ({self.recall:.2f})")
-
-
-def measure_recall(corpus: Corpus, calls: Sequence[Call], answers: Sequence[Iterable[str]]) -> float | None:
-    """Return the mean recall, if the calls are dense top-k searches."""
-    pairs = zip((search_exactly(corpus, call) for call in calls), answers, strict=True)
-    recalls = [len(exact.intersection(keys)) / len(exact) for exact, keys in pairs if exact]
-    return fmean(recalls) if recalls else None
 
 
 def tune_width(peer: Peer, corpus: Corpus, calls: Sequence[Call]) -> None:

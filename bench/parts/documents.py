@@ -22,14 +22,14 @@ from contextlib import closing
 from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
-from statistics import fmean, geometric_mean, median
+from statistics import geometric_mean, median
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
 from threadpoolctl import threadpool_limits
 
 from bench.compare.cli import FULL_DATA, SAMPLE
-from bench.documents.calls import FULL_TEXT_READS, VECTOR_STORE_READS, WORKLOADS, Call, draw_calls, search_exactly
+from bench.documents.calls import FULL_TEXT_READS, VECTOR_STORE_READS, WORKLOADS, Call, draw_calls, measure_recall
 from bench.documents.corpus import DOCUMENT_CHUNKS, Corpus
 from bench.documents.peers import DuckDb, Peer, Qdrant, Tantivy
 from bench.documents.server import CHUNKS, Elanus, serve, watch_graph_files
@@ -103,9 +103,7 @@ def measure(
         before_ms = system.read_cpu_ms()
         answers.append(system.run(call))
         costs_ms.append(system.read_cpu_ms() - before_ms)
-    pairs = zip((search_exactly(corpus, call) for call in calls), answers, strict=True)
-    recalls = [len(exact.intersection(keys)) / len(exact) for exact, keys in pairs if exact]
-    return Cost(median(costs_ms), fmean(recalls) if recalls else None)
+    return Cost(median(costs_ms), measure_recall(corpus, calls, answers))
 
 
 def measure_warm(system: Elanus | Peer, corpus: Corpus, name: str) -> Cost:

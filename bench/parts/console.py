@@ -172,7 +172,7 @@ def main() -> None:
     parser.add_argument("--index", default="AUTOINDEX", help="FLAT saves the time to build one")
     provided = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="elanus-console-") as directory:
-        server = LocalServer(Path(directory), anew=True)
+        server = LocalServer(Path(directory), spawn=True)
         try:
             problems = run(server.wait_ready(), provided)
         finally:

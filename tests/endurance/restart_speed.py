@@ -47,7 +47,7 @@ def vectors(count: int) -> tuple[np.ndarray, np.ndarray]:
 
 def fill(directory: Path, kind: str, rows: np.ndarray) -> None:
     """Make the store and kill its server."""
-    server = LocalServer(directory, *FLAGS[kind], anew=True).wait_ready()
+    server = LocalServer(directory, *FLAGS[kind], spawn=True).wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema(auto_id=False)
     schema.add_field("pk", DataType.INT64, is_primary=True)
@@ -75,7 +75,7 @@ def fill(directory: Path, kind: str, rows: np.ndarray) -> None:
 
 def measure(directory: Path, kind: str, queries: np.ndarray) -> dict[str, float]:
     """Start, search, kill."""
-    server = LocalServer(directory, *FLAGS[kind], anew=True).wait_ready()
+    server = LocalServer(directory, *FLAGS[kind], spawn=True).wait_ready()
     message = time.monotonic()
     client: Any = MilvusClient(server.uri)
     took = []

@@ -69,7 +69,7 @@ class Drill:
     @contextmanager
     def _server(self, phase: str, budget_mib: int) -> Iterator[MilvusClient]:
         """Run a phase on a server that is watched from its start and killed at the end."""
-        server, peak_bytes = LocalServer(self._directory, "--memory", f"{budget_mib}M", anew=True), 0
+        server, peak_bytes = LocalServer(self._directory, "--memory", f"{budget_mib}M", spawn=True), 0
 
         def watch() -> None:
             nonlocal peak_bytes

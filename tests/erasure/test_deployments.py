@@ -131,7 +131,7 @@ def check_server(uri: str, files: Files, on_request: bool, dense: tuple[str, ...
 @pytest.mark.parametrize("dense", DENSE, ids="-".join)
 @pytest.mark.parametrize("on_request", [False, True])
 def test_standalone_with_a_read_worker(tmp_path: Path, dense: tuple[str, ...], on_request: bool) -> None:
-    server = servers.LocalServer(tmp_path, "--processes", "2", *(() if on_request else SHORT), anew=True)
+    server = servers.LocalServer(tmp_path, "--processes", "2", *(() if on_request else SHORT), spawn=True)
     try:
         check_server(server.wait_ready().uri, lambda: files_in(tmp_path), on_request, dense)
     finally:

@@ -62,7 +62,7 @@ class Deployment:
         if self._config.deployment == "bucket":
             server = self._serve_bucket(directory, flags)
         else:
-            server = servers.LocalServer(directory, "--processes", processes, *flags, anew=processes != "1")
+            server = servers.LocalServer(directory, "--processes", processes, *flags, spawn=processes != "1")
         self._running.callback(_kill, server)
         return server.wait_ready().uri
 
@@ -74,7 +74,7 @@ class Deployment:
             patch.dict(os.environ, services.s3_environment(self._minio.port)),
             patch.object(servers, "ELANUS", SMALL_BLOCKS),
         ):
-            return servers.LocalServer(url, "--processes", "1", *flags, anew=True)
+            return servers.LocalServer(url, "--processes", "1", *flags, spawn=True)
 
     def close(self) -> None:
         """Stop the server and the services that it needs."""

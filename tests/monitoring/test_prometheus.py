@@ -88,7 +88,7 @@ def deployment(kind: str, folder: Path) -> Iterator[tuple[str, list[str]]]:
         with run_cluster(folder, *SAMPLE_ALL) as started:
             yield started
     else:
-        server = LocalServer(folder / "data", "--processes", "2", "--metrics-port", "0", *SAMPLE_ALL, anew=True)
+        server = LocalServer(folder / "data", "--processes", "2", "--metrics-port", "0", *SAMPLE_ALL, spawn=True)
         try:
             yield server.wait_ready().uri, [server.announcement]
         finally:

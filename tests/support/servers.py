@@ -36,17 +36,17 @@ class StartRefusedError(Exception):
 class LocalServer:
     """An `elanus serve` process on a directory or a bucket URL, on port 0 unless the flags say otherwise.
 
-    It comes from the fork server unless `anew` is set or it runs behind a `prefix` command.
+    It comes from the fork server unless `spawn` is set or it runs behind a `prefix` command.
     """
 
-    def __init__(self, directory: Path | str, *flags: str, prefix: tuple[str, ...] = (), anew: bool = False) -> None:
+    def __init__(self, directory: Path | str, *flags: str, prefix: tuple[str, ...] = (), spawn: bool = False) -> None:
         self.folder = Path(directory)
         self.started_s = time.monotonic()
         self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
         words = serve_words(directory, *flags)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
         self.process: subprocess.Popen[str] | forked.Forked
-        if forked.serves(environment) and not prefix and not anew:
+        if forked.serves(environment) and not prefix and not spawn:
             self.process = forked.Forked(words, self.said.fileno(), environment)
         else:
             self.process = launch([*prefix, *ELANUS, *words], self.said, environment, stdout=subprocess.PIPE)

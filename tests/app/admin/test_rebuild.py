@@ -149,7 +149,7 @@ def test_ddl_is_replayed_in_order_from_checkpoint() -> None:
 def test_ddl_record_without_successor_link_is_treated_as_uncommitted() -> None:
     orphan, next_one = defined(6, 5, alias("refused")), defined(7, 5, alias("done"))
     assert names_of(after([orphan, next_one], LastDefinition(number=5))) == {"done": 7}
-    assert names_of(after([orphan], LastDefinition(number=5))) == {"refused": 7}, "nobody knows: either is right"
+    assert names_of(after([orphan], LastDefinition(number=5))) == {"refused": 7}, "outcome unknown: either is right"
     missing = after([defined(9, 8, alias("c")), next_one], LastDefinition(number=5))
     assert names_of(missing) == {"done": 7, "c": 7} and "DDL operation 8" in missing.lost[0]
 

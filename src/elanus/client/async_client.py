@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, Final
 from pymilvus import AsyncMilvusClient
 
 from elanus.client import rest
-from elanus.client.as_of import as_of_error, reject_as_of
 from elanus.client.async_transport import AsyncConnectionPool
 from elanus.client.binding import Binding, TokenSource, take_token_source
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import AsyncExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
 from elanus.client.internals import database_of, verify_client, view_of
+from elanus.client.keywords import KeywordCheck, guard_keywords
 from elanus.client.row_edits import AsyncEditCalls
 from elanus.client.signatures import AsyncTypedCalls
 from elanus.client.stubs import AsyncDirectStub
@@ -40,11 +40,12 @@ class _Connections(Binding):
 def _fast(name: str) -> Callable[..., Any]:
     """Return a method that tries the fast path, and hands everything else over to the inherited method."""
     planner = getattr(FastPath, name)
+    check = KeywordCheck(name, getattr(AsyncMilvusClient, name))
 
     @wraps(getattr(AsyncMilvusClient, name))
     async def method(self: AsyncElanusClient, *args: Any, **kwargs: Any) -> Any:
-        if kwargs.get("as_of") is not None:
-            raise as_of_error(name)
+        if not check.accepted.issuperset(kwargs):
+            check(kwargs)
         connections = await self._connected()
         call = connections.plan(self, planner, args, kwargs)
         if call is not None and call.request:
@@ -61,7 +62,7 @@ def _fast(name: str) -> Callable[..., Any]:
     return method
 
 
-@reject_as_of
+@guard_keywords
 class AsyncElanusClient(AsyncEditCalls, AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
     """An `AsyncMilvusClient` for any Milvus server, which is faster with an Elanus server. Use it on one event loop."""
 

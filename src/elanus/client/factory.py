@@ -13,6 +13,7 @@ from pymilvus import AsyncMilvusClient, MilvusClient, MilvusException
 
 from elanus.client.endpoint import EmbeddedServer, IncompatiblePymilvusError
 from elanus.client.explain import AsyncExplainCalls, ExplainCalls
+from elanus.client.keywords import guard_keywords
 from elanus.client.signatures import AsyncTypedCalls, TypedCalls
 from elanus.model.errors import UnsupportedError
 
@@ -20,6 +21,7 @@ _unusable: set[str] = set()
 """The modules whose client does not work with the installed pymilvus."""
 
 
+@guard_keywords
 class PlainClient(ExplainCalls, TypedCalls, MilvusClient):
     """pymilvus's client, with the further members of `ElanusClient`. The channel keeps an embedded server running."""
 
@@ -32,6 +34,7 @@ class PlainClient(ExplainCalls, TypedCalls, MilvusClient):
         _refuse(path)
 
 
+@guard_keywords
 class AsyncPlainClient(AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
     """pymilvus's asynchronous client, with the further members of `AsyncElanusClient`."""
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 from pymilvus import MilvusClient
 
 from elanus.client import rest
-from elanus.client.as_of import as_of_error, reject_as_of
 from elanus.client.binding import Binding, TokenSource, take_token_source
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import ExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
 from elanus.client.internals import database_of, verify_client, view_of
+from elanus.client.keywords import KeywordCheck, guard_keywords
 from elanus.client.row_edits import EditCalls
 from elanus.client.signatures import TypedCalls
 from elanus.client.stubs import DirectStub
@@ -35,11 +35,12 @@ class _Connections(Binding):
 def _fast(name: str) -> Callable[..., Any]:
     """Return a method that tries the fast path, and hands everything else over to the inherited method."""
     planner = getattr(FastPath, name)
+    check = KeywordCheck(name, getattr(MilvusClient, name))
 
     @wraps(getattr(MilvusClient, name))
     def method(self: ElanusClient, *args: Any, **kwargs: Any) -> Any:
-        if kwargs.get("as_of") is not None:
-            raise as_of_error(name)
+        if not check.accepted.issuperset(kwargs):
+            check(kwargs)
         connections = self._bind()
         call = connections.plan(self, planner, args, kwargs)
         if call is not None and call.request:
@@ -56,7 +57,7 @@ def _fast(name: str) -> Callable[..., Any]:
     return method
 
 
-@reject_as_of
+@guard_keywords
 class ElanusClient(EditCalls, ExplainCalls, TypedCalls, MilvusClient):
     """A `MilvusClient` for any Milvus server. With an Elanus server it is faster, and has further methods."""
 

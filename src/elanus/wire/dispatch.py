@@ -21,6 +21,7 @@ from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, CallerError, NotAuthenticatedError, ReadTimeoutError, RequestError
 from elanus.model.requests import MutationReply, OutgoingField, QueryReply, SearchReply
@@ -78,7 +79,9 @@ class RpcDispatcher:
         observer: RequestObserver | None = None,
         check_write: CheckWrite | None = None,
         audit: AuditLog | None = None,
+        events: Events = QUIET,
     ) -> None:
+        self.events = events
         self.audit = audit
         self._check_write = check_write
         self.gate = gate

@@ -93,6 +93,7 @@ def create_server(
         gate=gate,
         observer=host.telemetry.observer(proxy.resolve),
         audit=audit,
+        events=host.events,
         certificates=_watch_certificates(host, settings) if settings.tls_certificate else None,
         token=token,
         reader_token=reader_token,

@@ -135,3 +135,4 @@ class RestResponse(msgspec.Struct, kw_only=True):
     recalls: list[float] | msgspec.UnsetType = msgspec.UNSET
     agg_topks: list[int] | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="aggTopks")
     message: str | msgspec.UnsetType = msgspec.UNSET
+    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET

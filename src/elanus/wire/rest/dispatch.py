@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 
 from elanus.base.errors import ElanusError
+from elanus.base.lru import LruCache
 from elanus.base.process.worker_pool import WorkerPool
 from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import HttpRequest, HttpResponse
@@ -30,6 +31,7 @@ from elanus.wire.rest.docs_page import PAGE, POLICY
 from elanus.wire.rest.elanus_paths import ELANUS_PATHS, ELANUS_PREFIX
 from elanus.wire.rest.openapi import document
 from elanus.wire.rest.origin_check import refusal
+from elanus.wire.rest.own_members import OwnMembers, check_query
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS, UNSERVED
 from elanus.wire.rest.row_policies import as_principal
@@ -39,6 +41,8 @@ TIMED_OUT: Final = 10001
 LIMITED: Final = 1807
 TIMEOUT_S: Final = 30.0
 TIMEOUT_S_MAX: Final = 3600.0
+LOGGED_MEMBERS_MAX: Final = 256
+"""An ignored member of a route is logged once, as long as it is among this many."""
 _VERSION_2: Final = "/v2/vectordb/"
 _VERSION_1: Final = "/v1/vector/"
 _JSON: Final[Headers] = ((b"content-type", b"application/json; charset=utf-8"), (b"x-content-type-options", b"nosniff"))
@@ -64,6 +68,7 @@ class RestDispatcher:
         self._calls = calls
         self._version = version
         self._allowed = allowed
+        self._logged_members: LruCache[tuple[str, str], bool] = LruCache(LOGGED_MEMBERS_MAX)
         self.console_workers = WorkerPool(runtime) if has_console else None
         """Runs the jobs of the web console; None if there is no console."""
 
@@ -118,7 +123,7 @@ class RestDispatcher:
         if found is None:
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
         sender = self._sender(request, headers)
-        response = await self._respond(path, found, data, sender, headers)
+        response = await self._respond(path, found, data, sender, headers, parts.query)
         if isinstance(response, HttpResponse):
             if response.status == 401 and self._calls.observer is not None:
                 self._calls.observer.report_unauthenticated(path, sender)
@@ -143,7 +148,13 @@ class RestDispatcher:
         )
 
     async def _respond(
-        self, path: str, found: tuple[type, RestHandler], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
+        self,
+        path: str,
+        found: tuple[type, RestHandler],
+        data: bytes,
+        sender: Caller,
+        headers: Mapping[bytes, bytes],
+        query: str = "",
     ) -> Any:
         """Run the route's handler and return its result, or an error response."""
         caller = RestCaller(
@@ -162,8 +173,15 @@ class RestDispatcher:
         async def response() -> Any:
             kind, answering = found
             await self._calls.identify(sender, path)
-            body = await caller.converted(len(data), body_of, kind, data)
-            return await answering(as_principal(caller, body), body)
+            own = OwnMembers() if path.startswith(ELANUS_PREFIX) else None
+            if own is not None:
+                check_query(parse_qsl(query, keep_blank_values=True))
+            body = await caller.converted(len(data), body_of, kind, data, own)
+            warnings = self._warn_of_members(path, own.ignored) if own is not None else []
+            result = await answering(as_principal(caller, body), body)
+            if warnings and not isinstance(result, HttpResponse):
+                return RestResponse(data=result, warnings=warnings)
+            return result
 
         try:
             return await self.runtime.tasks.timeout(_seconds(headers), response())
@@ -181,6 +199,14 @@ class RestDispatcher:
         except Exception as error:
             self._calls.report(error)
             return _error_response(500, INTERNAL_CODE, INTERNAL_TEXT)
+
+    def _warn_of_members(self, path: str, ignored: list[str]) -> list[str]:
+        """Log the ignored members that are new, and return the reply's warnings."""
+        for name in ignored:
+            if not self._logged_members.peek((path, name)):
+                self._logged_members.put((path, name), True)
+                self._calls.events.warning("rest.member_ignored", route=path, member=name)
+        return [f"the unknown member {name} was ignored" for name in ignored]
 
 
 def _seconds(headers: Mapping[bytes, bytes]) -> float:

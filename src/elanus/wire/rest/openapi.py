@@ -19,6 +19,7 @@ _RESPONSE: Final = {
     "properties": {
         "code": {"type": "integer", "description": "0 on success, otherwise a Milvus error code"},
         "message": {"type": "string"},
+        "warnings": {"type": "array", "items": {"type": "string"}, "description": "Members that were ignored"},
         "data": {"description": "The result of the call"},
     },
 }

@@ -3,6 +3,8 @@
 A null body or member counts as absent, names match in any case, unknown members are ignored, anything after the first
 JSON value is ignored, and half of a surrogate pair becomes U+FFFD. Invalid UTF-8 is still rejected, because replacing
 it would silently damage text in another encoding. Most bodies need none of this and are decoded in one pass.
+
+Elanus's own routes match names by the rules of `own_members`.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from msgspec import inspect
 
 from elanus.model.errors import UnsupportedError
 from elanus.wire.rest.caller import BadFormatError, MissingError
+from elanus.wire.rest.own_members import OwnMembers
 
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 _MISSING_WORDS: Final = ("missing required field", "of length >= 1")
@@ -30,8 +33,11 @@ _UNSERVED: Final = frozenset(
 """Members from later Milvus versions that change a call's meaning. A body type without them rejects them."""
 
 
-def body_of(kind: type, data: bytes) -> Any:
-    """Parse a body of type `kind`. Raises RestError if it is invalid, and UnsupportedError for unsupported members."""
+def body_of(kind: type, data: bytes, own: OwnMembers | None = None) -> Any:
+    """Parse a body of type `kind`, for one of Elanus's own routes if `own` is given.
+
+    Raises RestError if it is invalid, UnsupportedError for unsupported members, and BadParameterError for a limit.
+    """
     if not data.strip():
         raise BadFormatError("the request body should be nil, however {} is valid")
     try:
@@ -39,7 +45,7 @@ def body_of(kind: type, data: bytes) -> Any:
             return _decoder(kind).decode(data)
         except msgspec.DecodeError:
             value = _first_value(data)
-            return msgspec.convert(_normalize(_shape(kind), {} if value is None else value), kind)
+            return msgspec.convert(_normalize(_shape(kind), {} if value is None else value, own), kind)
     except msgspec.ValidationError as error:
         if any(words in str(error) for words in _MISSING_WORDS):
             raise MissingError(error) from error
@@ -69,17 +75,17 @@ def _shape(kind: type) -> inspect.Type:
     return inspect.type_info(kind)
 
 
-def _normalize(info: inspect.Type, value: Any) -> Any:
+def _normalize(info: inspect.Type, value: Any, own: OwnMembers | None) -> Any:
     """Normalize member names to those of the type, recursively, and drop null and unknown members."""
     if isinstance(info, inspect.UnionType):
         for one in info.types:
-            value = _normalize(one, value)
+            value = _normalize(one, value, own)
     elif isinstance(info, inspect.StructType) and isinstance(value, dict):
-        return _members(info, value)
+        return _members(info, value, own)
     elif isinstance(info, inspect.ListType) and isinstance(value, list) and _is_typed(info.item_type):
-        return [_normalize(info.item_type, one) for one in value if one is not None]
+        return [_normalize(info.item_type, one, own) for one in value if one is not None]
     elif isinstance(info, inspect.DictType) and isinstance(value, dict) and _is_typed(info.value_type):
-        return {name: _normalize(info.value_type, one) for name, one in value.items() if one is not None}
+        return {name: _normalize(info.value_type, one, own) for name, one in value.items() if one is not None}
     return value
 
 
@@ -88,14 +94,16 @@ def _is_typed(info: inspect.Type) -> bool:
     return not isinstance(info, inspect.AnyType | inspect.DictType)
 
 
-def _members(info: inspect.StructType, value: dict[str, Any]) -> dict[str, Any]:
+def _members(info: inspect.StructType, value: dict[str, Any], own: OwnMembers | None) -> dict[str, Any]:
     known = {field.encode_name.lower(): field for field in info.fields}
-    found = {}
+    for name in value:
+        if name.lower() in _UNSERVED and name.lower() not in known:
+            raise UnsupportedError(name)
+    if own is not None:
+        value = own.rename(value, [field.encode_name for field in info.fields])
+    members = {}
     for name, member in value.items():
         field = known.get(name.lower())
-        if field is not None:
-            if member is not None:
-                found[field.encode_name] = _normalize(field.type, member)
-        elif name.lower() in _UNSERVED:
-            raise UnsupportedError(name)
-    return found
+        if field is not None and member is not None:
+            members[field.encode_name] = _normalize(field.type, member, own)
+    return members

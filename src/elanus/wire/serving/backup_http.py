@@ -31,11 +31,13 @@ from elanus.quotas.rates import Quota
 from elanus.wire.auth.authenticate import caller_of
 from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rest.origin_check import refusal
+from elanus.wire.rest.own_members import OwnMembers
 from elanus.wire.rpc_spec import Call, RequiredPrivilege, needs
 
 PREFIX: Final = "/elanus/"
 REFUSED: Final = 409
 _HEADERS: Final[Headers] = ((b"content-type", b"application/msgpack"), (b"x-content-type-options", b"nosniff"))
+_MEMBERS: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
 _BACKUP: Final = needs("BackupStore")
 _RESTORE: Final = needs("RestoreStore")
 
@@ -101,10 +103,18 @@ class BackupDispatcher:
 def _row(name: str, path: _Path, method: Callable[..., Awaitable[Any]]) -> Call:
     """Wrap a backup method as a row of the RPC table."""
     decoder = msgspec.msgpack.Decoder(path.argument)
+    accepted_names = getattr(path.argument, "__struct_encode_fields__", ())
 
     def decode(data: bytes, database: str) -> Any:
         try:
-            return decoder.decode(data)
+            argument = decoder.decode(data)
+            if accepted_names:
+                members = _MEMBERS.decode(data)
+                unknown = {
+                    key: msgspec.msgpack.decode(raw) for key, raw in members.items() if key not in accepted_names
+                }
+                OwnMembers().rename(unknown, ())
+            return argument
         except (msgspec.MsgspecError, RecursionError) as error:
             raise BadParameterError(f"{name}: {error}") from error
 

@@ -13,6 +13,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.limits import REQUEST_BYTES_MAX
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.http.application import GrpcCall, GrpcError, Method, Site
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
@@ -67,6 +68,7 @@ class HttpServer:
         is_grpc_only: bool = False,
         connection_age_s_max: float = 0.0,
         web_origins: frozenset[str] = frozenset(),
+        events: Events = QUIET,
     ) -> None:
         """Create the server.
 
@@ -88,6 +90,7 @@ class HttpServer:
             observer=observer,
             check_write=guard,
             audit=audit,
+            events=events,
         )
         self._reader_token = reader_token
         self.certificates = certificates

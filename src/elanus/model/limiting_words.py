@@ -1,0 +1,111 @@
+"""Recognizes the names that limit what a request does, in any spelling. Dropping one would do more than was asked."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sized
+from enum import Enum
+from typing import Final
+
+NAME_CHARACTERS_MAX: Final = 64
+LONG_WORD_LETTERS_MIN: Final = 9
+"""A word of this length may have two mistakes, and a shorter one only one."""
+
+
+class Limit(Enum):
+    """What a name limits. The value is for messages."""
+
+    FILTER = "filter"
+    KEYS = "list of keys"
+    DRY_RUN = "dry run"
+    EXPIRY = "expiry"
+    PARTITION = "partition"
+    TIME = "time"
+
+
+def _index(words_by_limit: dict[Limit, str]) -> dict[str, Limit]:
+    return {word: limit for limit, words in words_by_limit.items() for word in words.split()}
+
+
+_USUAL_WORDS: Final = _index(
+    {
+        Limit.FILTER: "filter expr expression where queryfilter usingexpr checkexpr",
+        Limit.DRY_RUN: "dryrun",
+        Limit.EXPIRY: "expires expiry expiration expiresin expiresat expiresinseconds ttlseconds",
+        Limit.PARTITION: "partition partitions partitionname partitionnames",
+        Limit.TIME: "asof timestamp",
+    }
+)
+"""They are also recognized with typing mistakes."""
+_OTHER_WORDS: Final = _index(
+    {
+        Limit.FILTER: "condition conditions predicate query selector using",
+        Limit.KEYS: "id ids pk pks keys primarykey primarykeys",
+        Limit.DRY_RUN: "dry preview simulate noop whatif validateonly checkonly countonly",
+        Limit.EXPIRY: "ttl ttls ttlms lifetime lifetimes lifetimeseconds validfor validuntil notafter maxage duration",
+        Limit.PARTITION: "partitionid partitionids partitiontag partitiontags",
+        Limit.TIME: "at time before after since until olderthan newerthan starttime endtime pointintime "
+        "traveltimestamp",
+    }
+)
+_COMPOUNDS: Final = {
+    Limit.FILTER: re.compile(r"(filter|where).*|.*(filters?|expr|expression)"),
+    Limit.DRY_RUN: re.compile(r".*dryrun.*"),
+    Limit.EXPIRY: re.compile(r"expir.*"),
+    Limit.TIME: re.compile(r"asof.*"),
+}
+_TEMPLATE_VALUES: Final = re.compile(r".*(param|params|parameters|values)")
+"""A filter fails by itself if the values of its placeholders are missing."""
+
+
+def fold_name(name: str) -> str:
+    """Return a name without case and separators, so that snake case and camel case are equal."""
+    return re.sub(r"[\s_-]", "", name.lower())
+
+
+def find_limit(name: str) -> Limit | None:
+    """Return what a member or keyword of this name would limit, if anything."""
+    word = fold_name(name)
+    if len(word) > NAME_CHARACTERS_MAX or _TEMPLATE_VALUES.fullmatch(word):
+        return None
+    if limit := _USUAL_WORDS.get(word) or _OTHER_WORDS.get(word):
+        return limit
+    for limit, pattern in _COMPOUNDS.items():
+        if pattern.fullmatch(word):
+            return limit
+    for usual, limit in _USUAL_WORDS.items():
+        if _is_within(word, usual, 2 if len(usual) >= LONG_WORD_LETTERS_MIN else 1):
+            return limit
+    return None
+
+
+def _is_within(left: str, right: str, edits: int) -> bool:
+    """Return whether this many insertions, deletions, replacements or swaps of letters make the words equal."""
+    while left and right and left[0] == right[0]:
+        left, right = left[1:], right[1:]
+    if left == right:
+        return True
+    if edits < max(1, abs(len(left) - len(right))):
+        return False
+    rests = [(left[1:], right), (left, right[1:]), (left[1:], right[1:])]
+    if left[:2] == right[1::-1]:
+        rests.append((left[2:], right[2:]))
+    return any(_is_within(*rest, edits - 1) for rest in rests)
+
+
+def is_empty(value: object) -> bool:
+    """Return whether a value limits nothing: None, False, 0, or an empty string or container."""
+    if isinstance(value, Sized):
+        return len(value) == 0
+    return value is None or (isinstance(value, int | float) and not value)
+
+
+def advise(limit: Limit, accepted_names: Iterable[str], receiver: str) -> str:
+    """Return how to give this limit to a receiver that takes these names, or that it takes none."""
+    accepted = [(find_limit(name), name) for name in accepted_names]
+    if names := [name for kind, name in accepted if kind is limit]:
+        return f"use {' or '.join(names)}"
+    related = {Limit.FILTER: Limit.KEYS, Limit.KEYS: Limit.FILTER}.get(limit)
+    if names := [name for kind, name in accepted if kind is not None and kind is related]:
+        return f"{receiver} takes no {limit.value}, only {' or '.join(names)}"
+    return f"{receiver} takes no {limit.value}"

@@ -127,6 +127,17 @@ class Effort(msgspec.Struct, frozen=True):
     candidates: int = 0
 
 
+class BaseIndex(NamedTuple):
+    """The same index of a segment that is being replaced: its verified file, and what it was built over.
+
+    `vectors` (n, dim) have their stored type. Only the `non_null` ones (None: all) were indexed.
+    """
+
+    data: memoryview
+    vectors: np.ndarray
+    non_null: Bools | None = None
+
+
 class ResolvedIndex(msgspec.Struct, frozen=True):
     """The concrete index for a definition, with AUTOINDEX resolved and defaults filled in.
 
@@ -141,6 +152,8 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
     """The calibration of this index on a segment of about the same size, which a build may reuse."""
     has_column: bool = False
     """Whether searches will have the same float32 vectors as a column, so that the file need not repeat them."""
+    base: BaseIndex | None = None
+    """An index that the build may start from, for types that declare `starts_from_base`. It may hold erased rows."""
 
 
 class VectorIndex(Protocol):

@@ -29,6 +29,8 @@ class Declaration:
     answers_alone: bool = False
     builds_in_place: bool = False
     """Whether a build may overwrite `vectors.OwnVectors`, and so needs little additional memory."""
+    starts_from_base: bool = False
+    """Whether a build uses `ResolvedIndex.base`. It must leave nothing of the base's removed rows in its file."""
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
         """Raise `IndexParameterError` unless the field's type is in `data_types`."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 import numpy as np
+import numpy.typing as npt
 
 from elanus.index.contract import Floats, Rows
 from elanus.index.vectors import BLOCK_FLOATS
@@ -16,15 +17,21 @@ from elanus.index.vectors import BLOCK_FLOATS
 HASH_SEED: Final = 20_190_908
 
 
-def find_originals(vectors: Floats) -> Rows:
-    """Return, for each row, the first row with an equal vector. A hash collision may leave a copy undetected."""
+def hash_rows(vectors: Floats) -> npt.NDArray[np.uint64]:
+    """Return a hash (n,) of each vector, which is the same for equal ones."""
     factors = np.random.default_rng(HASH_SEED).integers(1, 1 << 63, vectors.shape[1], dtype=np.uint64) | np.uint64(1)
     step = max(1, BLOCK_FLOATS // max(1, vectors.shape[1]))
     hashes = np.empty(len(vectors), np.uint64)
     for start in range(0, len(vectors), step):
         words = (vectors[start : start + step] + np.float32(0)).view(np.uint32)  # turns -0.0 into 0.0
         hashes[start : start + step] = np.einsum("ij,j->i", words, factors)
-    _, firsts, groups = np.unique(hashes, return_index=True, return_inverse=True)
+    return hashes
+
+
+def find_originals(vectors: Floats) -> Rows:
+    """Return, for each row, the first row with an equal vector. A hash collision may leave a copy undetected."""
+    step = max(1, BLOCK_FLOATS // max(1, vectors.shape[1]))
+    _, firsts, groups = np.unique(hash_rows(vectors), return_index=True, return_inverse=True)
     originals = firsts[groups].astype(np.int64)
     copies = np.flatnonzero(originals != np.arange(len(vectors)))
     for start in range(0, len(copies), step):

@@ -51,7 +51,11 @@ class Section(msgspec.Struct, frozen=True):
 
 
 class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The description of an index file. `sections` locates the arrays of a non-faiss index by name."""
+    """The description of an index file. `sections` locates the arrays of a non-faiss index by name.
+
+    A graph that was started from another has the `removed_share` of its rows since its last full build, and the
+    `full_build_efforts` that are to be expected of a full build at its present size.
+    """
 
     index_type: str
     metric: Metric
@@ -60,6 +64,8 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     params: dict[str, Setting] = {}
     efforts: tuple[Effort, ...] = ()
     sections: dict[str, Section] = {}
+    removed_share: float = 0.0
+    full_build_efforts: tuple[Effort, ...] = ()
 
 
 class Sectioned(Protocol):

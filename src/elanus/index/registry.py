@@ -296,6 +296,16 @@ def streamed_build_bytes(resolved: ResolvedIndex, field: FieldSchema, row_count:
     return kind.build_bytes(row_count, field.dimension, resolved.params)
 
 
+def builds_in_place(index_type: str) -> bool:
+    """Return whether this index type's build accepts `OwnVectors`. Plug-in types need not declare it."""
+    return bool(getattr(find_index_type(index_type), "builds_in_place", False))
+
+
+def starts_from_base(index_type: str) -> bool:
+    """Return whether this index type's build uses `ResolvedIndex.base`. Plug-in types need not declare it."""
+    return bool(getattr(find_index_type(index_type), "starts_from_base", False))
+
+
 def read_reusable_efforts(resolved: ResolvedIndex, parts: Sequence[memoryview]) -> tuple[Effort, ...]:
     """Return what a file from `build` offers the next build as `ResolvedIndex.similar_efforts`."""
     if not isinstance(_BY_FILE.get(resolved.index_type), IvfType):

@@ -146,7 +146,7 @@ async def run_task(self: Any, vchannel: str, begin: Callable[..., Any]) -> Any:
 
 
 def _count_slots(self: Any) -> int:
-    return max(1, sum(map(self._slots_of, self._peers.non_draining(self._peers.data))))
+    return max(1, sum(self._peers.resources(one).cores for one in self._peers.non_draining(self._peers.data)))
 
 
 slots = property(_count_slots)

@@ -171,8 +171,9 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     """A live node of one role, stored under its lease.
 
     Node ids are allocated at each start and never reused. `address` includes the process's incarnation. `capacity` is
-    in the role's unit (task slots for a data node, bytes for a query node), or 0 if unreported. A `draining` node is
-    about to leave: it gets no new work, and its load is moved away. Resource groups select nodes by `labels`.
+    a query node's room for segments in bytes, `cores` are those for background tasks, and `memory_bytes` is the memory
+    budget; each is 0 if unreported. A `draining` node is about to leave: it gets no new work, and its load is moved
+    away. Resource groups select nodes by `labels`.
     `controls_access` says whether it was started with access control, on which all nodes of a cluster must agree.
     `protocol_version` is the newest that its release supports.
     """
@@ -185,6 +186,8 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     controls_access: bool = False
     protocol_version: int = 0
+    cores: int = 0
+    memory_bytes: int = 0
 
     @property
     def location(self) -> str:

@@ -1,8 +1,7 @@
-"""Estimates the duration and memory use of background tasks, which decide what a data node runs concurrently.
+"""Estimates the duration, cores and memory of background tasks, which decide what a data node runs concurrently.
 
-A data node runs one long task at a time, since each may use every core and several times its input size in memory. It
-also runs one short task, so that a small index need not wait for a large build. The coordinator orders its queue by the
-same estimates.
+The coordinator admits tasks by their duration and cores (`coordinator/jobs/task_slots.py`), and the data node by their
+memory (`data/memory.py`).
 """
 
 from __future__ import annotations
@@ -13,9 +12,12 @@ from typing import Final
 import numpy as np
 
 from elanus.base.limits import MIB
+from elanus.index.contract import ResolvedIndex
+from elanus.index.registry import builds_in_place, streamed_build_bytes
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import DeleteFile, SegmentEntry
+from elanus.model.types import DataType
 
 SHORT_S_MAX: Final = 5.0
 """The longest estimate of a short task: 15 MB of vectors, a 60 MB merge, or indexing a column of 500 MB of scalars."""
@@ -23,6 +25,8 @@ VECTOR_BYTES_PER_S: Final = 3e6
 """HNSW build throughput of one core."""
 MERGE_BYTES_PER_S: Final = 12e6
 SCALAR_BYTES_PER_S: Final = 100e6
+PARALLEL_BUILD_CORES: Final = 2
+"""What a build of a vector index counts as. It takes all idle cores, but about half of its work runs on one."""
 IN_PLACE_RATIO: Final = 2
 """A build's memory per byte of vectors, if the vectors become part of the index file in place."""
 COPYING_RATIO: Final = 4
@@ -45,6 +49,12 @@ def build_s(entry: SegmentEntry, field: FieldSchema) -> float:
     return _scalar_bytes(entry, field) / SCALAR_BYTES_PER_S
 
 
+def build_cores(field: FieldSchema) -> int:
+    """Return the cores that indexing the field counts as. Postings and scalar indexes take one, like a merge."""
+    is_parallel = field.data_type.is_vector and field.data_type is not DataType.SPARSE_FLOAT_VECTOR
+    return PARALLEL_BUILD_CORES if is_parallel else 1
+
+
 def _scalar_bytes(entry: SegmentEntry, field: FieldSchema) -> int:
     """Return the bytes read to index a scalar field."""
     return entry.text_bytes(field.field_id) + (entry.scalar_bytes or entry.scalars.size_bytes)
@@ -56,6 +66,17 @@ def build_bytes(entry: SegmentEntry, field: FieldSchema, *, in_place: bool) -> i
         return COPYING_RATIO * _scalar_bytes(entry, field)
     file = entry.vectors.get(field.field_id)
     return 0 if file is None else (IN_PLACE_RATIO if in_place else COPYING_RATIO) * file.size_bytes
+
+
+def is_built_in_place(field: FieldSchema, resolved: ResolvedIndex) -> bool:
+    """Return whether the build is given a private copy of the vectors, which it may overwrite."""
+    return field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
+
+
+def index_build_bytes(entry: SegmentEntry, field: FieldSchema, resolved: ResolvedIndex) -> int:
+    """Estimate the memory needed to build this index in this segment."""
+    needed_bytes = build_bytes(entry, field, in_place=is_built_in_place(field, resolved))
+    return min(needed_bytes, streamed_build_bytes(resolved, field, entry.row_count) or needed_bytes)
 
 
 def merge_bytes(inputs: Iterable[SegmentEntry], output_count: int) -> int:
@@ -98,5 +119,5 @@ def resolve_bytes(segments: Iterable[SegmentEntry], files: Iterable[DeleteFile])
 
 
 def is_short(estimated_s: float) -> bool:
-    """Return whether a task may run concurrently with a long one."""
+    """Return whether a task is too short to wait for long ones."""
     return estimated_s <= SHORT_S_MAX

@@ -297,7 +297,8 @@ def test_one_collection_uses_all_data_nodes(monkeypatch: pytest.MonkeyPatch) -> 
 
     for node_count in (1, 3):
         play_cluster(scenario_of(node_count), ClusterOptions(data=node_count), make=SlowRoles)
-    assert took_s[1] > 2.4 * took_s[3]
+    # Nine tasks: three nodes run a shard each, and one node runs a first index beside a merge or its build.
+    assert took_s[1] > 1.5 * took_s[3]
 
 
 class PoorNode(DataNode):

@@ -14,7 +14,11 @@ class IndexSettings(Section, frozen=True, kw_only=True):
 
     build_threads: Annotated[
         int,
-        Meta(ge=0, le=1024, description="Threads per index build; 0 uses every core."),
+        Meta(
+            ge=0,
+            le=1024,
+            description="Threads per index build, and the cores that background tasks share; 0 uses every core.",
+        ),
     ] = 0
     spared_cores: Annotated[
         int,

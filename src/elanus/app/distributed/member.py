@@ -36,7 +36,6 @@ from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.replication import ReplicationPeers
-from elanus.objects.store import PinningStore
 
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
 DRAIN_POLL_S: Final = 0.1
@@ -192,11 +191,14 @@ class ClusterProcess:
 
     async def _announce(self) -> None:
         runtime, lease_s = self._context.runtime, self._context.settings.cluster.lease_s
+        resources = self._context.resources
         record = NodeRecord(
             role=self.role_name,
             node_id=self.node_id,
             address=self.address,
-            capacity=self._capacity(),
+            capacity=0 if self.query is None else resources.capacity_bytes,
+            cores=resources.cores,
+            memory_bytes=resources.memory_bytes,
             controls_access=self._context.settings.access.enabled,
             labels=self._labels,
         )
@@ -211,17 +213,6 @@ class ClusterProcess:
             runtime.tasks.spawn(
                 run_election_loop(candidate, coordinator, self._roles.log_leadership_end), name="candidacy"
             )
-
-    def _capacity(self) -> int:
-        """Return a query node's memory and cache capacity for segments, in bytes; 0 if unknown or another role."""
-        if self.query is None:
-            return 0
-        objects, segment = self._context.objects, self._context.settings.segment
-        cached = objects.lent_bytes_max if isinstance(objects, PinningStore) else 0
-        return min(
-            (one for one in (cached, self._context.settings.memory.limit_bytes(), segment.loaded_bytes_max) if one),
-            default=0,
-        )
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
     async def set_draining(self, is_draining: bool) -> None:

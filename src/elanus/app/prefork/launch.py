@@ -31,6 +31,7 @@ from elanus.app.server.standalone import Standalone
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.base.runtime.system import available_cores
 from elanus.wire.serving.addresses import address_in_use
 
@@ -96,6 +97,7 @@ def serve_with_processes(settings: Settings, ready: Callable[[ServerAddresses], 
             f"{ERROR_PREFIX}warning: one process serves, because there is no directory for sockets: {error}\n"
         )
         return
+    LONG_WORK.include_forks()  # The primary's builds also yield to the workers' searches.
     with shared_port(settings.server) as port:
         settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
         parent_pid = ProcessPool(partial(_read_workers, settings, count), need_first=True)

@@ -66,6 +66,7 @@ class Host:
             cores=self.serving_threads,
             initialize_serving=initialize_thread,
             initialize_background=partial(set_time_slice, 0),
+            task_cores=self.building_threads,
         )
         memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes)
         self.runtime: RealRuntime = replace(runtime, memory=memory)

@@ -29,7 +29,7 @@ from elanus.meta.store import MetaStore
 from elanus.model.erasure import CLEANUP_SHARE
 from elanus.model.health import Condition
 from elanus.nodes.cluster.coordinator_client import sole_coordinator
-from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.cluster.membership import NodeResources, Peers
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.cluster.replica_choice import IsRemote, no_zones
@@ -54,7 +54,7 @@ from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.cache import CachedObjectStore
 from elanus.objects.export_locations import ExportLocations
-from elanus.objects.store import ObjectStore
+from elanus.objects.store import ObjectStore, PinningStore
 from elanus.search.execute import SegmentExecutor
 from elanus.text.grpc_tokenizer import TokenizerAllowlist
 from elanus.wal.log import Log
@@ -91,6 +91,14 @@ class ProcessContext:
     """The estimated work that one read may do on the event loop."""
     checks_plans: bool = False
     """Whether each cached read plan is compared with a fresh one, as in tests and in the simulator."""
+
+    @property
+    def resources(self) -> NodeResources:
+        """What this process offers the coordinator. Its room for segments is bounded by its memory and its cache."""
+        cached_bytes = self.objects.lent_bytes_max if isinstance(self.objects, PinningStore) else 0
+        limits = (cached_bytes, self.settings.memory.limit_bytes(), self.settings.segment.loaded_bytes_max)
+        capacity_bytes = min(filter(None, limits), default=0)
+        return NodeResources(self.building_threads, self.runtime.memory.limit_bytes, capacity_bytes)
 
 
 class RoleBoundary(Protocol):
@@ -333,7 +341,14 @@ class Roles:
         known_proxies: dict[int, ProxyCache] = {}
         known_data = {node_id: boundary(self.journaled(data), Data)}
         monitors = {node_id: boundary(self.monitor, ProcessMonitoring)}
-        peers = Peers(known_streaming, known_query, known_data, known_proxies, monitors=monitors)
+        peers = Peers(
+            known_streaming,
+            known_query,
+            known_data,
+            known_proxies,
+            monitors=monitors,
+            local_resources=self.context.resources,
+        )
         coordinator = self.coordinator(peers, adopts=False)
         known_coordinator = sole_coordinator(self.context.runtime.clock, boundary(coordinator, Coordinator))
         streaming.connect(known_coordinator, known_query)

@@ -13,7 +13,9 @@ the others.
 
 from __future__ import annotations
 
+import ctypes
 import math
+import mmap
 import os
 import threading
 import time
@@ -70,9 +72,15 @@ class LongWork:
         self._threads: set[int] = set()
         """Native ids of the threads that are running a long call."""
         self._responded = 0
-        self._responded_s = -math.inf
+        self._responded_s: ctypes.c_double = ctypes.c_double(-math.inf)
+        """When a request was last served, by the system's monotonic clock."""
         self._cores: set[int] | None = None
         """The cores that long work is restricted to, or None while the server is idle."""
+
+    def include_forks(self) -> None:
+        """Count the responses of this process and of all that it forks from now on as those of one server."""
+        self._responded_s = ctypes.c_double.from_buffer(mmap.mmap(-1, ctypes.sizeof(ctypes.c_double)))
+        self._responded_s.value = -math.inf
 
     def run(self, call: Callable[[], object]) -> None:
         """Run a long call on this thread, which must not be reused afterwards."""
@@ -99,8 +107,8 @@ class LongWork:
         """
         now_s = time.monotonic()
         if responded != self._responded:
-            self._responded, self._responded_s = responded, now_s
-        is_served = self.spared_cores > 0 and now_s - self._responded_s < IDLE_AFTER_S
+            self._responded, self._responded_s.value = responded, now_s
+        is_served = self.spared_cores > 0 and now_s - self._responded_s.value < IDLE_AFTER_S
         if is_served != (self._cores is not None):
             self._cores = _choose_cores(available_cores() - self.spared_cores) if is_served else None
             if self._threads:

@@ -78,18 +78,20 @@ def real_runtime(
     cores: int | None = None,
     initialize_serving: Callable[[], None] | None = None,
     initialize_background: Callable[[], None] | None = None,
+    task_cores: int = 0,
 ) -> RealRuntime:
     """Create the production runtime, and set the process's GIL switch interval to `SWITCH_S`.
 
     `on_failure(name, error)` is called for every task that dies of an unexpected error. `on_fault` (by default
     `on_failure`) is called for an unexpected error that failed only one operation. `cores` limits the serving threads
-    and defaults to all available cores. Each initializer runs once on every new thread of its pool.
+    and defaults to all available cores. Each initializer runs once on every new thread of its pool. `task_cores`
+    adds threads for a data node's concurrent tasks.
     """
     sys.setswitchinterval(max(SWITCH_S, SYSTEM.wait_s_min))
     return RealRuntime(
         clock=SystemClock(),
         random=SystemRandom(),
         tasks=LoopTasks(on_failure, on_fault),
-        compute=PoolCompute(cores or available_cores(), initialize_serving, initialize_background),
+        compute=PoolCompute(cores or available_cores(), initialize_serving, initialize_background, task_cores),
         files=local_files(),
     )

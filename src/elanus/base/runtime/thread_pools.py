@@ -28,10 +28,11 @@ T = TypeVar("T")
 
 POOL_PENDING_MAX: Final = 8192
 DISK_THREADS: Final = 6
-"""An import may occupy two for seconds while it writes, and an index build a third.
-
-The WAL must still find one free.
-"""
+"""Those beyond `DISK_THREADS_PER_TASK`, so that the WAL always finds one free."""
+DISK_THREADS_PER_TASK: Final = 2
+"""An import may occupy two for seconds while it writes."""
+TASK_CORES_MAX: Final = 8
+"""With more cores, a data node runs no more tasks at once; each may use more of them."""
 BACKGROUND_NICENESS: Final = 10
 LOWEST_NICENESS: Final = 19
 """Linux lets a thread run until the next scheduler tick (4 ms at 250 Hz), and schedules a nicer thread less often.
@@ -39,9 +40,9 @@ LOWEST_NICENESS: Final = 19
 Sharing a core with a thread at `BACKGROUND_NICENESS`, one in twenty calls that compute for 2 ms waits for a tick. With
 a thread at this nice value, one in a hundred does.
 """
-BACKGROUND_THREADS: Final = 4
-"""One for a data node's long tasks, one for its short tasks, and two so that sealing and interim indexing never wait.
-"""
+BACKGROUND_THREADS: Final = 5
+"""Those beyond one per core for a data node's tasks: three for the kinds of tasks that start although all cores are
+taken, and two so that sealing and interim indexing never wait."""
 
 
 class _Call(NamedTuple):
@@ -177,7 +178,7 @@ class PoolCompute:
     """`interfaces.Compute` on thread pools.
 
     `initialize_serving` and `initialize_background` run once on each new thread of their pool. `app/` uses them to set
-    the thread counts of faiss and Arrow, which `base` does not import.
+    the thread counts of faiss and Arrow, which `base` does not import. `task_cores` are those of a data node.
     """
 
     def __init__(
@@ -185,6 +186,7 @@ class PoolCompute:
         cores: int,
         initialize_serving: Callable[[], None] | None = None,
         initialize_background: Callable[[], None] | None = None,
+        task_cores: int = 0,
     ) -> None:
         def background() -> None:
             lower_thread_priority()
@@ -192,8 +194,9 @@ class PoolCompute:
                 initialize_background()
 
         self._serving = ThreadPool("serving", cores + 1, initialize_serving)
-        self._background = ThreadPool("background", BACKGROUND_THREADS, background)
-        self._disk = ThreadPool("disk", DISK_THREADS)
+        task_count = min(task_cores, TASK_CORES_MAX)
+        self._background = ThreadPool("background", BACKGROUND_THREADS + task_count, background)
+        self._disk = ThreadPool("disk", DISK_THREADS + DISK_THREADS_PER_TASK * task_count)
         self._aside = ThreadPool("aside", 1)
         # Bound once, because these are called for every batch.
         self.run = self._serving.run

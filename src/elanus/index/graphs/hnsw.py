@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -50,6 +51,7 @@ from elanus.index.file import (
     write_graph_with_vectors,
     write_with_refine_vectors,
 )
+from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph, has_lost_recall
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
 from elanus.index.graphs.sq8_fitness import sq8_ranks_well
@@ -236,6 +238,15 @@ class HnswIndex(KernelSearchable):
         return library().IndexRefineSearchParameters(k_factor=factor, base_index_params=search_params)
 
 
+class _LinkedGraph(NamedTuple):
+    """A faiss `graph`, the `codes` that are its storage if it is quantized, and the bitmap of its `copies`."""
+
+    graph: Any
+    codes: Any
+    copies: np.ndarray | None
+    trailer: Trailer
+
+
 class HnswType(Declaration):
     """The base class of the HNSW index types."""
 
@@ -243,6 +254,7 @@ class HnswType(Declaration):
     metrics = FLOAT_METRICS
     file_version = POINTS_VERSION
     builds_in_place = True
+    starts_from_base = True
     build_parameters: tuple[Parameter, ...] = (M, EF_CONSTRUCTION)
     search_parameters: tuple[Parameter, ...] = (EF,)
 
@@ -269,7 +281,7 @@ class HnswType(Declaration):
             raise SearchParameterError(f"ef({ef}) should be larger than k({k})")
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Build and calibrate the graph."""
+        """Build and calibrate the graph. It starts from the links of `resolved.base` if those serve."""
         metric = resolved.metric or Metric.COSINE
         values = np.ascontiguousarray(vectors, np.float32)
         if metric is Metric.COSINE:
@@ -284,18 +296,13 @@ class HnswType(Declaration):
             if metric is Metric.IP:
                 params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
             trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
-            graph = _empty_graph(values, faiss_metric(metric), params, build_quantizer)
-            copies = None
-            if uses_kernel:
-                copies = build_graph(graph, values, metric, threads)
-            elif len(values):
-                fill_graph(graph, values)
-            codes = self.storage(values, faiss_metric(metric), params)
-            if codes is not None:
-                graph = _with_storage(graph, codes, trailer)
-            elif build_quantizer == BYTES:
-                trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
-            trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample, copies))
+            link = partial(self._link, values, trailer, sample, build_quantizer, uses_kernel=uses_kernel)
+            reused = find_reusable_graph(resolved.base, values, trailer) if uses_kernel else None
+            linked = link(reused)
+            if has_lost_recall(linked.trailer):
+                del linked
+                linked = link(None)
+        graph, codes, copies, trailer = linked
         if codes is not None:
             file = write(graph, trailer)
         elif resolved.has_column and TRAVERSAL_CODES in trailer.params:
@@ -307,6 +314,35 @@ class HnswType(Declaration):
             write_graph = write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors
             file = write_graph(graph, values, trailer)
         return file if copies is None or not isinstance(self, Hnsw) else append_array(file, COPIES, copies, trailer)
+
+    def _link(
+        self,
+        values: Floats,
+        trailer: Trailer,
+        sample: Sample,
+        build_quantizer: str | None,
+        reused: ReusedGraph | None,
+        *,
+        uses_kernel: bool,
+    ) -> _LinkedGraph:
+        """Link, encode and calibrate a graph, with this thread's faiss thread count."""
+        metric, params = trailer.metric, trailer.params
+        graph = _empty_graph(values, faiss_metric(metric), params, build_quantizer)
+        copies = None
+        if reused is not None:
+            copies = build_graph(graph, values, metric, thread_limit(), reused.base)
+            trailer = reused.trailer
+        elif uses_kernel:
+            copies = build_graph(graph, values, metric, thread_limit())
+        elif len(values):
+            fill_graph(graph, values)
+        codes = self.storage(values, faiss_metric(metric), params)
+        if codes is not None:
+            graph = _with_storage(graph, codes, trailer)
+        elif build_quantizer == BYTES:
+            trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
+        trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample, copies))
+        return _LinkedGraph(graph, codes, copies, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
         return HnswIndex(self, data)

@@ -2,6 +2,9 @@
 
 A thread locks a row only to change its links. Walks read links without a lock: at any time each slot holds a row or the
 padding, and a row becomes reachable only after its own links are written on all its levels.
+
+A build may start from the links of an older graph, its *base*. Copying them needs no lock: a thread reads only the
+base, and writes only the links of its own rows.
 """
 
 from __future__ import annotations
@@ -24,11 +27,12 @@ from elanus.index.native.structs import (
     as_insertion,
     as_walk,
 )
-from elanus.index.native.walk import begin, descend, expand, lay_out, link_count, links_of, spill_for, step_down
+from elanus.index.native.walk import begin, descend, expand, lay_out, link_count, links_of, offer, spill_for, step_down
 
 SELECTIONS_MAX: Final = 4
 CHOSEN_SHARE_MIN: Final = 0.125
 SQUARE_RATIO_MAX: Final = 16.0
+CANDIDATES_PER_LOST_LINK: Final = 8
 _CHOSEN: Final = EXPANDED
 
 
@@ -161,9 +165,78 @@ def _locate(graph: Graph, walk: Walk, row: int, path: int) -> None:
             int32s(path)[level - 1] = row_of(int64s(walk.pool)[0])
 
 
+def _pool_replacements(graph: Graph, walk: Walk, insertion: Insertion, old_row: int, level: int, width: int) -> None:
+    """Fill the pool with the nearest rows that a row's removed neighbours link to, and that it does not."""
+    base, new_rows = as_graph(insertion.base), int64s(insertion.new_rows)
+    batch, visited = int64s(walk.batch), int64s(walk.visited)
+    row, old_links, slots = new_rows[old_row], links_of(base, old_row, level), link_count(graph, level)
+    for at in range(graph.row_count // 64 + 1):
+        visited[at] = 0
+    visited[row >> 6] |= 1 << (row & 63)
+    for slot in range(slots):
+        kept = load_link(links_of(graph, row, level) + 4 * slot)
+        if kept < graph.row_count:
+            visited[kept >> 6] |= 1 << (kept & 63)
+    set_row_as_query(graph, walk, row)
+    walk.size, walk.spilled, walk.spill_max = 0, 0, 0
+    for slot in range(slots):
+        removed = load_link(old_links + 4 * slot)
+        if removed >= base.row_count or new_rows[removed] >= 0:
+            continue
+        further_links, count = links_of(base, removed, level), 0
+        for further_slot in range(slots):
+            further = load_link(further_links + 4 * further_slot)
+            if further >= base.row_count:
+                break
+            candidate = new_rows[further]
+            if candidate >= 0 and not visited[candidate >> 6] >> (candidate & 63) & 1:
+                visited[candidate >> 6] |= 1 << (candidate & 63)
+                batch[count] = candidate
+                count += 1
+        score_batch(graph, walk, count)
+        offer(graph, walk, count, width)
+
+
+def _add_replacements(graph: Graph, walk: Walk, links: int, count: int, wanted: int) -> None:
+    """Extend `count` links towards `wanted` from the pool, first by the heuristic of `_select`."""
+    pool, chosen, own = int64s(walk.pool), int64s(walk.batch), int32s(links)
+    for slot in range(count):
+        chosen[slot] = own[slot]
+    for at in range(walk.size):
+        if count < wanted and not _is_covered(graph, walk, pool[at], 0, count):
+            own[count], chosen[count] = row_of(pool[at]), row_of(pool[at])
+            pool[at] |= _CHOSEN
+            count += 1
+    for at in range(walk.size):  # With the heuristic alone, the graph would thin out from rewrite to rewrite.
+        if count < min(wanted, graph.degree) and not pool[at] & _CHOSEN:
+            own[count] = row_of(pool[at])
+            count += 1
+
+
+def _copy_links(graph: Graph, walk: Walk, insertion: Insertion, old_row: int) -> None:
+    """Copy a row's links from the base, and replace those to removed rows. Its slots must be empty."""
+    base, new_rows = as_graph(insertion.base), int64s(insertion.new_rows)
+    for level in range(int32s(insertion.levels)[old_row]):
+        old_links, links = links_of(base, old_row, level), links_of(graph, new_rows[old_row], level)
+        count, lost = 0, 0
+        for slot in range(link_count(graph, level)):
+            other = load_link(old_links + 4 * slot)
+            if other >= base.row_count:
+                break
+            if new_rows[other] < 0:
+                lost += 1
+            else:
+                int32s(links)[count] = new_rows[other]
+                count += 1
+        if lost:
+            width = min(CANDIDATES_PER_LOST_LINK * lost, 2 * graph.degree)
+            _pool_replacements(graph, walk, insertion, old_row, level, width)
+            _add_replacements(graph, walk, links, count, count + lost)
+
+
 @entry
 def insert(scratch: Array, shared: Array) -> int:
-    """Insert or locate rows of an `Insertion` until none is left. Returns what `lay_out` does."""
+    """Insert, locate or copy rows of an `Insertion` until none is left. Returns what `lay_out` does."""
     insertion, walk = as_insertion(data_of(shared)), as_walk(data_of(scratch))
     graph = as_graph(insertion.graph)
     width = max(insertion.ef, 2 * graph.degree + 1)
@@ -174,7 +247,9 @@ def insert(scratch: Array, shared: Array) -> int:
             break
         for at in range(start, min(start + insertion.chunk, insertion.count)):
             row = int64s(insertion.rows)[at]
-            if insertion.paths:
+            if insertion.base:
+                _copy_links(graph, walk, insertion, row)
+            elif insertion.paths:
                 _locate(graph, walk, row, insertion.paths + 4 * PATH_LEVELS * at)
             else:
                 _insert(graph, walk, insertion, row)

@@ -27,9 +27,24 @@ ROUND_GROWTH: Final = 0.5
 FAR_SHARE, FAR_LINK_SHARE = 1 / 16, 3 / 4
 """The share of the rows that count as far along an offset, and the share of their links that may lead to each other."""
 MERGED_ROWS: Final = 4096
+COUNTED_ROWS: Final = 65536
+KEPT_LINK_SHARE_MIN: Final = 0.5
+"""A row of a base that keeps less of its links, or of the links to it, is inserted again."""
 
 
-def build_graph(index: Any, values: Floats, metric: Metric, threads: int) -> np.ndarray | None:
+class BaseGraph(NamedTuple):
+    """A faiss HNSW index of the same degree, whose links a build starts from. Nothing else is taken from it.
+
+    `new_rows` gives each of its rows the original that has the same vector now, or -1. No original occurs twice.
+    """
+
+    graph: Any
+    new_rows: Rows
+
+
+def build_graph(
+    index: Any, values: Floats, metric: Metric, threads: int, base: BaseGraph | None = None
+) -> np.ndarray | None:
     """Add `values` to an empty, trained faiss HNSW index, over SQ8 codes or float32. The kernel must be ready.
 
     Only the first row with each vector is inserted. Returns the bitmap `structs.Graph.copies` of the others, or None if
@@ -42,10 +57,14 @@ def build_graph(index: Any, values: Floats, metric: Metric, threads: int) -> np.
     originals, offset = find_originals(values), offset_of(values, metric)
     is_copy = originals != np.arange(len(values))
     empty = library().clone_index(index)
-    links = _link(index, values, metric, threads, is_copy, offset)
+    far = np.empty(0, np.int64)
     if offset is not None:
         rows = np.flatnonzero(~is_copy)
         far = rows[np.argsort(-(values @ offset)[rows], kind="stable")[: math.ceil(FAR_SHARE * len(rows))]]
+    if base is not None:
+        base = _without_rows_to_insert(base, far)
+    links = _link(index, values, metric, threads, is_copy, offset, base)
+    if len(far):
         # With a progress of its own, so that the build's does not start again.
         _merge_links(links, far, BuildProgress().run(_link, empty, values[far], metric, threads, is_copy[far], None))
     _chain_copies(links, originals)
@@ -68,14 +87,48 @@ class _Links(NamedTuple):
         return self.offsets[rows, None] + np.arange(self.width)
 
 
-def _link(index: Any, values: Floats, metric: Metric, threads: int, is_copy: Bools, origin: Floats | None) -> _Links:
+def _without_rows_to_insert(base: BaseGraph, far: Rows) -> BaseGraph | None:
+    """Remove the rows from a base whose links cannot be repaired. Return None if none is left.
+
+    A repair looks only two hops ahead, so it may isolate a row that has lost most of its neighbours. The `far` rows
+    would lose more of their own links with each `_merge_links`.
+    """
+    faiss, old = library(), base.graph.hnsw
+    slots = faiss.rev_swig_ptr(old.neighbors.data(), old.neighbors.size())
+    links = _Links(slots, faiss.vector_to_array(old.offsets).astype(np.int64), old.nb_neighbors(0))
+    is_kept = base.new_rows >= 0
+    # A link that stays counts for a row, and a lost one against it.
+    weights = np.where(is_kept, 1 - KEPT_LINK_SHARE_MIN, -KEPT_LINK_SHARE_MIN)
+    outgoing, incoming = np.zeros(len(is_kept)), np.zeros(len(is_kept))
+    for start in range(0, len(is_kept), COUNTED_ROWS):
+        rows = np.arange(start, min(start + COUNTED_ROWS, len(is_kept)))
+        targets = links.slots[links.locate(rows)]
+        is_link = targets >= 0
+        outgoing[rows] = (weights[targets] * is_link).sum(axis=1)
+        incoming += np.bincount(targets[is_link], np.repeat(weights[rows], is_link.sum(axis=1)), len(is_kept))
+    is_kept &= (outgoing >= 0) & (incoming >= 0) & ~np.isin(base.new_rows, far)
+    return BaseGraph(base.graph, np.where(is_kept, base.new_rows, -1)) if is_kept.any() else None
+
+
+def _link(
+    index: Any,
+    values: Floats,
+    metric: Metric,
+    threads: int,
+    is_copy: Bools,
+    origin: Floats | None,
+    base: BaseGraph | None = None,
+) -> _Links:
     """Lay out the levels of an empty index, and return the links of its originals."""
-    levels, order = _lay_out_levels(index.hnsw, is_copy)
+    levels, order = _lay_out_levels(index.hnsw, is_copy, base)
     offsets = library().vector_to_array(index.hnsw.offsets).astype(np.int64)
     slots = _aligned(np.int32, int(offsets[-1]))
     slots[:] = -1
     index.ntotal = len(values)
-    _Build(index, values, link_fields(index, metric) | {"links": address_of(slots)}, levels, threads, origin).run(order)
+    build = _Build(index, values, link_fields(index, metric) | {"links": address_of(slots)}, levels, threads, origin)
+    if base is not None:
+        build.copy_links(base, metric)
+    build.insert(order)
     return _Links(slots, offsets, index.hnsw.nb_neighbors(0))
 
 
@@ -119,6 +172,8 @@ class _Build:
     ) -> None:
         self._values, self._levels, self._threads = values, levels, threads
         self._inserted = self._total = 0
+        self._start_count = 1
+        """The rows that need no insertion: the entry point, or those of a base."""
         self._ef = min(index.hnsw.efConstruction, len(values))
         self._locks, self._terms = np.zeros(len(values), np.uint8), np.empty(len(values), np.float32)
         stored = storage_fields(index.storage)
@@ -132,20 +187,35 @@ class _Build:
         if terms:
             KERNEL.entries["fill_terms"](self._graph, np.zeros(index.d, np.float32) if origin is None else origin)
 
-    def run(self, order: Rows) -> None:
-        """Insert the rows in this order, of which the first is the entry point.
+    def copy_links(self, base: BaseGraph, metric: Metric) -> None:
+        """Give the rows of a base their links, with those to removed rows replaced."""
+        rows = np.flatnonzero(base.new_rows >= 0)
+        self._start_count = len(rows)
+        arrays = {
+            "graph": self._graph,
+            "base": Graph.packed(**link_fields(base.graph, metric)),
+            "levels": library().vector_to_array(base.graph.hnsw.levels),
+            "new_rows": base.new_rows,
+            "rows": rows,
+        }
+        addresses = {name: address_of(array) for name, array in arrays.items()}
+        self._run(Insertion.packed(**addresses, count=len(rows), chunk=CHUNK_ROWS))
+
+    def insert(self, order: Rows) -> None:
+        """Insert these rows, which are ordered by their levels, highest first.
 
         The rows of the upper levels go first. The others follow in rounds of random rows, so that early rows make the
         long links. Within a round they are ordered by their way down the upper levels: consecutive insertions then read
         mostly the same rows, which stay in the CPU's cache.
         """
         self._total = len(order)
-        done = max(1, int(np.count_nonzero(self._levels > 1)))
-        self._in_threads(order[1:done], 1, 0)
+        done = int(np.count_nonzero(self._levels[order] > 1))
+        self._in_threads(order[:done], 1, 0)
         while done < len(order):
-            rows = order[done : done + math.ceil(done * ROUND_GROWTH)]
+            linked = self._start_count + done
+            rows = order[done : done + math.ceil(linked * ROUND_GROWTH)]
             paths = np.zeros((len(rows), PATH_LEVELS), np.int32)
-            chunk = max(1, min(CHUNK_ROWS, done // (CHUNK_ROWS * self._threads)))
+            chunk = max(1, min(CHUNK_ROWS, linked // (CHUNK_ROWS * self._threads)))
             self._in_threads(rows, chunk, address_of(paths))
             self._in_threads(rows[np.lexsort(paths.T)], chunk, 0)
             done += len(rows)
@@ -154,10 +224,13 @@ class _Build:
         arrays = {"graph": self._graph, "levels": self._levels, "locks": self._locks, "rows": rows}
         addresses = {name: address_of(array) for name, array in arrays.items()}
         insertion = Insertion.packed(**addresses, count=len(rows), chunk=chunk, ef=self._ef, paths=paths)
-        if not paths:
+        if len(rows) and not paths:
             before, taken = self._inserted, insertion.view(np.int64)[:1]
             self._inserted += len(rows)
             report_progress(partial(_share_inserted, before, taken, len(rows), self._total))
+        self._run(insertion)
+
+    def _run(self, insertion: np.ndarray) -> None:
         run_build_step(partial(run_in_threads, [partial(_take_rows, insertion)] * self._threads), self._values)
 
 
@@ -165,8 +238,11 @@ def _share_inserted(before: int, taken: np.ndarray, round_rows: int, row_count: 
     return (before + min(int(taken[0]), round_rows)) / row_count
 
 
-def _lay_out_levels(links: Any, is_copy: Bools) -> tuple[np.ndarray, Rows]:
-    """Draw each row's levels into faiss's structure. Return their counts, and the originals shuffled, highest first."""
+def _lay_out_levels(links: Any, is_copy: Bools, base: BaseGraph | None) -> tuple[np.ndarray, Rows]:
+    """Draw each row's levels into faiss's structure, or take them from the base, and choose the entry point.
+
+    Returns their counts, and the rows to insert: shuffled, but highest first.
+    """
     faiss, rng = library(), np.random.default_rng(LEVEL_SEED)
     slots = faiss.vector_to_array(links.cum_nneighbor_per_level)
     tops = np.searchsorted(np.cumsum(faiss.vector_to_array(links.assign_probas)), rng.random(len(is_copy)))
@@ -174,10 +250,17 @@ def _lay_out_levels(links: Any, is_copy: Bools) -> tuple[np.ndarray, Rows]:
     levels = np.minimum(tops + 1, len(slots) - 1).astype(np.int32)
     order = rng.permutation(np.flatnonzero(~is_copy))
     order = order[np.argsort(-levels[order], kind="stable")]
+    linked = order[:1]
+    if base is not None:
+        is_kept = base.new_rows >= 0
+        linked = base.new_rows[is_kept]
+        levels[linked] = faiss.vector_to_array(base.graph.hnsw.levels)[is_kept]
+    entry = int(linked[levels[linked].argmax()])
+    levels[entry] = levels.max()  # An insertion starts on the top level, which may be a new row's.
     faiss.copy_array_to_vector(levels, links.levels)
     faiss.copy_array_to_vector(np.concatenate(([0], np.cumsum(slots[levels]))).astype(np.uint64), links.offsets)
-    links.entry_point, links.max_level = int(order[0]), int(levels[order[0]]) - 1
-    return levels, order
+    links.entry_point, links.max_level = entry, int(levels[entry]) - 1
+    return levels, order[~np.isin(order, linked)]
 
 
 def _aligned(dtype: type[np.generic], count: int) -> np.ndarray:

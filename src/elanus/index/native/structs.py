@@ -96,6 +96,10 @@ class Insertion(Struct):
     """The address of one byte for each row of the graph."""
     paths: int
     """0 to insert the rows. Otherwise they are only located, into this address of int32 (`count`, PATH_LEVELS)."""
+    base: int
+    """0, or the `Graph` from which links are copied instead. Then `rows` and `levels` are that graph's."""
+    new_rows: int
+    """With `base`, the address of int64: the new number of each of its rows, or -1."""
 
 
 class Walk(Struct):

@@ -77,7 +77,7 @@ def next_copy(graph: Graph, row: int) -> int:
     return other if other < graph.row_count and int64s(graph.copies)[other >> 6] >> (other & 63) & 1 else -1
 
 
-def _offer(graph: Graph, walk: Walk, count: int, width: int) -> int:
+def offer(graph: Graph, walk: Walk, count: int, width: int) -> int:
     """Move the batch's keys into the pool or the spill, and return the pool's first position that changed."""
     offered, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
     size, spilled, spill_max = walk.size, walk.spilled, walk.spill_max
@@ -108,7 +108,7 @@ def refill(graph: Graph, walk: Walk, width: int) -> None:
         some = min(16, count - start)
         for at in range(some):
             batch[at] = spill[start + at]
-        _offer(graph, walk, some, width)
+        offer(graph, walk, some, width)
 
 
 @inline
@@ -150,7 +150,7 @@ def expand(graph: Graph, walk: Walk, level: int, width: int) -> None:
                 pool[cursor] |= EXPANDED
                 cursor = _unexpanded_from(walk, cursor + 1)
         score_batch(graph, walk, count)
-        cursor = min(cursor, _offer(graph, walk, count, width))
+        cursor = min(cursor, offer(graph, walk, count, width))
 
 
 def step_down(graph: Graph, walk: Walk, width: int) -> None:

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -62,6 +62,14 @@ class ChangeNotifier:
             notify()
 
 
+class NodeResources(NamedTuple):
+    """A node's `cores` for background tasks, its memory budget, and its room for loaded segments. 0: no known limit."""
+
+    cores: int = 1
+    memory_bytes: int = 0
+    capacity_bytes: int = 0
+
+
 @dataclass(frozen=True, slots=True)
 class Peers:
     """The current nodes by id, as live views that may change at any await.
@@ -78,6 +86,15 @@ class Peers:
     changes: ChangeNotifier = field(default_factory=ChangeNotifier)
     monitors: Mapping[int, ProcessMonitoring] = field(default_factory=dict)
     """Every process, coordinators included."""
+    local_resources: NodeResources = field(default_factory=NodeResources)
+    """Those of the nodes that have no record, because they are in the coordinator's process."""
+
+    def resources(self, node_id: int) -> NodeResources:
+        """Return what a node has to work with."""
+        record = self.records.get(node_id)
+        if record is None:
+            return self.local_resources
+        return NodeResources(max(1, record.cores), record.memory_bytes, record.capacity)
 
     def non_draining(self, nodes: Mapping[int, object]) -> list[int]:
         """Return the sorted ids of the nodes that are not draining."""

@@ -1,9 +1,14 @@
-"""Admits a data node's tasks to the memory budget. A task that does not fit now is deferred."""
+"""Admits a data node's tasks to the memory budget. A task that does not fit now is deferred.
+
+The first index of a segment is *urgent*, and so is the resolution of deletes. The other tasks leave room for those,
+unless one needs it alone, and the large ones among them are admitted in order, so that none starves.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from math import inf
 from typing import Final
 
@@ -19,6 +24,8 @@ FREE_BYTES_TTL_S: Final = 600.0
 """How long the outcome of such a wait holds for later tasks. Otherwise each of a backlog would wait in turn."""
 LARGE_SHARE: Final = 1 / 16
 """A task below this share of the budget is never refused, so that work is not split into ever smaller parts."""
+URGENT_SHARE: Final = 0.2
+"""The share of the budget that concurrent tasks leave to urgent ones."""
 SCRATCH_SHARE_MAX: Final = 1 / 6
 """Keeps small builds possible on the smallest budgets."""
 
@@ -30,20 +37,39 @@ class TaskMemory:
         self._clock = clock
         self._budget = budget
         self._running = 0
+        self._deferrable = 0
+        """The running tasks that are not urgent."""
+        self._large_turn = asyncio.Lock()
         self._cached_free_bytes, self._free_seen_s = 0, -inf
         """The most memory that was free while the last refused task waited, and when it was refused."""
 
     @asynccontextmanager
-    async def reserve(self, consumer: Consumer, size_bytes: int, scratch_bytes: int = 0) -> AsyncIterator[None]:
+    async def reserve(
+        self, consumer: Consumer, size_bytes: int, scratch_bytes: int = 0, *, is_urgent: bool = False
+    ) -> AsyncIterator[None]:
         """Wait until a task fits, and hold its memory during the block. Raises TooLargeError if a large task cannot
         expect to fit; the coordinator then splits it. `scratch_bytes` is needed on top, however the task is split."""
-        budget, waited_s, free_bytes = self._budget, 0.0, 0
+        budget = self._budget
         usable_bytes = BACKGROUND_SHARE * budget.limit_bytes
         is_large = size_bytes > LARGE_SHARE * budget.limit_bytes
         size_bytes += min(scratch_bytes, int(SCRATCH_SHARE_MAX * budget.limit_bytes))
         if 0 < usable_bytes < size_bytes:
             raise self._refusal(size_bytes)
-        while not budget.free_space(size_bytes, BACKGROUND_SHARE):
+        async with self._large_turn if is_large and not is_urgent else nullcontext():
+            await self._wait_for_room(size_bytes, is_large=is_large, is_urgent=is_urgent)
+        deferrable = 0 if is_urgent else 1
+        self._running += 1
+        self._deferrable += deferrable
+        try:
+            with budget.charge(consumer, size_bytes):
+                yield
+        finally:
+            self._running -= 1
+            self._deferrable -= deferrable
+
+    async def _wait_for_room(self, size_bytes: int, *, is_large: bool, is_urgent: bool) -> None:
+        waited_s, free_bytes = 0.0, 0
+        while not self._budget.free_space(size_bytes, self._usable_share(is_urgent=is_urgent)):
             now_s, free_bytes = self._clock.monotonic_s(), max(free_bytes, self._free_bytes())
             if is_large and not self._running:
                 if waited_s >= WAIT_S_MAX:
@@ -53,12 +79,11 @@ class TaskMemory:
                     raise self._refusal(size_bytes)
             await self._clock.sleep(POLL_S)
             waited_s += POLL_S
-        self._running += 1
-        try:
-            with budget.charge(consumer, size_bytes):
-                yield
-        finally:
-            self._running -= 1
+
+    def _usable_share(self, *, is_urgent: bool) -> float:
+        if is_urgent or not self._deferrable:
+            return BACKGROUND_SHARE
+        return BACKGROUND_SHARE - URGENT_SHARE
 
     def _free_bytes(self) -> int:
         return int(BACKGROUND_SHARE * self._budget.limit_bytes) - self._budget.used_bytes()

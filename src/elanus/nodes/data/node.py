@@ -2,13 +2,12 @@
 
 It is stateless: a task names its inputs, reads them from the object store, writes files whose names contain the task's
 token, and returns their entries. Nothing is visible until the coordinator commits it; the output of a killed or
-superseded task is unreferenced garbage. One long and one short task run at a time (`nodes/task_cost.py`), on the
+superseded task is unreferenced garbage. The coordinator sends as many tasks as the node has cores for. They run on the
 background pool, and only when they fit in memory (`memory.py`).
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -17,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 from msgspec.structs import replace
 
-from elanus.base.errors import check
+from elanus.base.errors import CorruptedError, DiskFullError, check
 from elanus.base.lru import LruCache
 from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.process.memory_budget import Consumer
@@ -25,7 +24,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.index.columns.vector_arrays import MultiVectors
-from elanus.index.contract import Bytes, Effort, ResolvedIndex
+from elanus.index.contract import BaseIndex, Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.graphs.cold_graph import append_codes, build_cold_codes, stored_code_bytes
 from elanus.index.inverted_index.text_builds import (
@@ -40,11 +39,11 @@ from elanus.index.registry import (
     build,
     build_scalar,
     file_version,
-    find_index_type,
     has_plain_lists,
+    is_readable,
     read_reusable_efforts,
     resolve,
-    streamed_build_bytes,
+    starts_from_base,
 )
 from elanus.index.scalar_types import has_key_pages
 from elanus.index.vectors import OwnVectors, as_float32
@@ -72,16 +71,15 @@ from elanus.nodes.task_cost import (
     VECTOR_BUILD_SCRATCH_BYTES,
     backfill_bytes,
     build_bytes,
-    build_s,
-    is_short,
+    index_build_bytes,
+    is_built_in_place,
     merge_bytes,
-    merge_s,
     output_row_bytes,
     resolve_bytes,
 )
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_private_copy, write_file, write_mappable
-from elanus.objects.store import ObjectStore
+from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.rows.structs import counting_subfield
 from elanus.segment.formats.files import ScalarFile, open_vectors
 from elanus.segment.formats.storage import SegmentDestination, fold_deletes, open_segment, read_texts, write_segment
@@ -108,7 +106,6 @@ class DataNode:
         self._services = services or Services(runtime)
         self._objects = objects
         self._threads = threads
-        self._long, self._short = asyncio.Semaphore(1), asyncio.Semaphore(1)
         self._memory = TaskMemory(runtime.clock, runtime.memory)
         self._importer = Importer(runtime, objects, self._services, self._memory, threads)
         self._builds: dict[BuildProgress, BuildTask] = {}
@@ -122,9 +119,6 @@ class DataNode:
             index_id = task.definition.index_id
             rows[index_id] = rows.get(index_id, 0) + int(progress.share() * task.entry.row_count)
         return rows
-
-    def _slot(self, estimated_s: float) -> asyncio.Semaphore:
-        return self._short if is_short(estimated_s) else self._long
 
     async def build(self, task: BuildTask) -> IndexFile:
         progress = BuildProgress()
@@ -141,14 +135,12 @@ class DataNode:
         resolved = resolve(task.definition.params, field)
         if gets_compressed_postings(task.entry, task.definition):
             return await self._build_postings(task, field, resolved)
-        in_place = field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
-        needed_bytes = build_bytes(task.entry, field, in_place=in_place)
-        needed_bytes = min(needed_bytes, streamed_build_bytes(resolved, field, task.entry.row_count) or needed_bytes)
+        needed_bytes = index_build_bytes(task.entry, field, resolved)
         scratch = VECTOR_BUILD_SCRATCH_BYTES if field.data_type.is_vector else 0
-        async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, needed_bytes, scratch):
+        async with self._memory.reserve(Consumer.BUILDS, needed_bytes, scratch, is_urgent=not task.inputs):
             has_nulls = False
             if field.data_type.is_vector:
-                parts, has_nulls = await self._vector_parts(task, field, resolved, progress, in_place=in_place)
+                parts, has_nulls = await self._vector_parts(task, field, resolved, progress)
             else:
                 parts = await self._scalar_parts(task, field, partial(build_scalar, task.definition, field))
             directory = paths.directory_of(task.entry.scalars.key)
@@ -177,7 +169,7 @@ class DataNode:
         source = field if shared is None else task.schema.field_by_id(shared.field_id)
         assert source is not None
         needed_bytes = build_bytes(entry, source, in_place=False)
-        async with self._slot(build_s(entry, field)), self._memory.reserve(Consumer.BUILDS, needed_bytes):
+        async with self._memory.reserve(Consumer.BUILDS, needed_bytes, is_urgent=not task.inputs):
             if field.data_type.is_vector:
                 parts, is_shared = await self._bm25_parts(task, index_type, field, source)
                 shared = shared if is_shared else None
@@ -208,18 +200,21 @@ class DataNode:
         return await self._runtime.compute.run_background(build_compressed_postings, index_type, field, stored), False
 
     async def _vector_parts(
-        self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, progress: BuildProgress, *, in_place: bool
+        self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, progress: BuildProgress
     ) -> tuple[Sequence[memoryview], bool]:
         """Build a vector index. Return the file's parts and whether any vector is null."""
         file = task.entry.vectors[field.field_id]
         vectors: Values | MultiVectors
-        if in_place:
+        if is_built_in_place(field, resolved):
             vectors, non_null = await self._own_vectors(file)
         else:
             vectors, non_null = await self._stored_vectors(file, field)
         compute, key = self._runtime.compute, (task.definition.index_id, task.entry.row_count.bit_length())
         has_column = field.data_type is DataType.FLOAT_VECTOR and non_null is None
-        resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or (), has_column=has_column)
+        base = await self._open_base(task, field, resolved) if starts_from_base(resolved.index_type) else None
+        resolved = replace(
+            resolved, similar_efforts=self._calibrations.get(key) or (), has_column=has_column, base=base
+        )
         parts = await compute.run_background(
             progress.run, _build_with_codes, resolved, vectors, self._threads, non_null
         )
@@ -227,6 +222,34 @@ class DataNode:
         if isinstance(vectors, MultiVectors):
             non_null = vectors.non_null
         return parts, non_null is not None
+
+    async def _open_base(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> BaseIndex | None:
+        """Map the same index of the input with the most live rows, if one has it."""
+        if field.vector_type is DataType.BINARY_VECTOR:
+            return None
+        indexed = [
+            (entry, index)
+            for entry in task.inputs
+            for index in entry.indexes
+            if index.index_id == task.definition.index_id
+            and index.resolved_type == resolved.index_type
+            and is_readable(index)
+        ]
+        if not indexed:
+            return None
+        entry, index = max(indexed, key=lambda pair: pair[0].row_count - pair[0].deleted_total)
+        file = entry.vectors[field.field_id]
+        try:
+            data = await map_verified(self._runtime, self._objects, index.file)
+            column = open_vectors(await map_verified(self._runtime, self._objects, file), file.key)
+        except (CorruptedError, ObjectNotFoundError, DiskFullError):
+            return None  # The build does without. Its output replaces these files, so they need no repair.
+        if field.data_type is not DataType.ARRAY_OF_VECTOR:
+            return BaseIndex(data, np.asarray(column.values), column.valid)
+        lists = MultiVectors.of(column.values, field)
+        return BaseIndex(
+            data, await self._runtime.compute.run_background(lambda: lists.elements.values), lists.non_null
+        )
 
     async def _own_vectors(self, file: FileRef) -> tuple[OwnVectors, Mask | None]:
         """Read vectors into a private buffer that becomes part of the index. Return them and their validity mask."""
@@ -266,19 +289,20 @@ class DataNode:
         return await self._importer.survey(files)
 
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
-        async with self._long:
-            return await self._importer.import_files(task)
+        return await self._importer.import_files(task)
 
     async def resolve_deletes(self, task: ResolveDeletesTask) -> dict[int, tuple[DeletionVector, ...]]:
-        async with self._short, self._memory.reserve(Consumer.BUILDS, resolve_bytes(task.segments, task.files)):
+        async with self._memory.reserve(Consumer.BUILDS, resolve_bytes(task.segments, task.files), is_urgent=True):
             return await resolve_deletes(self._runtime, self._objects, task)
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]
         added_bytes = BACKFILL_RATIO * backfill_bytes(inputs, task.schema) // max(1, len(task.output_ids))
         needed_bytes = merge_bytes(inputs, len(task.output_ids)) + added_bytes
-        async with self._slot(merge_s(inputs)), self._memory.reserve(Consumer.BUILDS, needed_bytes):
+        async with self._memory.reserve(Consumer.BUILDS, needed_bytes):
             parts = [await self._open_input(task.manifest, task.schema, segment_id) for segment_id in task.inputs]
+            if task.only_for_deletes and all(part.deleted_count == part.entry.deleted_total for part in parts):
+                return tuple(inputs)
             functions = SchemaFunctions(task.schema, self._services)
             filler = await OutputFiller.open(self._runtime, self._objects, functions, [part.entry for part in parts])
             through = min(part.deletes_through for part in parts)
@@ -321,7 +345,7 @@ class DataNode:
 
     async def verify_terms(self, task: VerifyTermsTask) -> tuple[int, ...]:
         needed_bytes = min(merge_bytes([task.entry], 1), task.entry.scalar_bytes + VERIFY_BYTES)
-        async with self._slot(merge_s([task.entry])), self._memory.reserve(Consumer.BUILDS, needed_bytes):
+        async with self._memory.reserve(Consumer.BUILDS, needed_bytes):
             segment = await open_segment(self._runtime, self._objects, task.entry, task.schema, reads_texts=True)
             return await find_stale_fields(self._services, segment, task)
 
@@ -331,7 +355,7 @@ class DataNode:
         check(function is not None and field is not None, f"no function fills field {task.field_id}")
         assert function is not None and field is not None
         needed_bytes = BACKFILL_RATIO * task.row_count * output_row_bytes(field)
-        async with self._long, self._memory.reserve(Consumer.BUILDS, needed_bytes):
+        async with self._memory.reserve(Consumer.BUILDS, needed_bytes):
             segment = await self._open_input(task.manifest, task.schema, task.segment_id)
             return await stage_outputs(self._runtime, self._objects, function, segment, task)
 
@@ -353,11 +377,6 @@ def _build_with_codes(
     codes = build_cold_codes(resolved, vectors)
     parts = build(resolved, vectors, threads, non_null)
     return parts if codes is None else append_codes(parts, codes)
-
-
-def builds_in_place(index_type: str) -> bool:
-    """Return whether this index type's build accepts `OwnVectors`. Plug-in types need not declare it."""
-    return bool(getattr(find_index_type(index_type), "builds_in_place", False))
 
 
 def _own_part(own: Bytes, values: npt.NDArray[np.float32]) -> OwnVectors:

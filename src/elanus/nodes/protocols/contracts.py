@@ -664,7 +664,10 @@ class Query(SegmentReading, Protocol):
 
 # --- data node ------------------------------------------------------------------------------------------------------
 class BuildTask(msgspec.Struct, frozen=True, kw_only=True):
-    """Build one index over one segment. `token` goes into the file's name."""
+    """Build one index over one segment. `token` goes into the file's name.
+
+    If the segment is the output of an uncommitted merge, the build may start from an index of its `inputs`.
+    """
 
     vchannel: str
     collection_id: int
@@ -672,6 +675,7 @@ class BuildTask(msgspec.Struct, frozen=True, kw_only=True):
     definition: IndexDefinition
     schema: CollectionSchema
     token: str
+    inputs: tuple[SegmentEntry, ...] = ()
 
 
 class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
@@ -694,6 +698,8 @@ class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
     cells: Cells | None = None
     format_max: int = 1
     """The newest format in which segments may be written."""
+    only_for_deletes: bool = False
+    """If set and no delete file of the manifest hits an input, nothing is written, and the inputs are returned."""
 
 
 class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):
@@ -727,7 +733,7 @@ class StageOutputsTask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Data(ImportTasks, Protocol):
-    """A data node: stateless, runs one long and one short task at a time per slot, and only writes new files."""
+    """A data node: stateless, runs the tasks that it is sent as its memory allows, and only writes new files."""
 
     @call(Effect.SAME, lasts=True)
     async def build(self, task: BuildTask) -> IndexFile: ...

@@ -8,9 +8,9 @@ since an earlier rewrite would have to keep their rows. `erasure_policy` adds th
 Deletion vectors say exactly which rows a segment has lost. Until a cluster's protocol version allows them, deletes stay
 in the shard's delete files, and the policy estimates which segments they hit.
 
-Building an index takes far longer than merging. So no index is built for a segment that a merge will replace: a running
-merge, a merge that can start once those have finished, or (for at most the build's own duration) a future merge with
-rows that are still growing. Searches use an interim index meanwhile.
+Building an index takes far longer than merging. So no index is built for a segment that a running merge will replace.
+For at most the build's own duration, it also waits for a merge that can start once those have finished, or for a future
+merge with rows that are still growing. Searches use an interim index meanwhile.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ def plan_rewrites(
 ) -> list[tuple[SegmentEntry, ...]]:
     """Plan a manual compaction: all segments, in groups of one partition that fit into one segment.
 
-    Single-segment groups are included, because the caller waits until every segment is rewritten. The largest segment
+    Single-segment groups are included, since only their merge can tell whether they would change. The largest segment
     is filled up with the smallest ones. Clustered segments stay alone to preserve their ranges. The inputs of each
     running merge (`merging`) count as one segment.
     """
@@ -350,6 +350,19 @@ def replace_segments(
             readable_from=max(manifest.readable_from, min(purge_before, manifest.timestamp_max)),
             expired_us=max(manifest.expired_us, expired_us),
         )
+
+    return edit
+
+
+def limit_segments(segment_ids: Set[int], bytes_max: int) -> Callable[[Manifest], Manifest | EditRefusal]:
+    """Return the manifest edit that sets `SegmentEntry.bytes_max` of these segments."""
+
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
+        segments = tuple(
+            msgspec.structs.replace(entry, bytes_max=bytes_max) if entry.segment_id in segment_ids else entry
+            for entry in manifest.segments
+        )
+        return msgspec.structs.replace(manifest, segments=segments)
 
     return edit
 

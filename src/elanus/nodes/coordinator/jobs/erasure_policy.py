@@ -54,17 +54,28 @@ class ErasurePolicy(msgspec.Struct, frozen=True):
             return True
         return any(oldest <= point.timestamp for oldest, _ in self._deletes(entry))
 
+    def has_dead_data(self, entry: SegmentEntry) -> bool:
+        """Return whether a rewrite would now remove a dropped field, or rows that are expired or marked as deleted."""
+        if self.is_requested(entry) or self._dropped_field_ids(entry) or self._expired_ms(entry) <= self.purge_ms:
+            return True
+        return entry.deleted_count > 0 and physical_ms(entry.deleted_since) <= self.purge_ms
+
+    def _dropped_field_ids(self, entry: SegmentEntry) -> list[int]:
+        """Return the dropped fields that the segment's scalar file still holds."""
+        schema = self.collection.schema
+        if entry.schema_version >= schema.version:
+            return []
+        field_ids = entry.scalar_field_ids or (*entry.ranges, *entry.field_bytes)
+        return list(filter(LiveDefinitions(schema, ()).has_left, field_ids))
+
     def _deletes(self, entry: SegmentEntry) -> Iterator[tuple[int, int]]:
         """Yield the oldest (0: not recorded) and newest timestamp of each set of deletes and each dropped field."""
         if entry.deleted_count:
             yield entry.deleted_since, entry.deleted_until
         for vector in entry.deletion_vectors:
             yield vector.timestamp_min, vector.timestamp_max
-        collection = self.collection
-        field_ids = entry.scalar_field_ids or (*entry.ranges, *entry.field_bytes)
-        if entry.schema_version < collection.schema.version:
-            for field_id in filter(LiveDefinitions(collection.schema, ()).has_left, field_ids):
-                yield collection.fields_dropped_at.get(field_id, 0), collection.history_from
+        for field_id in self._dropped_field_ids(entry):
+            yield self.collection.fields_dropped_at.get(field_id, 0), self.collection.history_from
 
     def _expired_ms(self, entry: SegmentEntry) -> float:
         """Return the time by which the segment's first row has expired, or infinity."""

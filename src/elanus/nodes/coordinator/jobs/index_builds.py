@@ -31,7 +31,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     should_delay_build,
 )
 from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
-from elanus.nodes.task_cost import build_s
+from elanus.nodes.task_cost import build_cores, build_s
 
 BUILD_FAILURES_MAX: Final = 1024
 """Build failures to remember; a forgotten build is retried."""
@@ -137,10 +137,11 @@ class IndexBuilds:
         entry: SegmentEntry,
         definition: IndexDefinition,
         find: Callable[[Manifest], SegmentEntry | None],
+        inputs: tuple[SegmentEntry, ...] = (),
     ) -> IndexFile | None:
         """Build an index on a data node. Return None if the build fails, or is obsolete by the time it gets a slot.
 
-        `find` returns the segment's entry at that time.
+        `find` returns the segment's entry at that time. `inputs` are the segments that it is going to replace.
         """
 
         async def newest() -> tuple[Collection, SegmentEntry] | None:
@@ -150,9 +151,17 @@ class IndexBuilds:
                 return None
             return (collection, found) if self.needs_index(collection, found, definition) else None
 
+        field = _field(planned, definition)
         try:
-            estimated_s = build_s(entry, _field(planned, definition))
-            return await self._tasks.slots.build(vchannel, estimated_s, definition, newest)
+            return await self._tasks.slots.build(
+                vchannel,
+                build_s(entry, field),
+                definition,
+                newest,
+                cores=build_cores(field),
+                inputs=inputs,
+                is_urgent=not inputs,
+            )
         except IndexBuildError as error:
             # The segment is searched without the index, and DescribeIndex reports the failure.
             self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)

@@ -41,7 +41,8 @@ class Merge(NamedTuple):
 
     `compaction_id`: the manual compaction, or 0. `clustered_by`: the field by which rows are range-partitioned; vectors
     use `cells`. `successors`: the outputs of other merges that have since replaced some inputs. `added_bytes`: the
-    size of the function outputs that the merge backfills.
+    size of the function outputs that the merge backfills. `skips_unchanged`: whether inputs that a rewrite would not
+    change are left alone.
     """
 
     vchannel: str
@@ -53,6 +54,7 @@ class Merge(NamedTuple):
     cells: Cells | None = None
     successors: tuple[SegmentEntry, ...] = ()
     added_bytes: int = 0
+    skips_unchanged: bool = False
 
     @property
     def segment_ids(self) -> frozenset[int]:
@@ -80,6 +82,14 @@ class Merge(NamedTuple):
         found = tuple(entry for entry in manifest.segments if entry.segment_id in segment_ids)
         is_merged = len(found) == self.output_count(found) and all(entry.segment_id in made for entry in found)
         return () if is_merged and not any(has_new_deletes(entry, manifest) for entry in found) else found
+
+    @property
+    def keeps_layout(self) -> bool:
+        """Whether the inputs already have the number and the size that the outputs would."""
+        is_small_enough = all(
+            entry.size_bytes <= self.bytes_max or entry.bytes_max == self.bytes_max for entry in self.inputs
+        )
+        return is_small_enough and len(self.inputs) <= self.output_count(self.inputs)
 
     @property
     def order(self) -> Order:
@@ -203,9 +213,13 @@ class ManualCompactions:
             self.completed(merge, ())
 
     def completed(self, merge: Merge, outputs: Sequence[SegmentEntry]) -> None:
-        """Record a merge's outputs. Without any, the status reports the last successor of its inputs, or 0."""
-        for segment_id in merge.segment_ids if outputs else ():
-            self._successors.put(segment_id, tuple(outputs))
+        """Record a merge's outputs, which are its inputs if it left them alone.
+
+        Without any, the status reports the last successor of its inputs, or 0.
+        """
+        written = tuple(entry for entry in outputs if entry.segment_id not in merge.segment_ids)
+        for segment_id in merge.segment_ids if written else ():
+            self._successors.put(segment_id, written)
         sources = tuple(entry.segment_id for entry in merge.inputs)
         self._ended += ((merge.vchannel, (sources, entry.segment_id)) for entry in outputs)
         progress = self._progress.peek(merge.compaction_id)

@@ -8,7 +8,7 @@ deletes are applied.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Set
+from collections.abc import Sequence, Set
 from typing import Final, NamedTuple
 
 import msgspec
@@ -23,7 +23,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.requests import CompactionState, CompactRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest, SegmentEntry
-from elanus.model.timestamp import compose
+from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import expire_before, expiry_of_rows, ttl_ms
 from elanus.model.types import CompactionStatus
 from elanus.nodes.coordinator.allocators import IdAllocator
@@ -39,18 +39,21 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     LiveDefinitions,
     bytes_allowed,
     has_new_deletes,
+    limit_segments,
     merged_soon,
     plan_compactions,
     plan_rewrites,
     replace_segments,
     shard_reclaimable_from,
+    unapplied_deletes,
     without_segments,
 )
 from elanus.nodes.coordinator.jobs.erasure_policy import ErasurePolicy
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
 from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
+from elanus.nodes.coordinator.jobs.manual_policy import is_up_to_date, largest_segment_bytes
 from elanus.nodes.protocols.contracts import CompactTask, Data
-from elanus.nodes.task_cost import backfill_bytes, merge_s
+from elanus.nodes.task_cost import backfill_bytes, build_s, merge_s
 
 NO_MEMORY_RETRY_S: Final = 60.0
 """Retry interval for work that fits in no data node's memory, even when split."""
@@ -65,6 +68,11 @@ class _MergeResult(NamedTuple):
     outputs: tuple[SegmentEntry, ...]
     purge_before: int
     expired_ms: int
+
+    @property
+    def is_unchanged(self) -> bool:
+        """Whether the inputs were left alone, and are also the outputs."""
+        return any(output.segment_id == self.inputs[0].segment_id for output in self.outputs)
 
 
 class MergePlan(NamedTuple):
@@ -145,8 +153,17 @@ class Merges:
         if not compacts:
             return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
         waits = bool(plan_compactions(without_segments(free, replaced), few))
-        replaced |= merged_soon(manifest, merging, eventual)
+        soon = merged_soon(manifest, merging, eventual) - replaced
+        if merging:
+            soon &= {entry.segment_id for entry in manifest.segments if self._may_await_merge(collection, entry)}
+            waits |= bool(soon)
+        replaced |= soon
         return MergePlan(replaced, without_segments(free, replaced), waits)
+
+    def _may_await_merge(self, collection: Collection, entry: SegmentEntry) -> bool:
+        """Return whether the segment is younger than its longest build, which waiting for a merge may save."""
+        age_s = (self._runtime.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
+        return abs(age_s) < max(build_s(entry, field) for field in collection.schema.fields)
 
     def erasure_policy(self, collection: Collection) -> ErasurePolicy:
         return ErasurePolicy(
@@ -198,12 +215,16 @@ class Merges:
             return await self._merge_at(node, token, collection, manifest, merge._replace(inputs=left))
 
         try:
-            merged = await self._tasks.slots.run(merge.vchannel, merge_s(merge.inputs), begin)
-            if merged is not None:
+            merged = await self._find_unchanged(collection_id, merge)
+            merged = merged or await self._tasks.slots.run(merge.vchannel, merge_s(merge.inputs), begin)
+            outputs: tuple[SegmentEntry, ...] = ()
+            if merged is not None and merged.is_unchanged:
+                outputs = await self._leave_alone(merge, merged.inputs)
+            elif merged is not None:
                 merged = await self._index_outputs(collection_id, merge, merged)
                 # Keep other merges off the outputs until their inputs have been recorded.
                 task.segment_ids |= {entry.segment_id for entry in merged.outputs}
-            outputs = () if merged is None else await self._replace(merge, merged)
+                outputs = await self._replace(merge, merged)
         except ElanusError as error:
             self.manual.failed(merge)
             if isinstance(error, TooLargeError) and not merge.compaction_id:
@@ -211,6 +232,44 @@ class Merges:
                 self._tasks.merged_bytes_max = min(self._tasks.merged_bytes_max, merge.halved_bytes_max)
             raise
         self.manual.completed(merge, outputs)
+
+    async def _find_unchanged(self, collection_id: int, merge: Merge) -> _MergeResult | None:
+        """Return the result of a merge for which the manifest alone shows that it would change nothing."""
+        newest = await self._tasks.newest(collection_id, merge.vchannel) if merge.skips_unchanged else None
+        if newest is None:
+            return None
+        collection, manifest = newest
+        left = merge.left(manifest)
+        if not left or any(unapplied_deletes(entry, manifest) for entry in left):
+            return None
+        return (
+            _MergeResult(left, left, 0, 0)
+            if self._needs_only_deletes(collection, merge._replace(inputs=left))
+            else None
+        )
+
+    def _needs_only_deletes(self, collection: Collection, merge: Merge) -> bool:
+        """Return whether a merge may leave its inputs alone, unless a delete file hits them."""
+        if not (merge.skips_unchanged and merge.keeps_layout):
+            return False
+        erasure, format_max = self.erasure_policy(collection), self._tasks.context.protocol.segment_format
+        return all(is_up_to_date(entry, erasure, format_max) for entry in merge.inputs)
+
+    async def _leave_alone(self, merge: Merge, inputs: tuple[SegmentEntry, ...]) -> tuple[SegmentEntry, ...]:
+        """Give the inputs the size limit that outputs would have got, and return them."""
+        bytes_max = self._size_limit(merge, inputs[0])
+        if any(entry.bytes_max != bytes_max for entry in inputs):
+            edit = limit_segments({entry.segment_id for entry in inputs}, bytes_max)
+            await self._tasks.commit(ShardEdit(merge.vchannel, edit))
+        return inputs
+
+    def _size_limit(self, merge: Merge, output: SegmentEntry) -> int:
+        """Return `SegmentEntry.bytes_max`. One above the default only keeps a later `compact` from splitting it."""
+        default_bytes = self._limits.segment_bytes_max
+        if merge.bytes_max < default_bytes:
+            return merge.bytes_max
+        requested_bytes = max(merge.bytes_max, *(entry.bytes_max for entry in merge.inputs))
+        return requested_bytes if min(requested_bytes, output.size_bytes) > default_bytes else 0
 
     async def _merge_at(
         self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
@@ -231,6 +290,7 @@ class Merges:
             clustered_by=merge.clustered_by,
             cells=merge.cells,
             format_max=self._tasks.context.protocol.segment_format,
+            only_for_deletes=self._needs_only_deletes(collection, merge),
         )
         return _MergeResult(merge.inputs, await node.compact(task), task.purge_before, purge_ms)
 
@@ -257,7 +317,7 @@ class Merges:
                 return made if all(manifest.segment(entry.segment_id) for entry in merged.inputs) else None
 
             try:
-                return await self._builds.build(collection, vchannel, made, definition, find)
+                return await self._builds.build(collection, vchannel, made, definition, find, merged.inputs)
             except ElanusError as error:
                 self._events.warning("background.task_failed", shard=vchannel, error=error.message)
                 return None
@@ -272,8 +332,9 @@ class Merges:
 
     async def _replace(self, merge: Merge, merged: _MergeResult) -> tuple[SegmentEntry, ...]:
         """Commit a merge and return the new segments, or none if the inputs are gone."""
-        bytes_max = merge.bytes_max if merge.bytes_max < self._limits.segment_bytes_max else 0
-        outputs = tuple(msgspec.structs.replace(entry, bytes_max=bytes_max) for entry in merged.outputs)
+        outputs = tuple(
+            msgspec.structs.replace(entry, bytes_max=self._size_limit(merge, entry)) for entry in merged.outputs
+        )
         edit = ShardEdit(
             merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before, merged.expired_ms)
         )
@@ -289,27 +350,30 @@ class Merges:
         self, collection: Collection, compaction_id: int, request: CompactRequest, key: FieldSchema | None
     ) -> int:
         """Plan a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
-        bytes_max = min(request.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
+        states = [await self._tasks.placement.shard(vchannel) for vchannel in collection.vchannels]
+        manifests = [state.manifest for state in states if state is not None]
+        bytes_max = self._target_bytes(collection, manifests, request.target_bytes)
+        largest = max(bytes_max, self._limits.segment_bytes_max)
         merges: list[Merge] = []
-        for vchannel in collection.vchannels:
-            state = await self._tasks.placement.shard(vchannel)
-            if state is None:
-                continue
+        for manifest in manifests:
             cells = None
             if key is not None:
-                manifest, largest = state.manifest, self._limits.segment_bytes_max
                 order = await self._runtime.compute.run_background(order_by, key, manifest, largest, compaction_id)
                 plans, cells = plan_pass(manifest, order, largest), order.cells
             elif request.deletes_only:
-                plans = [(entry,) for entry in state.manifest.segments if has_new_deletes(entry, state.manifest)]
+                plans = [(entry,) for entry in manifest.segments if has_new_deletes(entry, manifest)]
             else:
                 merging = self._running_inputs(collection.collection_id)
-                plans = plan_rewrites(state.manifest, self._limits.segment_bytes_max, merging)
+                plans = plan_rewrites(manifest, largest, merging)
             clustered_by = 0 if key is None else key.field_id
-            like = Merge(vchannel, (), bytes_max, compaction_id, clustered_by, divides=True, cells=cells)
-            merges += [
-                like._replace(inputs=inputs, clustered_by=clustered_by or inputs[0].clustered_by) for inputs in plans
-            ]
+            like = Merge(manifest.vchannel, (), bytes_max, compaction_id, clustered_by, divides=True, cells=cells)
+            for inputs in plans:
+                merge = like._replace(inputs=inputs)
+                if key is None:
+                    merge = merge._replace(clustered_by=inputs[0].clustered_by, skips_unchanged=True)
+                if key is None and not request.target_bytes:  # It does not undo an earlier, larger target.
+                    merge = merge._replace(bytes_max=max(bytes_max, inputs[0].bytes_max))
+                merges.append(merge)
         size = sum(entry.size_bytes for merge in merges for entry in merge.inputs)
         if bytes_max < self._limits.segment_bytes_max and size // bytes_max > OUTPUT_SEGMENTS_MAX:
             least = -(-size // OUTPUT_SEGMENTS_MAX) // MIB + 1
@@ -319,6 +383,23 @@ class Merges:
         if merges:
             self.manual.add(collection.collection_id, compaction_id, merges, clusters=key is not None)
         return len(merges)
+
+    def _target_bytes(self, collection: Collection, manifests: Sequence[Manifest], requested_bytes: int) -> int:
+        """Return the segment size of a manual compaction: the requested one, as far as the nodes' memory allows."""
+        default_bytes = self._limits.segment_bytes_max
+        if requested_bytes <= default_bytes:
+            return requested_bytes or default_bytes
+        entries = [entry for manifest in manifests for entry in manifest.segments]
+        possible_bytes = max(default_bytes, largest_segment_bytes(collection, entries, self._tasks.slots.peers))
+        if requested_bytes > possible_bytes:
+            self._events.warning(
+                "compaction.target_size_lowered",
+                collection=collection.collection_id,
+                requested_mb=requested_bytes // MIB,
+                lowered_mb=possible_bytes // MIB,
+                note="a data node could not index a larger segment, or a query node hold it",
+            )
+        return min(requested_bytes, possible_bytes)
 
     def state(self, collection: Collection) -> CompactionState:
         """Return the collection's running and recent merges."""

@@ -1,8 +1,11 @@
-"""Assigns tasks to data node slots.
+"""Assigns tasks to data nodes by their cores. Each node then admits them by its memory (`nodes/data/memory.py`).
 
-Each node concurrently runs one long task per slot, plus the same number of short tasks (`nodes/task_cost.py`). Waiting
-tasks are ordered by arrival time plus estimated duration, so a short task overtakes a slightly earlier long one, and no
-task starves.
+A task starts on the least busy node that has enough idle cores for it (`nodes/task_cost.py`). Tasks wait in four lanes:
+short and long ones, for the first indexes of a segment and for everything else. A node always runs one task of each
+lane, even if its cores are taken. So no short task waits for a long one, and no flush's index for a merge.
+
+Within a lane, tasks are ordered by arrival time plus estimated duration, so a short task overtakes a slightly earlier
+long one, and no task starves.
 
 If a node crashes, or pauses until its lease expires, its task reruns on another node under a new token, which is part
 of the output file names. The first attempt may still be running, but no manifest will ever reference its files.
@@ -11,12 +14,15 @@ of the output file names. The first attempt may still be running, but no manifes
 from __future__ import annotations
 
 import asyncio
+import math
 from bisect import insort
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
+from elanus.base.runtime.thread_pools import TASK_CORES_MAX
 from elanus.index.errors import IndexBuildError
 from elanus.index.registry import is_readable
 from elanus.meta.records import Collection
@@ -25,7 +31,7 @@ from elanus.model.segment import FileRef, IndexFile, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import BuildTask, Data
-from elanus.nodes.task_cost import is_short
+from elanus.nodes.task_cost import PARALLEL_BUILD_CORES, is_short
 from elanus.objects import paths
 
 T = TypeVar("T")
@@ -36,18 +42,25 @@ RETRY_S: Final = 0.5
 
 @dataclass(slots=True)
 class _Lane:
-    """The queue of long or of short tasks. `running`: task count by node. `waiting`: priorities, earliest first.
+    """The queue of one kind of task. `running`: task count by node. `waiting`: priorities, earliest first.
 
     Only the first waiting task can start, so only its event in `wakeups` is set.
     """
 
-    running: dict[int, int] = field(default_factory=dict)
+    running: Counter[int] = field(default_factory=Counter)
     waiting: list[tuple[float, int]] = field(default_factory=list)
     wakeups: dict[tuple[float, int], asyncio.Event] = field(default_factory=dict)
 
     def wake_first(self) -> None:
         if self.waiting:
             self.wakeups[self.waiting[0]].set()
+
+
+class _Slot(NamedTuple):
+    """The cores of a node that a running task counts as."""
+
+    node_id: int
+    cores: int
 
 
 class TaskSlots:
@@ -60,8 +73,15 @@ class TaskSlots:
         self._runtime = context.runtime
         self._events = context.events
         self._peers = peers
-        self._lanes = {True: _Lane(), False: _Lane()}
+        self._lanes = {(is_urgent, short): _Lane() for is_urgent in (True, False) for short in (True, False)}
+        """In the order in which they get the cores that a task gives back."""
+        self._taken_cores: Counter[int] = Counter()
         self._arrivals = 0
+
+    @property
+    def peers(self) -> Peers:
+        """The nodes of the cluster."""
+        return self._peers
 
     async def run(
         self,
@@ -69,17 +89,21 @@ class TaskSlots:
         estimated_s: float,
         begin: Callable[[Data, str], Coroutine[Any, Any, T]],
         others: Iterable[str] = (),
+        *,
+        cores: int = 1,
+        is_urgent: bool = False,
     ) -> T:
         """Run a task for a shard and return its result. `begin` starts it on a node under a token.
 
-        `others` are further shards for which it writes files. Raises UnavailableError if there is no data node or every
-        attempt's node failed.
+        `others` are further shards for which it writes files. `is_urgent` is for a segment's first indexes. Raises
+        UnavailableError if there is no data node or every attempt's node failed.
         """
-        lane = self._lanes[is_short(estimated_s)]
+        lane = self._lanes[is_urgent, is_short(estimated_s)]
         self._arrivals += 1
         turn = (self._runtime.clock.monotonic_s() + estimated_s, self._arrivals)
         for _ in range(ATTEMPTS_MAX):
-            node_id = await self._take(lane, turn)
+            slot = await self._take(lane, turn, cores)
+            node_id = slot.node_id
             token = self._context.token()
             try:
                 call = begin(self._peers.data[node_id], token)
@@ -91,8 +115,7 @@ class TaskSlots:
                 self._abandon_attempt((vchannel, *others), token)
                 raise
             finally:
-                lane.running[node_id] -= 1
-                lane.wake_first()
+                self._give_back(lane, slot)
             await self._runtime.clock.sleep(RETRY_S)
         raise UnavailableError("every data node that was given the task has left")
 
@@ -102,8 +125,12 @@ class TaskSlots:
         estimated_s: float,
         definition: IndexDefinition,
         newest: Callable[[], Coroutine[Any, Any, tuple[Collection, SegmentEntry] | None]],
+        *,
+        cores: int = PARALLEL_BUILD_CORES,
+        inputs: tuple[SegmentEntry, ...] = (),
+        is_urgent: bool = False,
     ) -> IndexFile | None:
-        """Build a segment's index on a data node.
+        """Build a segment's index on a data node. `inputs` are the segments that it is going to replace.
 
         Once a slot is free, `newest` returns the current collection and segment entry, or None if the index is no
         longer needed; the result is then None too. Raises IndexBuildError if the build fails or produces a file that
@@ -123,10 +150,11 @@ class TaskSlots:
                     definition=definition,
                     schema=collection.schema,
                     token=token,
+                    inputs=inputs,
                 )
             )
 
-        file = await self.run(vchannel, estimated_s, begin)
+        file = await self.run(vchannel, estimated_s, begin, cores=cores, is_urgent=is_urgent)
         if file is None or is_readable(file):
             return file
         # Built by a node of another release. Accepting it would cause endless rebuilds.
@@ -143,21 +171,18 @@ class TaskSlots:
             if token is not None:
                 self._abandoned(vchannel, token)
 
-    async def _take(self, lane: _Lane, turn: tuple[float, int]) -> int:
-        """Wait for this task's turn and a free slot, and return the least busy node."""
-        running = lane.running
+    async def _take(self, lane: _Lane, turn: tuple[float, int], cores: int) -> _Slot:
+        """Wait for this task's turn and for a node that can start it, and take that node's cores."""
         insort(lane.waiting, turn)
         wakeup = lane.wakeups[turn] = asyncio.Event()
         leave = self._peers.changes.subscribe(wakeup.set)
         try:
             while True:
-                nodes = self._peers.non_draining(self._peers.data)
-                if not nodes:
-                    raise UnavailableError("there is no data node now")
-                node_id = min(nodes, key=lambda one: (running.get(one, 0) / self._slots_of(one), one))
-                if lane.waiting[0] == turn and running.get(node_id, 0) < self._slots_of(node_id):
-                    running[node_id] = running.get(node_id, 0) + 1
-                    return node_id
+                slot = self._find_slot(lane, cores)
+                if slot is not None and lane.waiting[0] == turn:
+                    lane.running[slot.node_id] += 1
+                    self._taken_cores[slot.node_id] += slot.cores
+                    return slot
                 wakeup.clear()
                 await wakeup.wait()
         finally:
@@ -166,6 +191,19 @@ class TaskSlots:
             del lane.wakeups[turn]
             lane.wake_first()
 
-    def _slots_of(self, node_id: int) -> int:
-        record = self._peers.records.get(node_id)
-        return 1 if record is None else max(1, record.capacity)
+    def _find_slot(self, lane: _Lane, cores: int) -> _Slot | None:
+        """Return the least busy node that can start a task of this lane now. Raises UnavailableError without nodes."""
+        totals = {one: self._peers.resources(one).cores for one in self._peers.non_draining(self._peers.data)}
+        if not totals:
+            raise UnavailableError("there is no data node now")
+        for node_id in sorted(totals, key=lambda one: self._taken_cores[one] / totals[one]):
+            needed = max(cores, math.ceil(totals[node_id] / TASK_CORES_MAX))
+            if not lane.running[node_id] or self._taken_cores[node_id] + needed <= totals[node_id]:
+                return _Slot(node_id, needed)
+        return None
+
+    def _give_back(self, lane: _Lane, slot: _Slot) -> None:
+        lane.running -= Counter({slot.node_id: 1})
+        self._taken_cores -= Counter({slot.node_id: slot.cores})
+        for waiting in self._lanes.values():
+            waiting.wake_first()

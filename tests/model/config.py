@@ -5,6 +5,9 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass
 
+from elanus.base.thresholds import Thresholds
+from elanus.testing.thresholds import draw_thresholds
+
 
 @dataclass(frozen=True, kw_only=True)
 class Config:
@@ -21,6 +24,7 @@ class Config:
     index_type: str
     settings: dict[str, str]
     properties: dict[str, str]
+    thresholds: Thresholds
 
     @property
     def has_automatic_keys(self) -> bool:
@@ -55,4 +59,5 @@ def choose_config(seed: int) -> Config:
         index_type=rng.choice(("FLAT", "FLAT", "AUTOINDEX", "HNSW", "IVF_FLAT")),
         settings=settings,
         properties={"history.seconds": "86400"} if rng.random() < 0.75 else {},
+        thresholds=draw_thresholds(rng),
     )

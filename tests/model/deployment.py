@@ -16,6 +16,7 @@ import psutil
 from pymilvus import MilvusClient
 
 import elanus
+from elanus.testing.thresholds import as_environment
 from tests.model.config import Config
 from tests.support import servers, services, small_blocks
 
@@ -39,6 +40,7 @@ class Deployment:
     def start(self, *, read_only: bool = False) -> None:
         directory, running = self.home / "data", self._running
         settings = self._config.settings
+        running.enter_context(patch.dict(os.environ, as_environment(self._config.thresholds)))
         if self._config.deployment == "embedded":
             variables = {f"ELANUS_{name.replace('.', '_').upper()}": value for name, value in settings.items()}
             running.enter_context(patch.dict(os.environ, variables))

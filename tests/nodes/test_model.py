@@ -13,11 +13,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from elanus.base.thresholds import Thresholds
 from elanus.index.scalars import default_indexes, lookups
 from elanus.model.requests import Comparison, WriteCondition
 from elanus.nodes.coordinator.jobs import compaction_policy, index_builds
 from elanus.nodes.query import bundles
 from elanus.testing.harness.standalone import Options, World
+from elanus.testing.thresholds import as_environment
 from tests.nodes.node_calls import Client, at, python_values, row, run
 
 PARTITIONS = ("_default", "p")
@@ -191,8 +193,8 @@ def test_many_more_sequences_equal_the_model(steps: list[Any], codec: bool, seed
 def test_features_of_larger_collections_equal_the_model(feature: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The other stories have too few rows and segments for them."""
     if feature == "bundles":
-        monkeypatch.setattr(bundles, "MEMBERS_MIN", 1)
-        monkeypatch.setattr(bundles, "VISIT_US", 1e9)
+        for name, value in as_environment(Thresholds(bundle_members_min=1, segment_visit_us=1e9)).items():
+            monkeypatch.setenv(name, value)
         spy = patch.object(bundles, "BundleReader", wraps=bundles.BundleReader)
     else:
         needs_index = compaction_policy.needs_index

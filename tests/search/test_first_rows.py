@@ -20,12 +20,11 @@ from elanus.search.execute import SegmentExecutor
 from elanus.search.plan import first_rows, late_fetch, queries
 from elanus.search.plan.filtering import take_fields
 from elanus.segment.deletes import RowDeletes
-from elanus.segment.formats import files
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.min_max_stats import value_ranges
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
-from tests.segment.segment_worlds import sealed_of
+from tests.segment.segment_worlds import in_blocks_of, sealed_of
 
 KEY, TIME, NAME, PRICE, PAYLOAD = range(100, 105)
 SEGMENT_ROWS, BLOCK_ROWS = 640, 10
@@ -68,7 +67,13 @@ class Segments:
             PAYLOAD: Column(numbers * 7),
         }
         batch = Batch(len(numbers), columns)
-        segment = sealed_of(SegmentData(batch, np.ones(len(numbers), np.uint64), None), self.schema, segment_id, 1)
+        segment = sealed_of(
+            SegmentData(batch, np.ones(len(numbers), np.uint64), None),
+            self.schema,
+            segment_id,
+            1,
+            in_blocks_of(BLOCK_ROWS),
+        )
         segment.entry = msgspec.structs.replace(segment.entry, ranges=value_ranges(batch, self.schema))
         deleted = np.flatnonzero(rng.random(len(numbers)) < 0.1)
         segment.delete_rows(RowDeletes(deleted, np.full(len(deleted), 2, np.uint64)))
@@ -87,9 +92,6 @@ def values_of(found: QueryResult, limit: int) -> dict[int, list[Any]]:
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "WHOLE_BYTES_MAX", 0)
-    monkeypatch.setattr(files, "SMALL_BYTES", 0)
-    monkeypatch.setattr(files, "BLOCK_ROWS_MAX", BLOCK_ROWS)
     monkeypatch.setattr(key_order_scan, "LISTED_ROWS_MIN", 0)
     monkeypatch.setattr(key_order_scan, "FIRST_WINDOW_ROWS", 8)
 

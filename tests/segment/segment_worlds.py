@@ -7,6 +7,7 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -46,9 +47,22 @@ def deletes_of(numbers: list[int], timestamp: int, partition_id: int, strings: b
     return Deletes(keys_of(numbers, strings), stamps, np.full(count, partition_id, np.int64))
 
 
-def sealed_of(data: SegmentData, schema: CollectionSchema, segment_id: int, partition_id: int) -> SealedSegment:
+def in_blocks_of(row_count: int) -> Thresholds:
+    """Return thresholds under which every column is decoded in blocks of this many rows."""
+    return Thresholds(
+        whole_column_bytes_max=0, eager_file_bytes_max=0, eager_column_bytes_max=0, block_rows_max=row_count
+    )
+
+
+def sealed_of(
+    data: SegmentData,
+    schema: CollectionSchema,
+    segment_id: int,
+    partition_id: int,
+    thresholds: Thresholds = DEFAULT_THRESHOLDS,
+) -> SealedSegment:
     """Write the rows to segment files and open them again."""
-    files = encode_segment(data, schema)
+    files = encode_segment(data, schema, (), thresholds)
     vectors = {
         field: ResidentFile(VectorFile(open_vectors(b"".join(one), "v"), b"")) for field, one in files.vectors.items()
     }
@@ -63,7 +77,9 @@ def sealed_of(data: SegmentData, schema: CollectionSchema, segment_id: int, part
         int(data.timestamps.max()),
         file,
     )
-    return SealedSegment(entry, schema, ResidentFile(ScalarFile(memoryview(files.scalars), "s")), vectors)
+    return SealedSegment(
+        entry, schema, ResidentFile(ScalarFile(memoryview(files.scalars), "s", None, thresholds)), vectors
+    )
 
 
 class ReferenceRow(NamedTuple):

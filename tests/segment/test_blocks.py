@@ -16,12 +16,11 @@ from elanus.model.segment import IndexFile
 from elanus.model.types import DataType
 from elanus.search import masks
 from elanus.search.sizing import taken_bytes
-from elanus.segment.formats import files
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.min_max_stats import value_ranges
 from elanus.segment.sealed import BuiltScalar, SealedSegment
-from tests.segment.segment_worlds import sealed_of
+from tests.segment.segment_worlds import in_blocks_of, sealed_of
 
 ROWS, BLOCK_ROWS = 4000, 50
 SCHEMA = CollectionSchema(
@@ -61,11 +60,9 @@ DATA = make_data()
 
 @pytest.fixture
 def segment(monkeypatch: pytest.MonkeyPatch) -> SealedSegment:
-    for name, value in (("WHOLE_BYTES_MAX", 0), ("SMALL_BYTES", 0), ("BLOCK_ROWS_MAX", BLOCK_ROWS)):
-        monkeypatch.setattr(files, name, value)
     for module in (masks, import_module("elanus.expr.evaluate")):
         monkeypatch.setattr(module, "LISTED_ROWS_MIN", 0)
-    made = sealed_of(DATA, SCHEMA, 1, 1)
+    made = sealed_of(DATA, SCHEMA, 1, 1, in_blocks_of(BLOCK_ROWS))
     made.entry = msgspec.structs.replace(
         made.entry, ranges=value_ranges(DATA.batch, SCHEMA), scalar_bytes=DATA.batch.nbytes
     )

@@ -11,10 +11,10 @@ from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.search.ttl import LiveRowCache
-from elanus.segment.formats import column_chunks, files
+from elanus.segment.formats import column_chunks
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.reader import Visibility
-from tests.segment.segment_worlds import sealed_of
+from tests.segment.segment_worlds import in_blocks_of, sealed_of
 
 ROWS = 1000
 KEY = FieldSchema(100, "id", DataType.INT64, is_primary=True)
@@ -47,11 +47,9 @@ def make_data() -> SegmentData:
 def test_chunks_give_the_result_of_a_whole_scan(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     data, filter_ = make_data(), parse_filter(text, SCHEMA)
     expected = evaluate(filter_, sealed_of(data, SCHEMA, 1, 1))
-    for name, value in (("WHOLE_BYTES_MAX", 0), ("SMALL_BYTES", 0), ("BLOCK_ROWS_MAX", 30)):
-        monkeypatch.setattr(files, name, value)
     monkeypatch.setattr(column_chunks, "CHUNK_BYTES", 0)
     monkeypatch.setattr(column_chunks, "CHUNK_ROWS_MIN", 100)
-    segment = sealed_of(data, SCHEMA, 1, 1)
+    segment = sealed_of(data, SCHEMA, 1, 1, in_blocks_of(30))
     assert len(segment.chunks(101)) == 9 and expected.any()
     assert np.array_equal(evaluate(filter_, segment), expected)
     if text.startswith(('meta["a"] ==', "exists")):

@@ -32,9 +32,10 @@ from elanus.segment.formats.key_index import add_key_index
 from elanus.segment.formats.mapped_column import MappedColumn, MappedVectors
 from elanus.segment.key_filter import build_filter
 from elanus.segment.pk_index import KeyBound, find_rows, next_ranges
-from tests.segment.segment_worlds import batch_of, schema_of
+from tests.segment.segment_worlds import batch_of, in_blocks_of, schema_of
 
 ROWS, BLOCK_BYTES = 20_000, 512
+THRESHOLDS = in_blocks_of(1000)
 NUMBERS = sorted(random.Random(1).choices(range(3 * ROWS), k=ROWS))
 
 
@@ -42,9 +43,6 @@ NUMBERS = sorted(random.Random(1).choices(range(3 * ROWS), k=ROWS))
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (block_checksums, mapped_column):
         monkeypatch.setattr(module, "BLOCK_BYTES", BLOCK_BYTES)
-    monkeypatch.setattr(mapped_column, "EAGER_BYTES_MAX", 0)
-    for name, value in (("WHOLE_BYTES_MAX", 0), ("SMALL_BYTES", 0), ("BLOCK_ROWS_MAX", 1000)):
-        monkeypatch.setattr(files, name, value)
 
 
 def keys_of(numbers: list[int], strings: bool) -> Any:
@@ -64,7 +62,7 @@ def segment_files(strings: bool) -> tuple[SegmentData, tuple[bytes, FileRef], tu
     marks[[3, 7000]] = 1 << 40
     batch = Batch(ROWS, {**batch_of(NUMBERS, strings).columns, 100: Column(keys)})
     data = SegmentData(batch, np.arange(ROWS, dtype=np.uint64), marks)
-    encoded = encode_segment(data, schema_of(strings))
+    encoded = encode_segment(data, schema_of(strings), (), THRESHOLDS)
     return data, checksummed(add_key_index(memoryview(encoded.scalars), keys)), checksummed(encoded.vectors[101])
 
 
@@ -131,7 +129,7 @@ def test_key_lookups(strings: bool, count: int) -> None:
     probes = keys_of([rng.choice(NUMBERS), *rng.choices(range(-5, 3 * ROWS + 5), k=count - 1)], strings)
 
     def read(view: memoryview, verifier: BlockVerifier) -> Any:
-        index = ScalarFile(view, file[1].key, verifier).key_index(100)
+        index = ScalarFile(view, file[1].key, verifier, THRESHOLDS).key_index(100)
         positions, rows = index.find(probes)
         return positions.tolist(), rows.tolist(), index.column.take(rows).values.tolist(), index.has_duplicates
 
@@ -150,7 +148,7 @@ def test_key_ranges_and_the_stored_filter(strings: bool) -> None:
     ]
 
     def read(view: memoryview, verifier: BlockVerifier) -> Any:
-        index = ScalarFile(view, file[1].key, verifier).key_index(100)
+        index = ScalarFile(view, file[1].key, verifier, THRESHOLDS).key_index(100)
         found = [index.rows_by_key(bound, 50) for bound in bounds]
         return [(rows.tolist(), last) for rows, last in found], index.filter().tolist()
 
@@ -164,7 +162,7 @@ def test_scalar_blocks() -> None:
     rows = np.array([12_346, 5])
 
     def read(view: memoryview, verifier: BlockVerifier) -> Any:
-        scalars = ScalarFile(view, file[1].key, verifier)
+        scalars = ScalarFile(view, file[1].key, verifier, THRESHOLDS)
         names = scalars.lazy_column(102, 1).take(rows).values.tolist()
         return names, scalars.timestamps_at(rows).tolist(), scalars.marked_rows().rows.tolist()
 
@@ -177,7 +175,7 @@ def test_vectors(count: int, share_max: float) -> None:
     rows = np.array(random.Random(2).sample(range(ROWS), count))
 
     def read(view: memoryview, verifier: BlockVerifier) -> Any:
-        column = open_unverified_vectors(view, file[1].key, verifier)
+        column = open_unverified_vectors(view, file[1].key, verifier, THRESHOLDS)
         assert isinstance(column, MappedColumn)
         return MappedVectors(column).take(rows).tolist(), column.slice(9000, 9200).values.tolist()
 
@@ -205,13 +203,13 @@ def test_ivf_lists(kind: str, params: dict[str, Any], monkeypatch: pytest.Monkey
 @pytest.mark.parametrize("count", [1, 30])
 def test_rows_of_included_columns_are_read_without_decoding(strings: bool, count: int) -> None:
     data, rows = segment_files(strings)[0], np.array(random.Random(count).sample(range(ROWS), count))
-    included = files.choose_included(data, primary_id=0)  # The keys serve as a column of each kind.
+    included = files.choose_included(data, 0, THRESHOLDS)  # The keys serve as a column of each kind.
     assert {100, files.TIMESTAMP_ID} <= included.keys() and 101 not in included
-    scalars = memoryview(encode_segment(data, schema_of(strings)).scalars)
+    scalars = memoryview(encode_segment(data, schema_of(strings), (), THRESHOLDS).scalars)
     file = checksummed(add_key_index(scalars, included[100], included))
 
     def read(view: memoryview, verifier: BlockVerifier) -> Any:
-        opened = ScalarFile(view, file[1].key, verifier)
+        opened = ScalarFile(view, file[1].key, verifier, THRESHOLDS)
         found = {one: opened.lazy_column(one, 8 * ROWS).take(rows).values.tolist() for one in included}
         assert not opened.decoded_bytes
         return found
@@ -230,7 +228,7 @@ def test_row_addressed_columns_are_stored_once_and_read_by_row(data_type: DataTy
     keys = np.arange(row_count)
     data = SegmentData(Batch(row_count, {100: Column(keys), 101: column}), keys.astype(np.uint64), None)
     chosen = files.choose_row_addressed(data, schema)
-    parquet = memoryview(encode_segment(data, schema, chosen).scalars)
+    parquet = memoryview(encode_segment(data, schema, chosen, THRESHOLDS).scalars)
     with pytest.raises(CorruptedError, match="columns are missing"):
         ScalarFile(parquet, "the-file")
     file = checksummed(add_key_index(parquet, keys, chosen))
@@ -238,7 +236,7 @@ def test_row_addressed_columns_are_stored_once_and_read_by_row(data_type: DataTy
     rows = rng.integers(row_count, size=count)
 
     def read(view: memoryview, verifier: BlockVerifier) -> Any:
-        scalars = ScalarFile(view, file[1].key, verifier)
+        scalars = ScalarFile(view, file[1].key, verifier, THRESHOLDS)
         return to_arrow(scalars.lazy_column(101, column.nbytes).take(rows)).to_pylist(), scalars.decoded_bytes
 
     check_damage(file, read, (to_arrow(column.take(rows)).to_pylist(), 0), 0.02 + count / 500)

@@ -19,6 +19,7 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError
 from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.interfaces import ReadFile, Runtime
+from elanus.base.thresholds import DEFAULT_THRESHOLDS
 from elanus.model.segment import FileRef
 from elanus.objects.block_checksums import BlockVerifier, add_block_checksums
 from elanus.objects.sparse_copy import is_block_cache, retry_after_misses
@@ -29,8 +30,7 @@ T = TypeVar("T")
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing a checksum is cheaper than switching threads."""
 READ_BYTES: Final = 8 * MIB
-WHOLE_BYTES_MAX: Final = MIB
-"""A file up to this size is verified as a whole."""
+WHOLE_BYTES_MAX: Final = DEFAULT_THRESHOLDS.whole_file_bytes_max
 
 
 def checksum(data: Content) -> int:
@@ -59,7 +59,7 @@ async def write_with_block_checksums(runtime: Runtime, store: ObjectStore, key: 
 
 async def write_mappable(runtime: Runtime, store: ObjectStore, key: str, data: Content) -> FileRef:
     """Store a Parquet, Arrow or index file, with block checksums if it is large."""
-    write = write_with_block_checksums if size_of(data) > WHOLE_BYTES_MAX else write_file
+    write = write_with_block_checksums if size_of(data) > runtime.thresholds.whole_file_bytes_max else write_file
     return await write(runtime, store, key, data)
 
 
@@ -68,7 +68,7 @@ async def map_lazily(runtime: Runtime, store: ObjectStore, ref: FileRef) -> tupl
 
     Raises CorruptedError or ObjectNotFoundError.
     """
-    if ref.size_bytes > WHOLE_BYTES_MAX:
+    if ref.size_bytes > runtime.thresholds.whole_file_bytes_max:
         data = await store.map(ref.key)
         if (verifier := await runtime.compute.run_io(BlockVerifier.open, ref, data)) is not None:
             return data, verifier
@@ -88,7 +88,10 @@ async def read_by_block(
     if not is_block_cache(store):
         return await read(*await map_lazily(runtime, store, ref))
     with suppress(DiskFullError):  # The whole object can still be served from memory.
-        if ref.size_bytes > WHOLE_BYTES_MAX and (copy := await store.lend_sparse(ref)) is not None:
+        if (
+            ref.size_bytes > runtime.thresholds.whole_file_bytes_max
+            and (copy := await store.lend_sparse(ref)) is not None
+        ):
             try:
                 return await retry_after_misses(partial(read, copy.data, copy))
             finally:

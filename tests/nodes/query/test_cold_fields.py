@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import gc
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -17,6 +18,7 @@ import pytest
 
 from elanus.base.errors import CorruptedError, OverloadedError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.thresholds import Thresholds
 from elanus.index.effort import BACKGROUND
 from elanus.index.file import write_arrays
 from elanus.model.channel import ORIGIN
@@ -90,6 +92,8 @@ def write_segments(format_max: int, has_text_keys: bool) -> tuple[dict[str, byte
     """Return the objects and entries of segments whose keys have seven digits. Format 1 has no block checksums."""
 
     async def write(runtime: Runtime) -> Any:
+        if format_max == 1:
+            runtime = dataclasses.replace(runtime, thresholds=Thresholds(key_index_bytes_min=1 << 40))
         store, entries, rng = MemoryObjectStore(), [], np.random.default_rng(1)
         for number in range(1, SEGMENTS + 1):
             keys = number * MB + 2 * np.arange(ROWS)
@@ -110,7 +114,6 @@ def write_segments(format_max: int, has_text_keys: bool) -> tuple[dict[str, byte
     with pytest.MonkeyPatch.context() as patch:
         if format_max == 1:
             patch.setattr(storage, "write_mappable", write_file)
-            patch.setattr(storage, "STORED_BYTES_MIN", 1 << 40)
         if format_max == 3:
             patch.setattr(storage, "choose_costly_to_fetch", lambda *_: {})
             patch.setattr("elanus.segment.formats.key_index.write_arrays", write_without_fences)

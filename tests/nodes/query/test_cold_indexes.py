@@ -64,7 +64,7 @@ KINDS = [
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    shrink_blocks(monkeypatch.setattr, 1024)
+    shrink_blocks(monkeypatch, 1024)
     monkeypatch.setattr(cold_graph, "VECTOR_BYTES_MIN", 0)
 
 

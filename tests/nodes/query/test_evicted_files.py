@@ -297,7 +297,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
 @pytest.mark.parametrize("degree", [8, 94])
 def test_search_works_without_files_that_do_not_fit_cache(degree: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A graph of the lower degree is smaller than its vectors, and is warmed up together with them."""
-    shrink_blocks(monkeypatch.setattr, 512)
+    shrink_blocks(monkeypatch, 512)
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "128"})
     rng = np.random.default_rng(3)
     vectors = (rng.normal(size=(4 * 1100, 12)) @ rng.normal(size=(12, 128))).astype(np.float32)

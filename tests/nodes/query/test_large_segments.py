@@ -14,12 +14,12 @@ from elanus.model.errors import ReadTimeoutError
 from elanus.nodes.query import warmup
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.delegator import READ_WAIT_S
-from elanus.objects import block_checksums, checksums
-from elanus.segment.formats import files, mapped_column, storage
+from elanus.segment.formats import mapped_column
 from elanus.segment.formats.key_index import KeyIndex
 from elanus.testing.harness.standalone import Options, World, play
 from tests.containment.stores import DAMAGES, ROW_COUNT, disk_of, fill, keys_of, path_of
 from tests.nodes.node_calls import FIELDS, TEXT_ID, Client, refused, row, rows, run
+from tests.support.small_blocks import shrink_blocks
 
 pytestmark = pytest.mark.slow
 
@@ -28,17 +28,8 @@ NEAREST = [(900, 0.0), (899, 1.0)]
 
 @pytest.fixture(autouse=True)
 def all_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module, name, value in (
-        (block_checksums, "BLOCK_BYTES", 256),
-        (mapped_column, "BLOCK_BYTES", 256),
-        (mapped_column, "EAGER_BYTES_MAX", 0),
-        (checksums, "WHOLE_BYTES_MAX", 0),
-        (storage, "STORED_BYTES_MIN", 0),
-        (files, "SMALL_BYTES", 0),
-        (files, "_ARROW_HEAD_BYTES", 1024),
-        (warmup, "DEFERRED_BYTES_MIN", 0),
-    ):
-        monkeypatch.setattr(module, name, value)
+    shrink_blocks(monkeypatch, 256, fence_rows=512, row_addressed_bytes_min=1 << 18, fetched_column_bytes_max=1 << 16)
+    monkeypatch.setattr(warmup, "DEFERRED_BYTES_MIN", 0)
 
 
 def test_damage_is_found_by_the_first_read_that_meets_it() -> None:

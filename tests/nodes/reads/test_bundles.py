@@ -33,7 +33,7 @@ async def read_all(client: Client, **scope: Any) -> list[Any]:
 
 async def compare(client: Client, **scope: Any) -> int:
     """Check the results against those without bundles, and return how many reads used one."""
-    with patch.object(bundles, "MEMBERS_MIN", 1000):
+    with patch.object(bundles, "_find_needs", return_value=None):
         expected = await read_all(client, **scope)
     with patch.object(bundles, "BundleReader", wraps=BundleReader) as readers:
         assert await read_all(client, **scope) == expected

@@ -51,7 +51,7 @@ def test_nothing_is_lost_under_constant_eviction(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(1, 41))
 def test_nothing_is_lost_while_files_are_cached_by_block(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    shrink_blocks(monkeypatch.setattr, 64)
+    shrink_blocks(monkeypatch, 64)
     cluster = many(CachingRoles, with_indexes("flush"))
     assert play(cluster.plan(seed), cluster.make).failure == ""
 
@@ -154,7 +154,7 @@ def free_files_under_readers(monkeypatch: pytest.MonkeyPatch) -> None:
     "mutate", [None, read_absent_rows, read_blocks_in_flight, keep_damaged_blocks, free_files_under_readers]
 )
 def test_missing_slow_damaged_and_evicted_blocks(mutate: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    shrink_blocks(monkeypatch.setattr, 256)
+    shrink_blocks(monkeypatch, 256)
     if mutate is not None:
         mutate(monkeypatch)
     with nullcontext() if mutate is None else pytest.raises(AssertionError, match="wrong rows"):

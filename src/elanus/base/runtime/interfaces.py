@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 from elanus.base.process.memory_budget import MemoryBudget
+from elanus.base.thresholds import Thresholds, load_thresholds
 
 T = TypeVar("T")
 
@@ -274,3 +275,4 @@ class Runtime:
     compute: Compute
     files: Files
     memory: MemoryBudget = field(default_factory=MemoryBudget)
+    thresholds: Thresholds = field(default_factory=load_thresholds)

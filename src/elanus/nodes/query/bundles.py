@@ -28,7 +28,6 @@ from elanus.segment.bundle import Bundle, BundleReader
 from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
-MEMBERS_MIN: Final = 8
 MEMBERS_MAX: Final = 1024
 MEMBER_ROWS_MAX: Final = 1023
 """A larger segment gets indexes, which a bundle lacks."""
@@ -38,8 +37,6 @@ SHARDS_MAX: Final = 1024
 BYTES_MAX: Final = 512 * MIB
 MEMORY_SHARE: Final = 8
 """All bundles together may use `BYTES_MAX`, and at most the memory limit divided by this."""
-VISIT_US: Final = 100.0
-"""The fixed cost of reading one segment."""
 COPIED_SEGMENT_US: Final = 500.0
 COPIED_BYTE_US: Final = 0.001
 _WORKING_COPIES: Final = 3
@@ -68,6 +65,7 @@ class BundleCache:
     ) -> None:
         self._runtime = runtime
         self._pin = pin
+        self.members_min = runtime.thresholds.bundle_members_min
         self._bytes_max = min(BYTES_MAX, runtime.memory.limit_bytes // MEMORY_SHARE or BYTES_MAX)
         self._bundles = LruCache[str, tuple[Bundle, _Contents]](
             SHARDS_MAX, bytes_max=self._bytes_max, budget=runtime.memory
@@ -80,7 +78,10 @@ class BundleCache:
         self, segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter
     ) -> tuple[BundleReader | None, Sequence[SealedSegment]]:
         """Return the bundle that serves some segments of the read, if there is one, and the other segments."""
-        if len(segments) < MEMBERS_MIN or (needed := _find_needs(segments, read, filter_)) is None:
+        if (
+            len(segments) < self.members_min
+            or (needed := _find_needs(segments, read, filter_, self.members_min)) is None
+        ):
             return None, segments
         cached = self._bundles.get(read.vchannel)
         if cached is not None and cached[0].schema.version != segments[0].schema.version:
@@ -93,10 +94,10 @@ class BundleCache:
         members = []
         if needed.field_ids <= contents.field_ids and needed.sparse_searches.keys() <= contents.sparse_searches.keys():
             members = [segment for segment in segments if segment in bundle.spans]
-        if len(needed.members) - len(members) >= MEMBERS_MIN:
+        if len(needed.members) - len(members) >= self.members_min:
             self._count_visits(read.vchannel, len(needed.members) - len(members), needed.join(contents))
         is_lookup = filter_.keys is not None and read.vector is None
-        if len(members) < MEMBERS_MIN or (READ_SHARE * len(members) < len(bundle.spans) and not is_lookup):
+        if len(members) < self.members_min or (READ_SHARE * len(members) < len(bundle.spans) and not is_lookup):
             return None, segments
         return BundleReader(bundle, members), [segment for segment in segments if segment not in bundle.spans]
 
@@ -111,7 +112,7 @@ class BundleCache:
         size_bytes = sum(segment.entry.size_bytes + segment.entry.scalar_bytes for segment in contents.members)
         if self._is_building or size_bytes > self._bytes_max or len(contents.members) > MEMBERS_MAX:
             return
-        spent_us = (self._spent_us.pop(vchannel) or 0.0) + VISIT_US * visit_count
+        spent_us = (self._spent_us.pop(vchannel) or 0.0) + self._runtime.thresholds.segment_visit_us * visit_count
         if spent_us < COPIED_SEGMENT_US * len(contents.members) + COPIED_BYTE_US * size_bytes:
             self._spent_us.put(vchannel, spent_us)
             return
@@ -144,7 +145,9 @@ def _are_resident(segments: Sequence[SealedSegment]) -> bool:
     return all(segment.plans is not None for segment in segments)
 
 
-def _find_needs(segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter) -> _Contents | None:
+def _find_needs(
+    segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter, members_min: int
+) -> _Contents | None:
     """Return what a bundle must hold to serve the read, or None if it should not."""
     vector, schema = read.vector, segments[0].schema
     if vector is not None and (vector.boosting is not None or vector.segment_chain is not None):
@@ -154,7 +157,7 @@ def _find_needs(segments: Sequence[SealedSegment], read: ShardRead, filter_: Fil
         for segment in segments
         if segment.entry.row_count <= MEMBER_ROWS_MAX and not segment.indexes and not segment.entry.texts
     ]
-    if len(members) < MEMBERS_MIN:
+    if len(members) < members_min:
         return None
     if schema.is_protected or read.policy:
         filter_ = restrict(filter_, read.policy, schema)

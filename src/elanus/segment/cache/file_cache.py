@@ -34,7 +34,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import create_detached_future, run_concurrently, settle
 from elanus.model.segment import FileRef
 from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier
-from elanus.objects.checksums import WHOLE_BYTES_MAX, map_lazily, map_verified, verify_file
+from elanus.objects.checksums import map_lazily, map_verified, verify_file
 from elanus.objects.sparse_copy import SparseCopy, is_block_cache, tail_start
 from elanus.objects.store import ObjectStore, PinningStore
 from elanus.segment.cache.eviction import Usage, choose_victim
@@ -100,7 +100,7 @@ class CachedFile(Generic[T]):
         self.coming: asyncio.Future[None] | None = None
         self.value: T | None = None
         self.sparse: SparseCopy | None = None
-        self.may_be_sparse = ref.size_bytes > WHOLE_BYTES_MAX
+        self.may_be_sparse = ref.size_bytes > files.file_cache.thresholds.whole_file_bytes_max
         self.opening_blocks: set[int] = set()
         """The blocks that `open_lazily` is known to read."""
         self.charged_bytes = 0
@@ -243,6 +243,7 @@ class FileCache:
         self.copied_bytes = 0
         """Total size of the files that are copied into process memory instead of being mapped."""
         self._runtime = runtime
+        self.thresholds = runtime.thresholds
         self._objects = objects
         self._lender = objects if isinstance(objects, PinningStore) else None
         self._near: dict[CachedFile[Any], None] = {}

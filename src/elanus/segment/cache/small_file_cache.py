@@ -14,8 +14,6 @@ from elanus.base.limits import KIB
 
 T = TypeVar("T")
 
-SMALL_BYTES: Final = 64 * KIB
-"""Files up to this size are decoded eagerly: one column costs as much as all of them."""
 CACHED_FILE_BYTES_MAX: Final = 16 * KIB
 CACHED_FILES_MAX: Final = 128
 """Cached files per decoder; each is at most `CACHED_FILE_BYTES_MAX` long."""

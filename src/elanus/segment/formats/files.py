@@ -28,14 +28,15 @@ import pyarrow.parquet as pq
 
 from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.errors import CorruptedError
-from elanus.base.limits import KIB, MIB
+from elanus.base.limits import KIB
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.model.columns import STRING, Batch, Column, Rows, Values, from_arrow, to_arrow
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import RANGE_CHARACTERS_MAX, ROW_ADDRESSED_FORMAT, ValueRange
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import DataType
 from elanus.objects.block_checksums import BlockVerifier
-from elanus.segment.cache.small_file_cache import SMALL_BYTES, cache_small_files
+from elanus.segment.cache.small_file_cache import cache_small_files
 from elanus.segment.deletes import RowDeletes, Timestamps
 from elanus.segment.formats.block_column import DECODED_BYTE_US, BlockColumn, decode_us
 from elanus.segment.formats.key_index import KeyIndex, open_key_index
@@ -56,17 +57,10 @@ _ARROW_HEAD_BYTES: Final = 4 * KIB
 """Holds the schema and the header of the record batch of a vector file."""
 _DELETED_AT_ID: Final = 2
 TIMESTAMP_ID: Final = 1
-WHOLE_BYTES_MAX: Final = 4 * MIB
-"""A column up to this size is decoded as a whole, and a file with no larger one has a single block."""
 BLOCK_BYTES: Final = 256 * KIB
 """The decoded size of a block of a file's largest column."""
-BLOCK_ROWS_MAX: Final = 16384
 INCLUDED_ROW_BYTES_MAX: Final = 64
 """An uncompressed copy of a wider column would cost too much disk."""
-FETCHED_COLUMN_BYTES_MAX: Final = 64 * KIB
-"""A column that compresses to this size costs a read of one row little more than a block of its copy would."""
-ROW_ADDRESSED_BYTES_MIN: Final = 256 * KIB
-"""A smaller column costs little to decode and to cache."""
 CHUNKS_MAX: Final = 32768
 """Limits blocks times columns, and with that the footer, which is parsed when the file is opened."""
 
@@ -88,7 +82,12 @@ class SegmentFiles:
     vectors: Mapping[int, Sequence[memoryview]]
 
 
-def encode_segment(data: SegmentData, schema: CollectionSchema, row_addressed: Collection[int] = ()) -> SegmentFiles:
+def encode_segment(
+    data: SegmentData,
+    schema: CollectionSchema,
+    row_addressed: Collection[int] = (),
+    thresholds: Thresholds = DEFAULT_THRESHOLDS,
+) -> SegmentFiles:
     """Encode all fields but those with an id in `row_addressed`, which the caller must pass to `add_key_index`."""
     scalars: dict[str, tuple[int, pa.Array]] = {}
     vectors: dict[int, Sequence[memoryview]] = {}
@@ -102,7 +101,7 @@ def encode_segment(data: SegmentData, schema: CollectionSchema, row_addressed: C
     if data.deleted_at is not None:
         scalars[DELETED_AT_COLUMN] = (_DELETED_AT_ID, pa.array(data.deleted_at))
     version = str(ROW_ADDRESSED_FORMAT) if row_addressed else FORMAT_VERSION
-    return SegmentFiles(_encode_scalars(scalars, version), vectors)
+    return SegmentFiles(_encode_scalars(scalars, version, thresholds), vectors)
 
 
 def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
@@ -112,29 +111,33 @@ def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
     return sum(fields) + data.timestamps.nbytes + (0 if data.deleted_at is None else data.deleted_at.nbytes)
 
 
-def choose_included(data: SegmentData, primary_id: int) -> dict[int, Values]:
+def choose_included(
+    data: SegmentData, primary_id: int, thresholds: Thresholds = DEFAULT_THRESHOLDS
+) -> dict[int, Values]:
     """Return the columns for the key index to include: large ones of numbers or short strings, without nulls."""
     columns = _narrow_columns(data, primary_id)
     return {
         field_id: column.values
         for field_id, column in columns.items()
-        if column.nbytes > WHOLE_BYTES_MAX and column.valid is None
+        if column.nbytes > thresholds.whole_column_bytes_max and column.valid is None
     }
 
 
-def choose_costly_to_fetch(data: SegmentData, primary_id: int, parquet: pa.Buffer) -> dict[int, Column]:
+def choose_costly_to_fetch(
+    data: SegmentData, primary_id: int, parquet: pa.Buffer, thresholds: Thresholds = DEFAULT_THRESHOLDS
+) -> dict[int, Column]:
     """Return further narrow columns to include: those that lie in several row groups, or compress badly.
 
     In a bucket, a filter on the former would take a request for each row group, and a get all bytes of the latter.
     """
-    scalars = _scalars_of(memoryview(parquet))
+    scalars = _open_scalars(memoryview(parquet))
     decoder = _Decoder(scalars.file, "", scalars.names, None)
     may_have_nulls = _version_of(scalars.metadata) == str(ROW_ADDRESSED_FORMAT)  # Earlier readers ignore the bitmap.
     chosen = {}
     for field_id, column in _narrow_columns(data, primary_id).items():
         if field_id in scalars.names and (column.valid is None or may_have_nulls):
             size_bytes = next(decoder.chunks(field_id)).total_compressed_size
-            if scalars.file.num_row_groups > 1 or size_bytes > FETCHED_COLUMN_BYTES_MAX:
+            if scalars.file.num_row_groups > 1 or size_bytes > thresholds.fetched_column_bytes_max:
                 chosen[field_id] = column
     return chosen
 
@@ -156,7 +159,9 @@ def _is_narrow(column: Column) -> bool:
     return values.type == STRING and bool(pc.max(pc.binary_length(values)).as_py())
 
 
-def choose_row_addressed(data: SegmentData, schema: CollectionSchema) -> dict[int, Column]:
+def choose_row_addressed(
+    data: SegmentData, schema: CollectionSchema, thresholds: Thresholds = DEFAULT_THRESHOLDS
+) -> dict[int, Column]:
     """Return the large columns of JSON and of wide strings, by field id."""
     chosen = {}
     for field in schema.fields:
@@ -165,15 +170,17 @@ def choose_row_addressed(data: SegmentData, schema: CollectionSchema) -> dict[in
         column = data.batch.columns[field.field_id]
         text_bytes = column.values.nbytes - 8 * len(column)  # Without the offsets.
         is_wide = column.nbytes > INCLUDED_ROW_BYTES_MAX * len(column)
-        if text_bytes >= ROW_ADDRESSED_BYTES_MIN and (is_wide or field.data_type is DataType.JSON):
+        if text_bytes >= thresholds.row_addressed_bytes_min and (is_wide or field.data_type is DataType.JSON):
             chosen[field.field_id] = column
     return chosen
 
 
-def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]], version: str) -> pa.Buffer:
+def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]], version: str, thresholds: Thresholds) -> pa.Buffer:
     fields = [_scalar_field(name, array.type, field_id) for name, (field_id, array) in columns.items()]
     arrow_schema = pa.schema(fields, metadata={VERSION_KEY: version.encode()})
-    return _write_parquet(pa.Table.from_arrays([array for _, array in columns.values()], schema=arrow_schema))
+    return _write_parquet(
+        pa.Table.from_arrays([array for _, array in columns.values()], schema=arrow_schema), thresholds
+    )
 
 
 def replace_deleted_at(data: bytes | memoryview, deleted_at: Timestamps | None) -> pa.Buffer:
@@ -184,16 +191,16 @@ def replace_deleted_at(data: bytes | memoryview, deleted_at: Timestamps | None) 
     if deleted_at is not None:
         marks = pa.array(deleted_at)
         table = table.append_column(_scalar_field(DELETED_AT_COLUMN, marks.type, _DELETED_AT_ID), marks)
-    return _write_parquet(table)
+    return _write_parquet(table, DEFAULT_THRESHOLDS)
 
 
 def _scalar_field(name: str, kind: pa.DataType, field_id: int) -> pa.Field:
     return pa.field(name, kind, metadata={_FIELD_ID_KEY: str(field_id).encode()})
 
 
-def _write_parquet(table: pa.Table) -> pa.Buffer:
+def _write_parquet(table: pa.Table, thresholds: Thresholds) -> pa.Buffer:
     sink = pa.BufferOutputStream()
-    options = _block_options(table)
+    options = _block_options(table, thresholds)
     if options:  # A reader can then tell that a column has no nulls without decoding it.
         fields = [field.with_nullable(table.column(field.name).null_count > 0) for field in table.schema]
         table = pa.Table.from_arrays(table.columns, schema=pa.schema(fields, table.schema.metadata))
@@ -201,12 +208,12 @@ def _write_parquet(table: pa.Table) -> pa.Buffer:
     return sink.getvalue()
 
 
-def _block_options(table: pa.Table) -> dict[str, Any]:
+def _block_options(table: pa.Table, thresholds: Thresholds) -> dict[str, Any]:
     """Return the writer's options that divide a large table into blocks."""
     sizes, row_count = {name: table.column(name).nbytes for name in table.column_names}, table.num_rows
-    if max(sizes.values()) <= WHOLE_BYTES_MAX:
+    if max(sizes.values()) <= thresholds.whole_column_bytes_max:
         return {}
-    block_rows = min(BLOCK_ROWS_MAX, row_count * BLOCK_BYTES // max(sizes.values()))
+    block_rows = min(thresholds.block_rows_max, row_count * BLOCK_BYTES // max(sizes.values()))
     block_rows = max(block_rows, row_count * len(sizes) // CHUNKS_MAX + 1)
     flat = [field.name for field in table.schema if not pa.types.is_nested(field.type)]
     # Each block has its own dictionary, which only wastes space unless its values repeat.
@@ -278,7 +285,9 @@ def open_vectors(data: memoryview | bytes, name: str) -> Column:
     return from_arrow(_open_single_column(data, name, "vector"))
 
 
-def open_unverified_vectors(data: memoryview, name: str, verifier: BlockVerifier) -> Column:
+def open_unverified_vectors(
+    data: memoryview, name: str, verifier: BlockVerifier, thresholds: Thresholds = DEFAULT_THRESHOLDS
+) -> Column:
     """Like `open_vectors`. Dense vectors are verified as they are read, and others now."""
     verifier.verify(0, _ARROW_HEAD_BYTES)
     array = _open_single_column(data, name, "vector")
@@ -289,7 +298,7 @@ def open_unverified_vectors(data: memoryview, name: str, verifier: BlockVerifier
         bitmap = np.frombuffer(array.buffers()[0], np.uint8)
         verifier.verify(0, verifier.offset_of(bitmap) + bitmap.nbytes)
     column = from_arrow(array)
-    return mapped_column(column.values, verifier, column.valid)
+    return mapped_column(column.values, verifier, column.valid, thresholds)
 
 
 def open_texts(
@@ -347,20 +356,24 @@ class _Scalars:
 
 
 def _open_scalars(data: memoryview | bytes) -> _Scalars:
-    """Open a scalar file. A small file is decoded in full, so that the shared result is never modified."""
     # Without buffering, the reader has no state, so threads may share it.
     file = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data)), pre_buffer=False)
     arrow_schema = file.schema_arrow
     if _version_of(arrow_schema.metadata) not in _SCALAR_VERSIONS:
         return _Scalars(file, arrow_schema.metadata, {}, {})
     names = {int(f.metadata[_FIELD_ID_KEY]): f.name for f in arrow_schema}
-    scalars = _Scalars(file, arrow_schema.metadata, names, {})
-    if len(data) <= SMALL_BYTES:
-        scalars.read(list(names))
+    return _Scalars(file, arrow_schema.metadata, names, {})
+
+
+def _decode_scalars(data: memoryview | bytes) -> _Scalars:
+    """Open a small file and decode it in full, so that the shared result is never modified."""
+    scalars = _open_scalars(data)
+    if scalars.names:
+        scalars.read(list(scalars.names))
     return scalars
 
 
-_scalars_of: Final = cache_small_files(_open_scalars)
+_decode_shared: Final = cache_small_files(_decode_scalars)
 
 
 @dataclass(frozen=True, slots=True)
@@ -413,23 +426,34 @@ class ScalarFile:
     With a `verifier`, only the file's footer has been verified, and every method may raise CorruptedError.
     """
 
-    def __init__(self, data: memoryview | bytes, name: str, verifier: BlockVerifier | None = None) -> None:
-        if verifier is not None and len(data) <= SMALL_BYTES:  # It is decoded at once.
+    def __init__(
+        self,
+        data: memoryview | bytes,
+        name: str,
+        verifier: BlockVerifier | None = None,
+        thresholds: Thresholds = DEFAULT_THRESHOLDS,
+    ) -> None:
+        self._is_small = len(data) <= thresholds.eager_file_bytes_max
+        self._whole_bytes_max = thresholds.whole_column_bytes_max
+        if verifier is not None and self._is_small:  # It is decoded at once.
             verifier.verify(0, len(data))
         try:
-            # The cache of small files holds copies, which would not show the blocks that arrive later.
-            self._scalars = _scalars_of(data) if verifier is None or verifier.is_complete else _open_scalars(data)
+            if not self._is_small:
+                self._scalars = _open_scalars(data)
+            elif verifier is None or verifier.is_complete:
+                self._scalars = _decode_shared(data)
+            else:  # The cache of small files holds copies, which would not show the blocks that arrive later.
+                self._scalars = _decode_scalars(data)
         except (pa.ArrowInvalid, OSError) as error:
             raise CorruptedError(f"{name}: not a scalar file: {error}") from error
         self._decoder = _Decoder(self._scalars.file, name, self._scalars.names, verifier)
-        self._is_small = len(data) <= SMALL_BYTES
         self._whole_bytes = 0
         self._by_block: dict[int, BlockColumn] = {}
         self._block_ranges: dict[int, list[ValueRange | None]] = {}
         has_row_addressed = _version_of(self._scalars.metadata) == str(ROW_ADDRESSED_FORMAT)
         if not has_row_addressed:
             check_version(self._scalars.metadata, name)
-        self._key_index, self.included = open_key_index(memoryview(data), verifier)
+        self._key_index, self.included = open_key_index(memoryview(data), verifier, thresholds)
         """The columns that are mapped instead of decoded, by field id."""
         if has_row_addressed and not self.included:
             raise CorruptedError(f"{name}: its row-addressed columns are missing")
@@ -502,7 +526,7 @@ class ScalarFile:
         """Return whether a column of this size is decoded at once. That may take a request for each absent block."""
         verifier = self._decoder.verifier
         is_local = verifier is None or verifier.is_complete
-        return len(self.block_bounds) <= 2 or (is_local and size_bytes <= WHOLE_BYTES_MAX)
+        return len(self.block_bounds) <= 2 or (is_local and size_bytes <= self._whole_bytes_max)
 
     def is_decoded(self, field_id: int) -> bool:
         """Return whether the whole column is cached, or mapped and verified. Fetched blocks arrive verified."""

@@ -21,8 +21,8 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.cache_miss import map_gathering_misses
-from elanus.base.limits import KIB
 from elanus.base.sorted_search import make_string_reader
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.index.file import ALIGNMENT, FOOTER, Section, read_array, read_trailer_as, write_arrays
 from elanus.index.scalars.extract import pack_bits, unpack_bits
 from elanus.model.columns import BINARY, STRING, Column, Rows, Values
@@ -33,9 +33,7 @@ from elanus.segment.key_filter import Words, build_filter
 from elanus.segment.pk_index import Key, KeyBound, find_rows, has_duplicates, pairs_between
 
 MAGIC: Final = b"ELNSKEY3"
-STORED_BYTES_MIN: Final = 256 * KIB
-"""Smaller key columns are decoded and resident."""
-FENCE_ROWS: Final = 512
+STORED_BYTES_MIN: Final = DEFAULT_THRESHOLDS.key_index_bytes_min
 BISECT_US: Final = 8.0
 """Cost of one binary search for a string in Python."""
 _BISECTED_KEYS_MAX: Final = 4
@@ -63,7 +61,10 @@ class _Trailer(msgspec.Struct, frozen=True):
 
 
 def add_key_index(
-    scalars: Content, keys: Values, others: Mapping[int, Values | Column] = _NO_COLUMNS
+    scalars: Content,
+    keys: Values,
+    others: Mapping[int, Values | Column] = _NO_COLUMNS,
+    thresholds: Thresholds = DEFAULT_THRESHOLDS,
 ) -> list[memoryview]:
     """Return the buffers of a scalar file with the index of its sorted keys. It still needs its block checksums.
 
@@ -79,14 +80,14 @@ def add_key_index(
             arrays[f"{field_id}.valid"] = pack_bits(column.valid)
         if isinstance(column.values, pa.LargeBinaryArray):
             binary_ids.append(field_id)
-    arrays |= _to_arrays("fence.", keys[::FENCE_ROWS])  # Last, so that it can be fetched with the trailer.
+    arrays |= _to_arrays("fence.", keys[:: thresholds.fence_rows])  # Last, so that it can be fetched with the trailer.
     padding = -size_of(body) % ALIGNMENT
     trailer = _Trailer(
         size_of(body) + padding,
         has_duplicates(keys),
         field_ids=tuple(others),
         binary_ids=tuple(binary_ids),
-        fence_rows=FENCE_ROWS,
+        fence_rows=thresholds.fence_rows,
     )
     return [*body, memoryview(bytes(padding)), *write_arrays(arrays, trailer, MAGIC), memoryview(footer)]
 
@@ -101,7 +102,9 @@ def _to_arrays(prefix: str, values: Values) -> dict[str, np.ndarray]:
     }
 
 
-def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> tuple[KeyIndex | None, dict[int, Column]]:
+def open_key_index(
+    data: memoryview, verifier: BlockVerifier | None, thresholds: Thresholds = DEFAULT_THRESHOLDS
+) -> tuple[KeyIndex | None, dict[int, Column]]:
     """Return the index in a scalar file, or None if it has none, and its other columns. Raises CorruptedError."""
     end = body_bytes(data)
     if verifier is not None:
@@ -123,7 +126,7 @@ def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> tuple[Ke
             values = pa.Array.from_buffers(kind, len(offsets) - 1, [None, *map(pa.py_buffer, (offsets, text))])
         bitmap = arrays.get(f"{prefix}valid")
         valid = None if bitmap is None else unpack_bits(bitmap, len(values))
-        return mapped_column(values, None if prefix == "fence." else verifier, valid)
+        return mapped_column(values, None if prefix == "fence." else verifier, valid, thresholds)
 
     words = Column(arrays["filter"]) if verifier is None else MappedColumn(arrays["filter"], verifier)
     others = {

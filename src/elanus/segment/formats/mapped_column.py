@@ -13,14 +13,12 @@ from typing import Final
 import numpy as np
 
 from elanus.base.cache_miss import map_gathering_misses
-from elanus.base.limits import MIB
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.index.contract import Floats
 from elanus.index.vectors import FETCHED_BYTE_US, WIDENING_NS, Stored, Vectors, as_float32
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.objects.block_checksums import BLOCK_BYTES, VERIFIED_BYTE_US, BlockVerifier
 
-EAGER_BYTES_MAX: Final = MIB
-"""A column up to this size is verified when it is opened, which spares every read the test."""
 _FEW_ROWS: Final = 24
 """Up to this many rows, a loop is cheaper than array operations."""
 _ROWS_PER_BLOCK_MAX: Final = 4
@@ -29,12 +27,19 @@ _OFFSET_BYTES: Final = 8
 _NO_ROWS: Final = np.empty(0, np.int64)
 
 
-def mapped_column(values: Values, verifier: BlockVerifier | None, valid: Mask | None = None) -> Column:
+def mapped_column(
+    values: Values,
+    verifier: BlockVerifier | None,
+    valid: Mask | None = None,
+    thresholds: Thresholds = DEFAULT_THRESHOLDS,
+) -> Column:
     """Return the column of `values`, which view the verifier's file (None: it is verified). Raises CorruptedError."""
     if verifier is None:
         return Column(values, valid)
     column = MappedColumn(values, verifier, valid)
-    return Column(column.values, valid) if column.nbytes <= EAGER_BYTES_MAX and not column.absent_bytes else column
+    if column.nbytes <= thresholds.eager_column_bytes_max and not column.absent_bytes:
+        return Column(column.values, valid)
+    return column
 
 
 class MappedColumn(Column):

@@ -14,6 +14,7 @@ import pyarrow as pa
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
+from elanus.base.thresholds import Thresholds
 from elanus.index.inverted_index.text_builds import has_full_text
 from elanus.model.channel import Position
 from elanus.model.columns import NUMPY_DTYPES, Batch, Column
@@ -47,7 +48,7 @@ from elanus.segment.formats.files import (
     open_vectors,
     scalar_bytes,
 )
-from elanus.segment.formats.key_index import STORED_BYTES_MIN, add_key_index
+from elanus.segment.formats.key_index import add_key_index
 from elanus.segment.formats.open_files import ResidentFile, UnopenedFile, VectorFile
 from elanus.segment.formats.text_files import TextLocatorColumn, TextSource, plan_text_layout, texts_of
 from elanus.segment.min_max_stats import value_ranges, vector_regions
@@ -83,17 +84,20 @@ async def write_segment(
     )
     data, schema = _without_virtual(data, schema)
     data, texts = await _write_text_files(runtime, objects, data, schema, directory)
-    row_addressed = choose_row_addressed(data, schema) if destination.format_max >= ROW_ADDRESSED_FORMAT else {}
-    files = await runtime.compute.run_background(encode_segment, data, schema, row_addressed)
+    thresholds = runtime.thresholds
+    row_addressed = {}
+    if destination.format_max >= ROW_ADDRESSED_FORMAT:
+        row_addressed = choose_row_addressed(data, schema, thresholds)
+    files = await runtime.compute.run_background(encode_segment, data, schema, row_addressed, thresholds)
     ranges, regions = await runtime.compute.run_background(
         lambda: (value_ranges(data.batch, schema), vector_regions(data.batch, schema))
     )
     keys, key = data.batch.columns[schema.primary.field_id], paths.scalars(directory)
-    if keys.nbytes < STORED_BYTES_MIN and not row_addressed:
+    if keys.nbytes < thresholds.key_index_bytes_min and not row_addressed:
         scalars = await write_mappable(runtime, objects, key, memoryview(files.scalars))
     else:
         indexed = await runtime.compute.run_background(
-            _index_scalars, data, schema.primary.field_id, files.scalars, row_addressed
+            _index_scalars, data, schema.primary.field_id, files.scalars, row_addressed, thresholds
         )
         scalars = await write_with_block_checksums(runtime, objects, key, indexed)
     vectors = {
@@ -137,11 +141,15 @@ async def write_segment(
 
 
 def _index_scalars(
-    data: SegmentData, primary_id: int, parquet: pa.Buffer, row_addressed: Mapping[int, Column]
+    data: SegmentData, primary_id: int, parquet: pa.Buffer, row_addressed: Mapping[int, Column], thresholds: Thresholds
 ) -> list[memoryview]:
     """Return the buffers of the scalar file with its key index and the columns beside it."""
-    narrow = choose_included(data, primary_id) | choose_costly_to_fetch(data, primary_id, parquet)
-    return add_key_index(memoryview(parquet), data.batch.columns[primary_id].values, {**narrow, **row_addressed})
+    narrow = choose_included(data, primary_id, thresholds) | choose_costly_to_fetch(
+        data, primary_id, parquet, thresholds
+    )
+    return add_key_index(
+        memoryview(parquet), data.batch.columns[primary_id].values, {**narrow, **row_addressed}, thresholds
+    )
 
 
 def _without_virtual(data: SegmentData, schema: CollectionSchema) -> tuple[SegmentData, CollectionSchema]:
@@ -241,7 +249,7 @@ async def load_segment(
 
     def add_vectors(field_id: int, file: FileRef) -> CachedFile[VectorFile]:
         def open_lazily(data: memoryview, verifier: BlockVerifier) -> VectorFile:
-            return VectorFile(open_unverified_vectors(data, file.key, verifier), data)
+            return VectorFile(open_unverified_vectors(data, file.key, verifier, runtime.thresholds), data)
 
         is_copied, open_ = (
             field_id in in_memory,
@@ -250,7 +258,7 @@ async def load_segment(
         return files.add(file, open_, stays=is_copied, open_lazily=None if is_copied else partial(run_io, open_lazily))
 
     def open_scalars(data: memoryview, verifier: BlockVerifier | None = None) -> Awaitable[ScalarFile]:
-        return run_io(ScalarFile, data, entry.scalars.key, verifier)
+        return run_io(ScalarFile, data, entry.scalars.key, verifier, runtime.thresholds)
 
     def add_texts(texts: TextFile) -> TextSource:
         def open_(data: memoryview, verifier: BlockVerifier | None = None) -> Awaitable[Any]:

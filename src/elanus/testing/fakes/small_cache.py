@@ -10,10 +10,12 @@ from functools import cached_property
 from typing import Final
 
 from elanus.app.server.roles import ProcessContext, Roles
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.objects.sparse_copy import SparseCopy
+from elanus.objects.store import ObjectStore
 
 CACHE_BYTES_MAX: Final = 12_000
 """Enough for about three segments of a few rows."""
@@ -52,6 +54,17 @@ class OverwritingCache(CachedObjectStore):
             copy[:] = bytes(len(copy))
 
 
+def open_small_cache(
+    runtime: Runtime, objects: ObjectStore, directory: str, bytes_max: int = CACHE_BYTES_MAX
+) -> OverwritingCache:
+    """Return a disk cache of the objects in this directory."""
+    limits = CacheLimits(disk_bytes_max=bytes_max, memory_bytes_max=0, memory_object_bytes_max=-1)
+    cache = OverwritingCache(runtime, objects, directory, limits)
+    cache.lent = {}
+    cache.prepare()
+    return cache
+
+
 class CachingRoles(Roles):
     """Roles that read objects through a cache, as in a real cluster."""
 
@@ -64,10 +77,7 @@ class CachingRoles(Roles):
     def query(self) -> QueryNode:
         """Create a query node with its own cache."""
         context = self.context
-        limits = CacheLimits(disk_bytes_max=self.cache_bytes_max, memory_bytes_max=0, memory_object_bytes_max=-1)
-        cache = OverwritingCache(context.runtime, context.objects, f"/cache-{len(self.caches)}", limits)
-        cache.lent = {}
-        cache.prepare()
+        cache = open_small_cache(context.runtime, context.objects, f"/cache-{len(self.caches)}", self.cache_bytes_max)
         self.caches.append(cache)
         interim = context.settings.index.interim_enabled
         return self.query_kind(context.runtime, cache, self.execution, interim_indexes=interim)

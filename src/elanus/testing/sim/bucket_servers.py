@@ -88,7 +88,7 @@ class BucketServers:
     def __init__(self, plan: Plan, trace: Trace, network: Network, make_roles: MakeRoles) -> None:
         self.trace = trace
         self.network = network
-        self.hosts = {name: Host(name, "standalone", plan.seed, trace) for name in BUCKET_SERVER_KINDS}
+        self.hosts = {name: Host(name, "standalone", plan.seed, trace, plan.thresholds) for name in BUCKET_SERVER_KINDS}
         self.bucket = Bucket(random.Random(f"{plan.seed} bucket"), trace, ObjectHistory())
         self.broken: list[BaseException] = []
         self.exits = 0

@@ -75,7 +75,9 @@ class Cluster:
         self.log_on_broker = plan.log_on_broker
         self.broken: list[BaseException] = []
         self.meta_server = MetaServer(random.Random(f"{plan.seed} meta"), trace, self.broken.append)
-        self.hosts = {name: Host(name, role, plan.seed, trace) for name, role in CLUSTER_MACHINES.items()}
+        self.hosts = {
+            name: Host(name, role, plan.seed, trace, plan.thresholds) for name, role in CLUSTER_MACHINES.items()
+        }
         self.processes: dict[str, ClusterProcess] = {}
         self._logs: dict[str, Log] = {}
         self._releases = dict.fromkeys(self.hosts, 0)

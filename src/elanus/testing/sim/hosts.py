@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 from elanus.base.errors import DiskFullError, StorageError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import LoopTasks
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.testing.fakes.disk import ForgettingDisk, Point
 from elanus.testing.fakes.virtual_time import EPOCH_MS, SeededRandom
 from elanus.testing.sim.loop import Incarnation, current_incarnation, nap
@@ -100,9 +101,12 @@ class DiskFaults:
 class Host:
     """A simulated machine. `begin` starts its process, which runs until it dies or `end` is called."""
 
-    def __init__(self, name: str, role: str, seed: int, trace: Trace) -> None:
+    def __init__(
+        self, name: str, role: str, seed: int, trace: Trace, thresholds: Thresholds = DEFAULT_THRESHOLDS
+    ) -> None:
         self.name = name
         self.role = role
+        self._thresholds = thresholds
         self.clock = SimClock(asyncio.get_running_loop())
         self.incarnation: Incarnation | None = None
         self.incarnations = 0
@@ -135,7 +139,8 @@ class Host:
         def failed(task: str, error: BaseException) -> None:
             on_exit(self, task, error)
 
-        return Runtime(self.clock, SeededRandom(rng.getrandbits(64)), LoopTasks(failed), SimCompute(rng), self.disk)
+        source = SeededRandom(rng.getrandbits(64))
+        return Runtime(self.clock, source, LoopTasks(failed), SimCompute(rng), self.disk, thresholds=self._thresholds)
 
     def end(self, *, power_seed: int | None = None) -> None:
         """Kill the process. With `power_seed`, also cut the power, so that unsynced writes may be lost."""

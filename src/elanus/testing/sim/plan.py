@@ -9,8 +9,10 @@ from typing import Final
 import msgspec
 
 from elanus.base.runtime.offload import INLINE_US_MAX
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.testing.sim.faults import BROKER, CONTAINED, DISK, META, NETWORK, OBJECTS, PROCESS, Fault, draw
 from elanus.testing.sim.workload import Load
+from elanus.testing.thresholds import draw_thresholds
 
 LASTS_S: Final = 8.0
 FAULT_COUNT: Final = 36
@@ -71,7 +73,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
     read workers of a standalone server. `installs` changes the release of a cluster's hosts.
     `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` is the `log` setting.
-    `inline_us_max` is a read's budget on the event loop.
+    `inline_us_max` is a read's budget on the event loop. `has_small_caches` makes a cluster's query nodes evict files.
     """
 
     seed: int
@@ -91,14 +93,18 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     installs: tuple[Install, ...] = ()
     eager_shards_max: int = 32
     inline_us_max: float = INLINE_US_MAX
+    thresholds: Thresholds = DEFAULT_THRESHOLDS
+    has_small_caches: bool = False
 
 
 INDEXED_EVERY: Final = 8
-"""One in this many seeds indexes its segments, which costs a few milliseconds per index."""
+"""One in this many seeds builds graphs, and another one quantized lists, which costs a few milliseconds per index."""
 DEFERRED_EVERY: Final = 5
 """One in this many seeds opens channels before their shards are recovered."""
 OFFLOADED_EVERY: Final = 7
 """One in this many seeds lets a read take only a step or two inline, so that threads take over in the middle."""
+EVICTING_EVERY: Final = 4
+"""One in this many seeds gives a cluster's query nodes less cache than they have files."""
 _CHEAP: Final = ("", "upsert", "patch", "delete", "insert", "query")
 _COSTLY: Final = ("flush", "compact", "balance")
 """Operations that each cause dozens of messages in a cluster."""
@@ -279,13 +285,17 @@ SHAPES: Final[Mapping[str, Shape]] = {
 def plan_of(seed: int, shape: str) -> Plan:
     """Return the plan for a seed."""
     plan = SHAPES[shape].draw(seed)
+    thresholds = draw_thresholds(random.Random(f"{seed} {shape} thresholds"))
+    plan = msgspec.structs.replace(plan, thresholds=thresholds, has_small_caches=seed % EVICTING_EVERY == 0)
     if seed % DEFERRED_EVERY == 0:
         plan = msgspec.structs.replace(plan, eager_shards_max=0)
     if seed % OFFLOADED_EVERY == 0:
         plan = msgspec.structs.replace(plan, inline_us_max=25.0)
+    if seed % INDEXED_EVERY == INDEXED_EVERY // 2:
+        return indexed(plan, "IVF_SQ8")
     return plan if seed % INDEXED_EVERY else indexed(plan)
 
 
-def indexed(plan: Plan) -> Plan:
+def indexed(plan: Plan, index_type: str = "HNSW") -> Plan:
     """Return the plan with indexes to build and hand over."""
-    return msgspec.structs.replace(plan, load=msgspec.structs.replace(plan.load, index_type="HNSW"))
+    return msgspec.structs.replace(plan, load=msgspec.structs.replace(plan.load, index_type=index_type))

@@ -24,15 +24,20 @@ from threadpoolctl import threadpool_limits
 
 from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError
+from elanus.base.runtime.interfaces import Runtime
 from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.protocols.contracts import Frontend
+from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
 from elanus.nodes.streaming.shard_plan import SEARCH_PLANS
 from elanus.nodes.streaming.shard_reader import count_reads
+from elanus.objects.cache import CachedObjectStore
+from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client
+from elanus.testing.fakes.small_cache import open_small_cache
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.bucket_servers import BucketServers
@@ -319,7 +324,27 @@ def make_standalone(parts: MakeRoles | None = None) -> MakeShape:
 
 def make_cluster(make: MakeRoles = Roles) -> MakeShape:
     """Return a factory for a cluster whose processes have these roles."""
-    return lambda plan, trace, network: Cluster(plan, trace, network, _indexing(plan, make))
+    return lambda plan, trace, network: Cluster(plan, trace, network, _evicting(plan, _indexing(plan, make)))
+
+
+def _evicting(plan: Plan, make: MakeRoles) -> MakeRoles:
+    """Wrap a role factory to give query nodes a small cache if the plan says so."""
+    if not plan.has_small_caches:
+        return make
+
+    def made(context: ProcessContext) -> Roles:
+        roles = make(context)
+        query_kind = roles.query_kind
+
+        def new_query_node(runtime: Runtime, objects: ObjectStore, *arguments: Any, **keywords: Any) -> QueryNode:
+            if not isinstance(objects, CachedObjectStore):
+                objects = open_small_cache(runtime, objects, "/cache")
+            return query_kind(runtime, objects, *arguments, **keywords)
+
+        roles.query_kind = new_query_node
+        return roles
+
+    return made
 
 
 def _indexing(plan: Plan, make: MakeRoles) -> MakeRoles:

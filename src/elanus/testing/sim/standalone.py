@@ -76,9 +76,12 @@ class Standalone:
         self.network = network
         self.log_history = LogHistory()
         self.object_history = ObjectHistory()
-        self.host = Host("server", "standalone", plan.seed, trace)
+        self.host = Host("server", "standalone", plan.seed, trace, plan.thresholds)
         read_workers = [f"mirror-{number}" for number in range(1, plan.mirrors + 1)]
-        self.hosts = {"server": self.host, **{name: Host(name, "mirror", plan.seed, trace) for name in read_workers}}
+        self.hosts = {
+            "server": self.host,
+            **{name: Host(name, "mirror", plan.seed, trace, plan.thresholds) for name in read_workers},
+        }
         self.broken: list[BaseException] = []
         self.exits = 0
         self._rng = random.Random(f"{plan.seed} shape")

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from elanus.base.limits import GIB
+from elanus.base.thresholds import DEFAULT_THRESHOLDS
 from elanus.index.inverted_index.text_builds import has_full_text
 from elanus.index.registry import plugin_fault, resolve
 from elanus.meta.records import Collection
@@ -15,7 +16,7 @@ from elanus.model.types import DataType
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.jobs.erasure_policy import ErasurePolicy
 from elanus.nodes.task_cost import index_build_bytes, merge_bytes
-from elanus.segment.formats.files import INCLUDED_ROW_BYTES_MAX, ROW_ADDRESSED_BYTES_MIN
+from elanus.segment.formats.files import INCLUDED_ROW_BYTES_MAX
 from elanus.segment.memory_estimate import footprint
 
 TARGET_BYTES_MAX: Final = 64 * GIB
@@ -48,7 +49,7 @@ def _is_wide(entry: SegmentEntry, field: FieldSchema) -> bool:
     if field.is_primary or field.data_type not in (DataType.VARCHAR, DataType.JSON):
         return False
     column_bytes = entry.field_bytes.get(field.field_id, 0)
-    if column_bytes - 9 * entry.row_count < ROW_ADDRESSED_BYTES_MIN:  # Without offsets and validity.
+    if column_bytes - 9 * entry.row_count < DEFAULT_THRESHOLDS.row_addressed_bytes_min:  # Without offsets and validity.
         return False
     return field.data_type is DataType.JSON or column_bytes > INCLUDED_ROW_BYTES_MAX * entry.row_count
 

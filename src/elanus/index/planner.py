@@ -405,8 +405,8 @@ def plan_kernel(
     passing = len(vectors) if mask is None else mask.count
     if passing <= k or not isinstance(vectors, Vectors):
         return None
-    if not index.scores_exactly and not vectors.is_local:
-        return None  # The kernel may read any vector, whereas the general path fetches only those of the candidates.
+    if not index.scores_exactly and not vectors.is_verified:
+        return None  # The kernel may read any vector, whereas the general path reads only those of the candidates.
     graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
     rank, alone_us = k * index.row_count / passing, min(graph.scan_us(k, passing), _scan_us(vectors, passing, 1))
     if params.get(EXACT) or graph.walk_us(k, int(rank)) >= alone_us:  # No walk is narrower than the rank.

@@ -169,6 +169,11 @@ class Vectors:
         """Whether `take` needs nothing from the object store."""
         return True
 
+    @property
+    def is_verified(self) -> bool:
+        """Whether a kernel may read any row of `values`, without a fetch or a verification of all."""
+        return self.is_local
+
     def fetch_us(self, row_count: float) -> float:
         """Estimate the wait for the object store if this many scattered rows are read."""
         return 0.0

@@ -30,6 +30,8 @@ T = TypeVar("T")
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing a checksum is cheaper than switching threads."""
 READ_BYTES: Final = 8 * MIB
+LOCAL_READ_BYTES: Final = MIB
+"""Below malloc's threshold for `mmap`, so that each chunk reuses the pages of the one before."""
 WHOLE_BYTES_MAX: Final = DEFAULT_THRESHOLDS.whole_file_bytes_max
 
 
@@ -121,9 +123,9 @@ async def map_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> me
     if ref.size_bytes <= INLINE_BYTES_MAX:
         _check_checksum(ref, checksum(data))
         return data
-    state = 0
-    for offset in range(0, ref.size_bytes, READ_BYTES):
-        chunk = await store.get_range(ref.key, offset, READ_BYTES)
+    state, chunk_bytes = 0, _chunk_bytes(store, ref)
+    for offset in range(0, ref.size_bytes, chunk_bytes):
+        chunk = await store.get_range(ref.key, offset, chunk_bytes)
         state = await runtime.compute.run_io(crc32, chunk, state)
     _check_checksum(ref, state)
     return data
@@ -135,13 +137,14 @@ async def verify_file(runtime: Runtime, store: ObjectStore, ref: FileRef, bytes_
     Raises CorruptedError if its size or checksum differs from `ref`, and ObjectNotFoundError if it is missing.
     """
     state = size_bytes = 0
+    chunk_bytes = _chunk_bytes(store, ref)
     while True:
-        chunk = await store.get_range(ref.key, size_bytes, READ_BYTES)
+        chunk = await store.get_range(ref.key, size_bytes, chunk_bytes)
         state = await runtime.compute.run_io(crc32, chunk, state)
         size_bytes += len(chunk)
         if bytes_per_s:
             await runtime.clock.sleep(len(chunk) / bytes_per_s)
-        if len(chunk) < READ_BYTES:
+        if len(chunk) < chunk_bytes:
             break
     _check_size(ref, size_bytes)
     _check_checksum(ref, state)
@@ -166,8 +169,9 @@ async def _copy_in_chunks(runtime: Runtime, store: ObjectStore, ref: FileRef) ->
         own[offset : offset + len(chunk)] = np.frombuffer(chunk, np.uint8)
         return crc32(chunk, state)
 
-    for offset in range(0, ref.size_bytes, READ_BYTES):
-        chunk = await store.get_range(ref.key, offset, READ_BYTES)
+    chunk_bytes = _chunk_bytes(store, ref)
+    for offset in range(0, ref.size_bytes, chunk_bytes):
+        chunk = await store.get_range(ref.key, offset, chunk_bytes)
         state = await runtime.compute.run_io(take, chunk, offset, state)
     _check_checksum(ref, state)
     return own
@@ -182,6 +186,12 @@ async def open_local(runtime: Runtime, store: ObjectStore, ref: FileRef) -> Read
         return await runtime.compute.run_io(runtime.files.open, path)
     except FileNotFoundError:
         raise ObjectNotFoundError(f"object {ref.key} not found") from None
+
+
+def _chunk_bytes(store: ObjectStore, ref: FileRef) -> int:
+    """Return how much of the object to read at a time. A cached copy may be evicted meanwhile."""
+    is_local = not is_block_cache(store) and store.local_path(ref.key) is not None
+    return min(READ_BYTES, LOCAL_READ_BYTES) if is_local else READ_BYTES
 
 
 async def _checksum(runtime: Runtime, data: Content) -> int:

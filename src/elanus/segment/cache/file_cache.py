@@ -107,6 +107,10 @@ class CachedFile(Generic[T]):
         """The cache space that the file occupies, or has reserved while `fetch_count` is above 0."""
         self.fetch_count = 0
 
+    def close(self) -> None:
+        """Have the next read open a file of a local store again. Reads in flight keep what they have."""
+        self.value = None
+
     def request(self) -> None:
         """Count a use by a reader that can proceed without the file if it is not resident."""
         self.is_used = True

@@ -184,6 +184,10 @@ class MappedVectors(Vectors):
         return not self.column.absent_bytes
 
     @property
+    def is_verified(self) -> bool:
+        return self.column.is_verified
+
+    @property
     def widening_ns(self) -> float:
         dtype = self.column.unverified.values.dtype
         return float(WIDENING_NS[dtype.kind][dtype.itemsize])

@@ -189,6 +189,7 @@ def test_times_outside_the_period_are_refused_and_the_disk_is_freed(monkeypatch:
         for time in (first, format_time(live.latest_ms + 1000)):
             with pytest.raises(BadParameterError, match=f"range is {format_time(live.earliest_ms)} to"):
                 await restore(world, time)
+        await world.sleep(330)  # The read's lease ends.
         (segment,) = await world.process.coordinator.segments((await client.proxy.describe_collection(C)).collection_id)  # type: ignore[attr-defined]
         assert segment.row_count == 1
         restored = await restore(world, await now(world))

@@ -27,7 +27,7 @@ from elanus.meta.records import (
 from elanus.model.file_resources import FileResource
 from elanus.model.resource_groups import ResourceGroupConfig
 from elanus.model.row_policies import Tags
-from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef, Manifest
+from elanus.model.segment import COMMIT_TIMESTAMP_FORMAT, FileRef, Manifest
 from elanus.model.timestamp import physical_ms
 
 FORMAT_VERSION: Final = 1
@@ -116,9 +116,9 @@ def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManife
         version, kind, fields = _ENVELOPE.decode(data)
         if kind != _KIND:
             raise CorruptedError(f"{where}: not a backup manifest")
-        if version > ROW_ADDRESSED_FORMAT:
+        if version > COMMIT_TIMESTAMP_FORMAT:
             raise NewerFormatError(
-                f"{where}: format {version} is too new; this Elanus reads up to format {ROW_ADDRESSED_FORMAT}"
+                f"{where}: format {version} is too new; this Elanus reads up to format {COMMIT_TIMESTAMP_FORMAT}"
             )
         return msgspec.msgpack.decode(fields, type=BackupManifest)
     except msgspec.MsgspecError as error:

@@ -22,14 +22,14 @@ from elanus.index.scalars.default_indexes import define_default_indexes
 from elanus.index.scalars.text_index import word_indexes
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.erasure import ErasurePoint
-from elanus.model.history import ClockGap
+from elanus.model.history import ClockGap, ReaderLease
 from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition
 from elanus.model.requests import PartitionInfo, PartitionRemovals
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.row_policies import RowPolicy, Tags
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef, Manifest
+from elanus.model.segment import COMMIT_TIMESTAMP_FORMAT, FileRef, Manifest
 from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.model.types import ConsistencyLevel
 from elanus.model.write_ids import SavedWriteIds
@@ -71,6 +71,7 @@ BACKUP_POINTS: Final = "moment/"
 RESTORES: Final = "restore/"
 GROUP_CONFIGS: Final = "resource_groups/configs"
 GROUPED_NODES: Final = "resource_groups/nodes"
+READER_LEASES: Final = "reader_leases/"
 PCHANNELS: Final = "pchannel/"
 SHARDS: Final = "shard/"
 NODES: Final = "node/"
@@ -279,6 +280,15 @@ class PastDefinition(msgspec.Struct, frozen=True, kw_only=True):
     field_ids: tuple[int, ...]
 
 
+class PastNames(msgspec.Struct, frozen=True, kw_only=True):
+    """A collection's database, name and aliases before the timestamp `replaced_at`."""
+
+    replaced_at: int
+    database: str
+    name: str
+    aliases: tuple[str, ...]
+
+
 class Collection(CatalogRecord, frozen=True, kw_only=True):
     """A collection with its newest schema. Every version is also stored as a `SchemaVersion`."""
 
@@ -299,7 +309,12 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     row_policies: tuple[RowPolicy, ...] = ()
     removals: PartitionRemovals = PartitionRemovals()
     past_definitions: tuple[PastDefinition, ...] = ()
-    """Those within its retention period, oldest first."""
+    """Oldest first; see `meta.definitions`."""
+    definitions_from: int = 0
+    """The definitions before this timestamp have been forgotten."""
+    past_names: tuple[PastNames, ...] = ()
+    names_from: int = 0
+    """Likewise for its names; 0 until a release that records them creates or renames it."""
     erasure: ErasurePoint | None = None
     """The last request to erase its dead rows, which are not retained up to that point."""
     fields_dropped_at: dict[int, int] = {}
@@ -503,6 +518,17 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
         return import_key(self.job_id)
 
 
+class ReaderLeaseRecord(CatalogRecord, frozen=True, kw_only=True):
+    """The leases on a collection's timestamps, oldest first. Flushes and compactions purge nothing that they see."""
+
+    collection_id: int
+    leases: tuple[ReaderLease, ...]
+
+    @property
+    def key(self) -> str:
+        return reader_leases_key(self.collection_id)
+
+
 # --- backups --------------------------------------------------------------------------------------------------------
 class BackupPointRecord(CatalogRecord, frozen=True, kw_only=True):
     """A pinned backup point. `file` is its manifest (`meta.backup_manifest`), whose files are pinned too."""
@@ -656,6 +682,10 @@ def import_key(job_id: int) -> str:
     return f"{IMPORTS}{job_id:020d}"
 
 
+def reader_leases_key(collection_id: int) -> str:
+    return f"{READER_LEASES}{collection_id:020d}"
+
+
 def backup_point_key(moment_id: int) -> str:
     return f"{BACKUP_POINTS}{moment_id:020d}"
 
@@ -719,6 +749,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     LastDefinition: "last_definition",
     SavedDefinition: "saved_definition",
     ImportJob: "import_job",
+    ReaderLeaseRecord: "reader_leases",
     BackupPointRecord: "moment",
     LastBackup: "last_backup",
     RestoreRecord: "restore",
@@ -728,7 +759,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Manifest: "manifest",
     CatalogCheckpoint: "catalog_snapshot",
 }
-_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: ROW_ADDRESSED_FORMAT, Collection: ROW_POLICIES_VERSION}
+_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: COMMIT_TIMESTAMP_FORMAT, Collection: ROW_POLICIES_VERSION}
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 

@@ -13,7 +13,7 @@ import msgspec
 
 from elanus.base.parse_int import parse_int64
 from elanus.model.durations import parse_duration_ms
-from elanus.model.errors import BadParameterError
+from elanus.model.errors import BadParameterError, ReadTimeoutError
 from elanus.model.timestamp import compose
 
 HISTORY_PROPERTY: Final = "history.seconds"
@@ -52,6 +52,26 @@ class ClockGap(msgspec.Struct, frozen=True):
 
     start_ms: int
     end_ms: int
+
+
+class ReaderLease(msgspec.Struct, frozen=True):
+    """Keeps a collection readable at the timestamps from `first` to `last`, until `expires_ms`."""
+
+    first: int
+    last: int
+    expires_ms: int
+
+    def covers(self, timestamp: int) -> bool:
+        return self.first <= timestamp <= self.last
+
+
+class LeaseRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """Extends the lease on a timestamp to `period_ms` from now. If it has none, one starts only with `may_start`."""
+
+    collection_id: int
+    timestamp: int
+    period_ms: int
+    may_start: bool
 
 
 class HistoryReply(msgspec.Struct, frozen=True, kw_only=True):
@@ -132,10 +152,20 @@ def timestamp_as_of(time_ms: int) -> int:
     return compose(time_ms) - 1
 
 
+def unretained_timestamp(timestamp: int) -> ReadTimeoutError:
+    """Return the error for a read without a lease that could return rows whose retention period is over."""
+    return ReadTimeoutError(
+        f"timestamp {timestamp} is older than what is kept: rows that it sees were deleted or expired before the "
+        "retention period, and it has no lease, because its reader paused or an erasure came; begin again, and for "
+        f"longer pauses raise the property {HISTORY_PROPERTY}"
+    )
+
+
 def unavailable_time(collection: str, time: str, ranges: Sequence[HistoryRange]) -> BadParameterError:
     """Return the error for a time that none of the ranges covers."""
     shown = [f"{format_time(one.earliest_ms)} to {format_time(one.latest_ms)}" for one in ranges[-RANGES_SHOWN_MAX:]]
     available = f"the available range is {', and '.join(shown)}" if shown else "it has no history"
     return BadParameterError(
         f"the state of {collection} as of {time} is not available: {available} (see the property {HISTORY_PROPERTY})"
+        "; for an earlier time, restore a backup as another collection, and call undelete with that as its source"
     )

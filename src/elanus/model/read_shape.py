@@ -32,6 +32,7 @@ _TIME: Final = (
     "expiry",
     "living_at_us",
     "retained_from",
+    "is_repeatable",
 )
 _RERANKING: Final = ("function_score", "chains", "highlighter")
 """These may hold the text of the query."""

@@ -204,6 +204,8 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """The read fails if one of these partitions (None: any) is released or dropped, instead of omitting its rows."""
     policy: bytes = b""
     """The encoded `RowCondition` of the rows that the read may see. A protected collection requires one."""
+    is_repeatable: bool = False
+    """Whether its timestamp outlives the read, which therefore waits for an import that may commit before it."""
 
     @property
     def wants_first_rows(self) -> bool:

@@ -18,6 +18,8 @@ from elanus.model.channel import ORIGIN, Position
 
 ROW_ADDRESSED_FORMAT: Final = 4
 """The format of a segment whose wide strings and JSON are read by row, and of a manifest or backup that names one."""
+COMMIT_TIMESTAMP_FORMAT: Final = 5
+"""The format of a manifest or backup with an import that is dated by its commit, or with deletes by a filter."""
 RANGE_CHARACTERS_MAX: Final = 64
 """Strings in min/max statistics are truncated to this length."""
 
@@ -158,6 +160,9 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `field_bytes`: the decoded size of each scalar field whose values vary in size; empty if not recorded.
     - `analyzers`: by function output field, the fingerprint of the analyzer with whose terms it was last compared.
       If they differed, the field is `unfilled` too.
+    - `timestamp_min`, `timestamp_max`: if they are equal, that is each row's timestamp, whatever the scalar file says.
+      So the commit of an import dates its rows without rewriting them.
+    - `staged_at`: the start of that import, from which deletes by key apply to the rows; 0 for other segments.
     """
 
     segment_id: int
@@ -189,6 +194,12 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     analyzers: dict[int, str] = {}
     format_version: int = 1
     """That of the scalar file, or 4 if the segment's full-text indexes are to have compressed postings."""
+    staged_at: int = 0
+
+    @property
+    def deletable_after(self) -> int:
+        """The timestamp up to which no delete applies to any row."""
+        return self.staged_at or self.timestamp_min
 
     def has_stale_terms(self, field_id: int) -> bool:
         """Return whether a function output field is known to hold the terms of another version of its analyzer."""
@@ -243,8 +254,8 @@ class OpenImport(msgspec.Struct, frozen=True, omit_defaults=True):
     """An import in progress, whose segments are not yet visible to reads.
 
     `groups` are the numbers of the file groups imported so far. Deletes after the position `after` stay in the manifest
-    until the import ends. `timestamp` applies to all its rows and is that of a record after `after`; it is 0 until such
-    a record exists.
+    until the import ends. `timestamp` is its start, that of a record after `after`; it is 0 until such a record exists.
+    `commits_after` is set once it is about to commit, at a timestamp above this one.
     """
 
     job_id: int
@@ -252,6 +263,7 @@ class OpenImport(msgspec.Struct, frozen=True, omit_defaults=True):
     timestamp: int = 0
     groups: tuple[int, ...] = ()
     segments: tuple[SegmentEntry, ...] = ()
+    commits_after: int = 0
 
 
 class DeleteFile(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -264,6 +276,8 @@ class DeleteFile(msgspec.Struct, frozen=True, omit_defaults=True):
     row_count: int
     file: FileRef
     timestamp_max: int = 0
+    has_read_timestamps: bool = False
+    """Whether some are deletes by a filter; see `segment.deletes`."""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -295,6 +309,10 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return the import with this id if it is still in progress."""
         return next((one for one in self.imports if one.job_id == job_id), None)
 
+    def may_gain_rows(self, timestamp: int) -> bool:
+        """Return whether an import is about to commit, perhaps at or before this timestamp."""
+        return any(0 < job.commits_after < timestamp for job in self.imports)
+
     @property
     def deletion_vectors(self) -> list[DeletionVector]:
         """The deletion vectors of all segments. Those of a running import have none."""
@@ -302,7 +320,9 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def segment_format(self) -> int:
-        """The newest format among the segments, including those of running imports."""
+        """The newest format among the segments, including those of running imports, and the delete files."""
+        if any(entry.staged_at for entry in self.segments) or any(file.has_read_timestamps for file in self.deletes):
+            return COMMIT_TIMESTAMP_FORMAT
         imported = (entry for job in self.imports for entry in job.segments)
         return max((entry.format_version for entry in (*self.segments, *imported)), default=1)
 

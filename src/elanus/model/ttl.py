@@ -45,6 +45,11 @@ def ttl_ms(properties: Mapping[str, str]) -> int:
     return max(int(properties.get(TTL_PROPERTY, "0") or "0"), 0) * 1000
 
 
+def has_ttl(properties: Mapping[str, str]) -> bool:
+    """Return whether rows expire, by the collection's TTL or by a field."""
+    return bool(ttl_ms(properties) or properties.get(TTL_FIELD_PROPERTY))
+
+
 def expire_before(ttl_ms: int, now_ms: int) -> int:
     """Return the timestamp below which rows have expired, or 0 if there is no TTL."""
     return compose(max(now_ms - ttl_ms, 0)) if ttl_ms else 0

@@ -64,7 +64,9 @@ class WriteRecord:
     """One shard's part of a write request, at one timestamp.
 
     The deletes of `delete_keys` (in `delete_partition_id`, or in all partitions if 0) take effect just before the rows
-    of `batch`, whose partitions are `partition_ids`.
+    of `batch`, whose partitions are `partition_ids`. If a filter chose those keys at `read_timestamp`, they spare newer
+    rows. `awaited_version` announces the commit of an import: from this record on, only a manifest of at least that
+    version tells which rows a timestamp has.
     """
 
     vchannel: str
@@ -75,6 +77,13 @@ class WriteRecord:
     delete_keys: Column | None = None
     delete_partition_id: int = 0
     write_id: WriteId | None = None
+    read_timestamp: int = 0
+    awaited_version: int = 0
+
+    @property
+    def needs_format_5(self) -> bool:
+        """Whether an earlier release would apply the record wrongly."""
+        return bool(self.read_timestamp or self.awaited_version)
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,10 @@ row.timestamp < delete.timestamp <= T. For each row, a segment stores `deleted_a
 that applies, or TIMESTAMP_MAX if none does. That value only drops from TIMESTAMP_MAX to a timestamp above every read
 already in flight, so a growing segment can update it in place under concurrent readers at an earlier T. A sealed
 segment lists only its deleted rows (`deleted_rows`).
+
+Two refinements concern rows that were written but not visible. A delete by a filter applies only to the rows that the
+filter could see: row.timestamp <= delete.read_timestamp. A delete by key also applies to the rows of an import that had
+started and not yet committed (`SegmentEntry.staged_at`), which no read then ever sees.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ import pyarrow.parquet as pq
 
 from elanus.base.errors import CorruptedError
 from elanus.model.channel import Position
-from elanus.model.columns import Column, Rows, Values, concatenate, from_arrow, to_arrow
+from elanus.model.columns import Column, Mask, Rows, Values, concatenate, from_arrow, repeated, to_arrow
 from elanus.model.segment import SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.cache.small_file_cache import cache_small_files
@@ -35,18 +39,33 @@ Timestamps = npt.NDArray[np.uint64]
 
 @dataclass(frozen=True, slots=True)
 class Deletes:
-    """Deletes in log order: `keys`, `timestamps` (uint64) and `partition_ids` (int64) of equal length."""
+    """Deletes in log order: `keys`, `timestamps` (uint64) and `partition_ids` (int64) of equal length.
+
+    `read_timestamps` (uint64) is 0 for a delete by key, and None if all are.
+    """
 
     keys: Column
     timestamps: Timestamps
     partition_ids: Rows
+    read_timestamps: Timestamps | None = None
 
     def __len__(self) -> int:
         return len(self.timestamps)
 
     def take(self, positions: Rows) -> Deletes:
         """Return the deletes at these positions."""
-        return Deletes(self.keys.take(positions), self.timestamps[positions], self.partition_ids[positions])
+        read_timestamps = None if self.read_timestamps is None else self.read_timestamps[positions]
+        keys = self.keys.take(positions)
+        return Deletes(keys, self.timestamps[positions], self.partition_ids[positions], read_timestamps)
+
+    def follow_rows(self, positions: Rows, row_timestamps: Timestamps, staged_at: int = 0) -> Mask:
+        """Return whether each of these deletes is late enough to apply to the row of that timestamp."""
+        written_at = np.uint64(staged_at) if staged_at else row_timestamps
+        follows: Mask = written_at < self.timestamps[positions]
+        if self.read_timestamps is not None:
+            read_at = self.read_timestamps[positions]
+            follows &= (read_at == 0) | (row_timestamps <= read_at)
+        return follows
 
 
 class RowDeletes(NamedTuple):
@@ -89,7 +108,7 @@ def hide(
     stamps = deletes.timestamps[delete_rows]
     scope = deletes.partition_ids[delete_rows]
     home = partitions if isinstance(partitions, int) else partitions[rows]
-    effective = (timestamps[rows] < stamps) & ((scope == ALL_PARTITIONS) | (scope == home))
+    effective = deletes.follow_rows(delete_rows, timestamps[rows]) & ((scope == ALL_PARTITIONS) | (scope == home))
     np.minimum.at(deleted_at, rows[effective], stamps[effective])
     return int(np.count_nonzero(effective))
 
@@ -99,13 +118,17 @@ def rows_hit(
 ) -> RowDeletes:
     """Apply the rule to the (delete index, row) pairs `found` in a sealed segment.
 
-    `timestamps_of` returns the timestamps of rows. It is called only if a delete is not newer than the whole segment.
+    `timestamps_of` returns the stored timestamps of rows. It is called only if the entry's own do not decide.
     """
     delete_rows, rows = found
     stamps, scope = deletes.timestamps[delete_rows], deletes.partition_ids[delete_rows]
     effective = (scope == ALL_PARTITIONS) | (scope == entry.partition_id)
-    if len(rows) and stamps.min() <= entry.timestamp_max:
-        effective &= timestamps_of(rows) < stamps
+    if len(rows) and (stamps.min() <= entry.timestamp_max or deletes.read_timestamps is not None):
+        newest = repeated(entry.timestamp_max, len(rows), np.uint64)
+        follows = deletes.follow_rows(delete_rows, newest, entry.staged_at)
+        if entry.timestamp_min < entry.timestamp_max and not follows.all():
+            follows = deletes.follow_rows(delete_rows, timestamps_of(rows))
+        effective &= follows
     rows, stamps = rows[effective], stamps[effective]
     if len(rows) > 1:
         order = np.lexsort((stamps, rows))
@@ -116,15 +139,26 @@ def rows_hit(
 
 def concatenate_deletes(parts: Sequence[Deletes]) -> Deletes:
     """Concatenate one or more batches of deletes."""
+    read_timestamps = None
+    if any(part.read_timestamps is not None for part in parts):
+        read_timestamps = np.concatenate(list(map(_read_timestamps, parts)))
     return Deletes(
         concatenate([part.keys for part in parts]),
         np.concatenate([part.timestamps for part in parts]),
         np.concatenate([part.partition_ids for part in parts]),
+        read_timestamps,
     )
 
 
+def _read_timestamps(deletes: Deletes) -> Timestamps:
+    return np.zeros(len(deletes), np.uint64) if deletes.read_timestamps is None else deletes.read_timestamps
+
+
 def encode_deletes(deletes: Deletes) -> pa.Buffer:
-    """Encode a delete file: Parquet with the columns `key`, `timestamp` and `partition_id` (0: all)."""
+    """Encode a delete file: Parquet with the columns `key`, `timestamp`, `partition_id` and `read_timestamp`.
+
+    The last is omitted if all deletes are by key.
+    """
     table = pa.table(
         {
             "key": to_arrow(deletes.keys),
@@ -132,6 +166,8 @@ def encode_deletes(deletes: Deletes) -> pa.Buffer:
             "partition_id": pa.array(deletes.partition_ids),
         }
     )
+    if deletes.read_timestamps is not None:
+        table = table.append_column("read_timestamp", pa.array(deletes.read_timestamps))
     sink = pa.BufferOutputStream()
     pq.write_table(table, sink, compression="zstd")
     return sink.getvalue()
@@ -151,11 +187,15 @@ def _decoded(data: bytes | memoryview) -> Deletes:
     table = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data))).read(use_threads=False)
     timestamps: Any = from_arrow(table.column("timestamp")).values
     partition_ids: Any = from_arrow(table.column("partition_id")).values
-    return Deletes(from_arrow(table.column("key")), timestamps, partition_ids)
+    read_timestamps: Any = None
+    if "read_timestamp" in table.column_names:
+        read_timestamps = from_arrow(table.column("read_timestamp")).values
+    return Deletes(from_arrow(table.column("key")), timestamps, partition_ids, read_timestamps)
 
 
 def _memory_bytes(deletes: Deletes) -> int:
-    return RECORD_OVERHEAD_BYTES + deletes.keys.nbytes + deletes.timestamps.nbytes + deletes.partition_ids.nbytes
+    column_count = 2 if deletes.read_timestamps is None else 3
+    return RECORD_OVERHEAD_BYTES + deletes.keys.nbytes + column_count * deletes.timestamps.nbytes
 
 
 class DeleteLog:

@@ -23,7 +23,7 @@ from elanus.objects import paths
 from elanus.objects.block_checksums import add_block_checksums
 from elanus.objects.checksums import WHOLE_BYTES_MAX
 from elanus.objects.store import Content, size_of
-from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, hide, never_deleted
+from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, never_deleted, rows_hit
 from elanus.segment.formats.deletion_vectors import decode_deletion_vector, encode_deletion_vector
 from elanus.segment.formats.files import ScalarFile, replace_deleted_at
 from elanus.segment.formats.key_index import STORED_BYTES_MIN, add_key_index
@@ -64,16 +64,20 @@ class SourceShard:
 
     def marks(self, scalars: ScalarFile, entry: SegmentEntry, vectors: Sequence[RowDeletes] = ()) -> Timestamps:
         """Return each row's `deleted_at` as of the restore timestamp."""
-        timestamps, folded = scalars.timestamps(), scalars.deleted_at()
+        folded = scalars.deleted_at()
         marks = never_deleted(scalars.row_count) if folded is None else folded
         for vector in vectors:
             marks[vector.rows] = vector.timestamps
         for through, deletes in self.deletes:
             if through > entry.deletes_through and len(deletes):
                 found = find_rows(scalars.column(self.primary_id).values, deletes.keys.values)
-                hide(deletes, found, timestamps, marks, entry.partition_id)
+                hit = rows_hit(deletes, found, entry, scalars.timestamps_at)
+                marks[hit.rows] = np.minimum(marks[hit.rows], hit.timestamps)
         marks[marks > np.uint64(self.timestamp)] = TIMESTAMP_MAX
-        marks[timestamps > np.uint64(self.timestamp)] = HIDDEN
+        if entry.timestamp_min > self.timestamp:
+            marks[:] = HIDDEN
+        elif entry.timestamp_max > self.timestamp:
+            marks[scalars.timestamps() > np.uint64(self.timestamp)] = HIDDEN
         return marks
 
 
@@ -133,6 +137,7 @@ async def restore_segment(
         deleted_since=_deleted_since(deleted, origin),
         deletion_vectors=deletion_vectors,
         staged={},
+        staged_at=0,
     )
 
 

@@ -82,16 +82,22 @@ class RowVersion(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """A delete of one key, in one partition or in all partitions (0)."""
+    """A delete of one key, in one partition or in all partitions (0). One by a filter has a `read_timestamp`."""
 
     key: Any
     timestamp: int
     partition_id: int
+    read_timestamp: int = 0
+
+    @property
+    def spares_from(self) -> int:
+        """The lowest timestamp of a row that it does not hide."""
+        return self.read_timestamp + 1 if self.read_timestamp else self.timestamp
 
     def hides(self, row: RowVersion, at: int) -> bool:
         """Return whether this delete hides `row` from a read at timestamp `at`."""
         covers = self.partition_id in (0, row.partition_id)
-        return covers and self.key == row.key and row.timestamp < self.timestamp <= at
+        return covers and self.key == row.key and row.timestamp < self.spares_from and self.timestamp <= at
 
 
 @dataclass(slots=True)
@@ -156,11 +162,12 @@ class ShardTruth:
 
 
 def visible(rows: Iterable[RowVersion], deletes: Iterable[Delete], at: int) -> Counter[RowVersion]:
-    """Return the rows visible at `at`. Only the newest visible delete of each key and scope matters."""
+    """Return the rows visible at `at`. For each key and scope, only the delete that reaches furthest matters."""
     newest: dict[tuple[Any, int], int] = {}
-    for key, timestamp, scope in deletes:
-        if newest.get((key, scope), 0) < timestamp <= at:
-            newest[key, scope] = timestamp
+    for delete in deletes:
+        scope = delete.key, delete.partition_id
+        if delete.timestamp <= at:
+            newest[scope] = max(newest.get(scope, 0), delete.spares_from)
     return Counter(
         row
         for row in rows
@@ -203,7 +210,7 @@ def _add_write(truth: ShardTruth, position: Position, record: WriteRecord, prima
     at = record.timestamp
     if record.delete_keys is not None:
         for key in _values(record.delete_keys):
-            truth.deletes.append((position, Delete(key, at, record.delete_partition_id)))
+            truth.deletes.append((position, Delete(key, at, record.delete_partition_id, record.read_timestamp)))
     if record.batch is not None and record.partition_ids is not None:
         keys = _values(record.batch.columns[primary])
         rows = [RowVersion(key, at, one) for key, one in zip(keys, record.partition_ids.tolist(), strict=True)]
@@ -254,7 +261,8 @@ async def _file_deletes(world: World, manifest: Manifest, after: Position) -> li
             data = await read_verified(world.process.runtime, world.process.objects, file.file)
             deletes = decode_deletes(data, file.file.key)
             stamps, scopes = deletes.timestamps.tolist(), deletes.partition_ids.tolist()
-            found += [Delete(*one) for one in zip(_values(deletes.keys), stamps, scopes, strict=True)]
+            read_at = [0] * len(deletes) if deletes.read_timestamps is None else deletes.read_timestamps.tolist()
+            found += [Delete(*one) for one in zip(_values(deletes.keys), stamps, scopes, read_at, strict=True)]
     return found
 
 

@@ -24,6 +24,8 @@ from elanus.model.write_ids import WriteId
 from elanus.wal.compact_records import decode_compact, is_compact, peek_compact
 
 RECORD_VERSION: Final = 1
+NEWEST_RECORD_VERSION: Final = 5
+"""That of a write with a read timestamp or an awaited version."""
 _HEAD_KEY: Final = b"elanus.record"
 _HEAD_START: Final = re.compile(rb"[\x80-\x8f]\xa7version")
 """A MessagePack map and its first key. No user data precedes it in a record."""
@@ -42,6 +44,8 @@ class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
     change: ShardChange | None = None
     definition: DdlOperation | None = None
     write_id: WriteId | None = None
+    read_timestamp: int = 0
+    awaited_version: int = 0
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -61,7 +65,7 @@ def encode_record(record: Record) -> pa.Buffer:
     if (keys := record.delete_keys) is not None:
         deletes = encode_batch(Batch(len(keys), {0: keys})).to_pybytes()
     head = _Head(
-        RECORD_VERSION,
+        NEWEST_RECORD_VERSION if record.needs_format_5 else RECORD_VERSION,
         record.vchannel,
         record.timestamp,
         schema_version=record.schema_version,
@@ -70,6 +74,8 @@ def encode_record(record: Record) -> pa.Buffer:
         delete_keys=deletes,
         delete_partition_id=record.delete_partition_id,
         write_id=record.write_id,
+        read_timestamp=record.read_timestamp,
+        awaited_version=record.awaited_version,
     )
     return _stream(head, columns)
 
@@ -117,6 +123,8 @@ def _decode(data: bytes | memoryview) -> Record:
         _keys(head),
         head.delete_partition_id,
         head.write_id,
+        head.read_timestamp,
+        head.awaited_version,
     )
 
 
@@ -138,8 +146,8 @@ def peek_record(data: memoryview) -> Record:
 
 def _ddl_record(head: _Head) -> ChangeRecord | DdlRecord | None:
     """Return the record unless it is a write. Raises CorruptedError if its version is unknown."""
-    if head.version != RECORD_VERSION:
-        raise CorruptedError(f"log record of version {head.version}, this program reads {RECORD_VERSION}")
+    if head.version not in (RECORD_VERSION, NEWEST_RECORD_VERSION):
+        raise CorruptedError(f"log record of version {head.version}, this program reads up to {NEWEST_RECORD_VERSION}")
     if head.change is not None:
         return ChangeRecord(head.vchannel, head.timestamp, head.change)
     if head.definition is not None:

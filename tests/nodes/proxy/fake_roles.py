@@ -30,6 +30,7 @@ from elanus.model.errors import (
     SchemaMismatchError,
     WriteConflictError,
 )
+from elanus.model.history import LeaseRequest
 from elanus.model.index import IndexDefinition
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import (
@@ -557,6 +558,9 @@ class FakeCoordinator:
     async def allocate_ids(self, count: int) -> Range:
         self.next_id += count
         return Range(self.next_id - count, self.next_id)
+
+    async def renew_lease(self, request: LeaseRequest) -> None:
+        """Grant no lease."""
 
     async def allocate_timestamps(self) -> Range:
         now = self.oracle.draw()

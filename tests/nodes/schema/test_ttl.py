@@ -177,7 +177,7 @@ class Pages:
 def test_iterator_sees_rows_that_were_live_at_its_start(knows: bool) -> None:
     """Holds after any idle time, with or without cached iterator state.
 
-    The iterator fails once such rows are purged.
+    The iterator fails once its lease has ended and such rows are purged.
     """
 
     async def scenario(world: World) -> None:
@@ -195,7 +195,7 @@ def test_iterator_sees_rows_that_were_live_at_its_start(knows: bool) -> None:
         assert await client.ids() == [2, 4]
         assert await pages.next() == [3]
         assert await around.next() == [2]
-        await world.sleep(70)
+        await world.sleep(330)
         await client.compact()
         await refused(pages.next(), ReadTimeoutError, "begin again")
         assert await Pages(client).next() == [4]
@@ -219,7 +219,7 @@ def test_iterator_with_collection_ttl_sees_rows_live_at_its_start() -> None:
         await world.sleep(40)
         assert await client.ids() == [2, 3]
         assert await pages.next() == [2]
-        await world.sleep(80)
+        await world.sleep(330)
         await client.compact()
         await refused(pages.next(), ReadTimeoutError, "begin again")
 

@@ -81,6 +81,10 @@ STORES_API_KEYS: Final = 3
 """From this version, every coordinator keeps users' API keys when it rewrites the policy."""
 ROW_ADDRESSED_COLUMNS: Final = 3
 """From this version, wide strings, JSON and full-text indexes are written in segment format 4."""
+DATES_COMMITS: Final = 4
+"""From this version, imported rows are dated by their commit, and a write by a filter spares rows that it never saw."""
+LEASES_TIMESTAMPS: Final = 4
+"""From this version, flushes and compactions obey readers' leases."""
 
 
 class IncompatibleReleaseError(ElanusError):

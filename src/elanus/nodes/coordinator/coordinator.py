@@ -19,6 +19,7 @@ from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.monitoring import StoreMonitor
 from elanus.nodes.coordinator.api.nodes import ChannelAssignment, Timestamps
 from elanus.nodes.coordinator.api.partitions import PartitionDdl
+from elanus.nodes.coordinator.api.pinned_reads import PinnedReads
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.resource_groups import ResourceGroups
 from elanus.nodes.coordinator.api.row_policies import RowPolicies
@@ -53,6 +54,7 @@ class Coordinator:
             AliasDdl(ddl),
             access,
             Timestamps(ddl),
+            PinnedReads(ddl),
             ChannelAssignment(ddl),
             health,
             StoreMonitor(ddl, health),

@@ -190,6 +190,7 @@ class Leader:
         if (balancing := await fetch(context.meta, Balancing, BALANCING)) is not None:
             self.set_rebalancing(not balancing.record.is_suspended)
         await self.oracle.start()
+        await self.background.leases.load()
 
     async def start(self) -> None:
         """Assign the channels, complete open intents and start all loops."""

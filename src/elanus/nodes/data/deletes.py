@@ -46,7 +46,7 @@ def _candidates(deletes: Deletes, entry: SegmentEntry, primary_id: int) -> Delet
     """Return the deletes that the segment's key range, partition and timestamps do not rule out."""
     inside = positions_in_range(deletes.keys.values, entry.ranges.get(primary_id))
     in_scope = np.isin(deletes.partition_ids[inside], (ALL_PARTITIONS, entry.partition_id))
-    is_later = deletes.timestamps[inside] > np.uint64(entry.timestamp_min)
+    is_later = deletes.timestamps[inside] > np.uint64(entry.deletable_after)
     return deletes.take(inside.start + np.flatnonzero(in_scope & is_later))
 
 

@@ -25,6 +25,7 @@ from elanus.meta.integrity import FileDamage
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.file_resources import FileResource
+from elanus.model.history import LeaseRequest, ReaderLease
 from elanus.model.index import IndexDefinition, Warmup
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import (
@@ -305,6 +306,8 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     retention_ms: int | None = None
     """How long dead rows stay readable; None if the coordinator is of an earlier release."""
     erased_timestamp: int = 0
+    reads_changed_at: int = 0
+    """A read at a lower timestamp needs the definition of its own time."""
 
     def retained_from(self, now_ms: int) -> int:
         """Return the timestamp at which the retention period starts."""
@@ -337,6 +340,19 @@ class Coordinator(
 
     @reads
     async def describe(self, request: CollectionRequest) -> CollectionView: ...
+    @reads
+    async def describe_as_of(self, collection_id: int, timestamp: int) -> CollectionView:
+        """Like `describe`, with the properties that decided a query's result at that timestamp.
+
+        Raises BadParameterError if they are forgotten, and ReadTimeoutError if a later TTL may have purged its rows.
+        """
+        ...
+
+    @idempotent
+    async def renew_lease(self, request: LeaseRequest) -> ReaderLease | None:
+        """Return the lease on a timestamp once it is stored, or None if that has none and gets none."""
+        ...
+
     @reads
     async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]: ...
     @idempotent
@@ -401,6 +417,11 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
 
     confirmed_version: int = 0
     """A later schema version at which the proxy has resolved the collection's name again."""
+    read_timestamp: int = 0
+    awaited_version: int = 0
+    """For both, see `WriteRecord`."""
+    after_timestamp: int = 0
+    """The record gets a timestamp above this one, which another shard has assigned."""
 
     @property
     def is_empty(self) -> bool:
@@ -479,6 +500,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     last_timestamp: int
     is_sealing: bool = False
     unfilled_rows: dict[int, int] = {}
+    has_unflushed_deletes: bool = False
 
 
 class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, Protocol):
@@ -598,6 +620,7 @@ class DeleteRange(msgspec.Struct, frozen=True, kw_only=True):
     partition_ids: np.ndarray
     candidate_ids: tuple[int, ...] | None = None
     """The only segments that may hold one of the keys; None if unknown."""
+    read_timestamps: np.ndarray | None = None
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -34,7 +34,7 @@ class CollectionCache:
     ) -> None:
         self._checks_plans = checks_plans
         self._tasks = tasks
-        self._coordinator = coordinator
+        self.coordinator = coordinator
         self._services = services
         self._entries: LruCache[Key, CollectionEntry] = LruCache(COLLECTION_COUNT_MAX, on_evict=self._unlist)
         self._keys: dict[int, set[Key]] = {}
@@ -53,7 +53,7 @@ class CollectionCache:
     async def fetch(self, request: CollectionRequest) -> CollectionEntry:
         """Fetch a fresh entry from the coordinator and cache it. Waits for a coordinator's failover."""
         generation = self.generation
-        view = await self._coordinator.describe(resolve_database(request.about_same(CollectionRequest)))
+        view = await self.coordinator.describe(resolve_database(request.about_same(CollectionRequest)))
         cached = self.peek(request)
         if cached is not None and cached.view == view:
             return cached  # Applications describe a collection before each read, which must not cost it its plans.
@@ -75,7 +75,7 @@ class CollectionCache:
         Raises BadParameterError if timestamps did not tell the time at `time_ms`.
         """
         request = CollectionRequest(collection=entry.name, authorized_id=entry.collection_id)
-        history = await self._coordinator.list_history(request)
+        history = await self.coordinator.list_history(request)
         check_clock(history.clock_gaps, time_ms)
         return history.ranges
 

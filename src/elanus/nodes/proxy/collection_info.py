@@ -6,15 +6,17 @@ plans.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from typing import Any, Final, NewType
+from typing import Any, Final, NamedTuple, NewType
 
 from elanus.base.limits import LARGE_TOP_K_MAX, RESULT_WINDOW_MAX
 from elanus.base.lru import LruCache
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import CollectionNotLoadedError, PartitionNotLoadedError, RequestError
+from elanus.model.history import ReaderLease
 from elanus.model.index import CastPath, IndexDefinition
 from elanus.model.properties import (
     LARGE_TOP_K,
@@ -31,9 +33,19 @@ from elanus.quotas.rates import RATE_LIMIT_PROPERTIES
 from elanus.rows.rules import RowRules
 
 PLAN_COUNT_MAX: Final = 256
+LEASE_COUNT_MAX: Final = 128
 PARTITION_NAMED_TEXT: Final = "not support manually specifying the partition names if partition key mode is used"
 IGNORED_KEY_COUNT_MAX: Final = 32
 IGNORED_KEY_LENGTH_MAX: Final = 64
+
+
+class ReadPin(NamedTuple):
+    """The timestamp of a long read, the time at which it evaluates the TTL, and its `ShardRead.retained_from`."""
+
+    timestamp: int
+    time_ms: int
+    retained_from: int
+    is_first_page: bool
 
 
 class CollectionEntry(RowRules):
@@ -54,8 +66,10 @@ class CollectionEntry(RowRules):
         "indexes",
         "is_loaded",
         "is_protected",
+        "leases",
         "name",
         "partitions",
+        "pin",
         "plans",
         "readable_partition_ids",
         "services",
@@ -95,6 +109,10 @@ class CollectionEntry(RowRules):
         self.is_protected = self.schema.is_protected
         self.guard: RowGuard | None = None
         """Set in the copy that one request on a protected collection uses (`row_security`)."""
+        self.pin: ReadPin | None = None
+        """Set in the copy that one page of a long read uses (`reads.pinned`)."""
+        self.leases: deque[ReaderLease] = deque(maxlen=LEASE_COUNT_MAX)
+        """The leases that this proxy knows of. What ends one early also replaces the entry."""
         is_large = description.properties.get(QUERY_MODE_PROPERTY) == LARGE_TOP_K
         self.window_max = LARGE_TOP_K_MAX if is_large else RESULT_WINDOW_MAX
         """The largest offset + limit of a search or query."""
@@ -109,6 +127,12 @@ class CollectionEntry(RowRules):
         """Return a copy through whose shards only the guard's rows can be read. It shares the cached plans."""
         entry = copy(self)
         entry.guard, entry.shards = guard, guarded_routes(self.view.shards, guard)
+        return entry
+
+    def pinned(self, pin: ReadPin) -> CollectionEntry:
+        """Return a copy whose reads are those of one page at a timestamp. It shares the cached plans."""
+        entry = copy(self)
+        entry.pin = pin
         return entry
 
     def warn_of_ignored(self, call: str, index_type: str, keys: Iterable[str]) -> None:

@@ -121,6 +121,10 @@ class ShardRouter:
         """That of the cluster; None if the streaming nodes are in this process."""
         self._replicas = ReplicaChooser(clock, tasks, nodes, is_remote)
 
+    def supports(self, version: int) -> bool:
+        """Return whether every node knows what this protocol version has added."""
+        return self.protocol is None or self.protocol.active >= version
+
     def node(self, shard: ShardRoute) -> Streaming:
         """Return the shard's owner. Raises ChannelNotAvailableError if it has none."""
         node = self._nodes.get(shard.node_id)

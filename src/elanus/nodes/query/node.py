@@ -293,7 +293,7 @@ class QueryNode(LocalSegments):
         self._loaded.unload(*segment_ids)
 
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
-        columns = Deletes(deletes.keys, deletes.timestamps, deletes.partition_ids)
+        columns = Deletes(deletes.keys, deletes.timestamps, deletes.partition_ids, deletes.read_timestamps)
         candidates = set(segment_ids if deletes.candidate_ids is None else deletes.candidate_ids)
         for segment_id in segment_ids:
             segment = self._loaded.segments.get(segment_id)

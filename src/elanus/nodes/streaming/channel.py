@@ -626,6 +626,8 @@ class Channel:
             write.delete_keys,
             write.delete_partition_id,
             write.write_id,
+            write.read_timestamp,
+            write.awaited_version,
         )
 
     def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:
@@ -764,7 +766,10 @@ def record_name(record: Record) -> str:
 
 
 def _encode(records: Sequence[Record], is_compact: bool) -> list[Payload]:
-    return [
-        (is_compact and isinstance(record, WriteRecord) and encode_compact(record)) or encode_record(record)
-        for record in records
-    ]
+    payloads: list[Payload] = []
+    for record in records:
+        compact = None
+        if is_compact and isinstance(record, WriteRecord) and not record.needs_format_5:
+            compact = encode_compact(record)
+        payloads.append(compact or encode_record(record))
+    return payloads

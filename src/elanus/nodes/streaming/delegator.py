@@ -9,6 +9,9 @@ for a timestamp above the last applied one, and Eventually reads never do.
 expose a record before the owner knows that it is stored, so the owner makes Strong reads wait for in-flight appends,
 unless its followers are of the kind that never does (`replication`). While an append's outcome is unknown, the owner
 rejects Strong reads.
+
+*Imports.* Committed rows appear once their segments are loaded. A repeatable read whose timestamp may have such rows
+waits for that; any other read goes on without them (`Shard.awaits_import`).
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ from elanus.model.errors import (
     ShardLoadingError,
 )
 from elanus.model.reads import ShardRead
+from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.replica_choice import ReplicaChooser
 from elanus.nodes.protocols.contracts import Query
@@ -106,6 +110,8 @@ class Delegator:
         shard = self._channel.shard(read.vchannel)
         if self.is_behind(shard, read.level, max(read.guarantee_timestamp, read.at_timestamp)):
             return defer(WaitReason.CONSISTENCY, partial(self._wait_and_start, read, caller, attempt))
+        if read.is_repeatable and shard.awaits_import(read.at_timestamp or shard.last_timestamp):
+            return defer(WaitReason.CONSISTENCY, partial(self._wait_and_start, read, caller, attempt))
         if is_recording():
             with stage("wait", consistency=read.level.name.title()):
                 pass  # A profile has this stage at every level.
@@ -174,11 +180,21 @@ class Delegator:
                 kind = ShardLoadingError if await self._is_loading(shard) else ReadTimeoutError
                 if shard.view is None:
                     raise kind(f"{read.vchannel} is not serviceable yet") from None
+        if read.is_repeatable:
+            await self._wait_import(shard, read.at_timestamp or TIMESTAMP_MAX)
         if shard.view is None:
             shard.check_quarantine()
             if shard.unloaded_reason:
                 raise QuarantinedError(f"the collection is quarantined: {shard.unloaded_reason}")
             raise CollectionNotLoadedError(shard.manifest.collection_id)
+
+    async def _wait_import(self, shard: Shard, timestamp: int) -> None:
+        if not shard.awaits_import(timestamp):
+            return
+        try:
+            await self._tasks.timeout(READ_WAIT_S, shard.wait_import(timestamp))
+        except TimeoutError:
+            raise ShardLoadingError(f"{shard.vchannel} is still loading the rows of a bulk import") from None
 
     async def _is_loading(self, shard: Shard) -> bool:
         """Return whether a query node is loading segments of the shard's collection."""

@@ -7,9 +7,10 @@ on the newest manifest: this term still owns the channel, and flushed_through is
 that a replayed or superseded flush cannot add the same rows twice.
 
 Deletes of growing rows become delete marks in the new segments. The delete file is for older segments and running
-imports, and is removed again if the newest manifest has neither. Rows deleted longer ago than the retention period are
-omitted, and the manifest records the timestamp from which reads are unaffected by that. It never exceeds the last
-covered timestamp, so a read pinned to the shard's latest result stays possible however long the shard is idle.
+imports, and is removed again if the newest manifest has neither. Rows deleted before the retention period are omitted
+unless a reader's lease holds them, and the manifest records the timestamp from which reads are unaffected by that. It
+never exceeds the last covered timestamp, so a read pinned to the shard's latest result stays possible however long the
+shard is idle.
 
 Afterwards the WAL is needed only above the *previous* manifest's flushed_through. A shard that is idle, or pins too
 much, commits its manifest once more, unchanged, so that it does not block truncation of the whole channel's WAL.
@@ -31,7 +32,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.meta.catalog import fetch
 from elanus.meta.manifests import CommitResult, Edit, EditRefusal, Manifests, RecentHeads, ShardEdit
-from elanus.meta.records import Collection, Database, collection_key, database_key
+from elanus.meta.records import Collection, Database, ReaderLeaseRecord, collection_key, database_key, reader_leases_key
 from elanus.meta.store import Compare, MetaStore
 from elanus.model.channel import Position
 from elanus.model.health import Condition
@@ -111,6 +112,8 @@ class Flusher:
                 return None
             if work.deletes or work.last_purged:
                 work = await self._with_history(work, shard.manifest.collection_id)
+            if work.last_purged:
+                work = await self._with_leases(work, shard.manifest.collection_id)
             fencing_token = paths.owner_of_term(term)
             with self._storage.runtime.memory.charge(
                 Consumer.GROWING, sum(one.segment.size_bytes for one in work.readers)
@@ -132,6 +135,13 @@ class Flusher:
         period_ms = history_ms(collection.record.properties, {} if database is None else database.record.properties)
         retained_from = compose(max(0, self._storage.runtime.clock.now_ms() - period_ms))
         return replace(work, purge_before=min(work.purge_before, retained_from)) if period_ms else work
+
+    async def _with_leases(self, work: _Work, collection_id: int) -> _Work:
+        """Return the work without purging what a reader still sees."""
+        stored = await fetch(self._storage.meta, ReaderLeaseRecord, reader_leases_key(collection_id))
+        if stored is None:
+            return work
+        return replace(work, purge_before=min(work.purge_before, stored.record.leases[0].first))
 
     async def _delete_unnamed(
         self, entries: Sequence[SegmentEntry], delete_file: DeleteFile | None, manifest: Manifest | None
@@ -252,7 +262,8 @@ class Flusher:
         count = sum(map(len, work.deletes))
         data = await run_or_offload(self._storage.runtime.compute, HIT_US * count, _delete_file, work.deletes)
         ref = await write_file(self._storage.runtime, self._storage.objects, key, data)
-        return DeleteFile(work.after, work.through, count, ref, work.timestamp)
+        has_read_timestamps = any(part.read_timestamps is not None for part in work.deletes)
+        return DeleteFile(work.after, work.through, count, ref, work.timestamp, has_read_timestamps)
 
 
 def _delete_file(parts: Sequence[Deletes]) -> memoryview:

@@ -226,6 +226,8 @@ class StreamingNode:
         if shard is None or write.schema_version > shard.schema.version:
             await self._prepare_shard(write.vchannel, write.schema_version)
             channel = self._channels.of_shard(write.vchannel).channel
+        if write.after_timestamp:
+            await channel.pass_timestamp(write.after_timestamp)
         try:
             reply = await channel.write(write)
         except PartitionNotFoundError:

@@ -3,6 +3,8 @@
 An old timestamp alone is no reason: that of an idle shard's last write is old too, and an export of rows that nobody
 deletes may take hours. So the manifest records when the shard had deletes, as a bounded number of periods. Where two
 are joined, a read inside the gap is refused early by at most its length: 1/62 of the retention period.
+
+For a read with a lease, the proxy starts that period at the read's own timestamp (`nodes.proxy.reads.pinned`).
 """
 
 from __future__ import annotations
@@ -13,8 +15,7 @@ from typing import Final
 
 import numpy as np
 
-from elanus.model.errors import ReadTimeoutError
-from elanus.model.history import HISTORY_PROPERTY
+from elanus.model.history import unretained_timestamp
 from elanus.model.reads import ShardRead
 from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import Expiry, unexpired_mask
@@ -41,10 +42,7 @@ def add_delete_periods(periods: Periods, records: Sequence[Deletes], purge_befor
 def check_retention(shard: Shard, view: View, read: ShardRead) -> None:
     """Raise ReadTimeoutError if the read may see a row that was deleted or had expired by `read.retained_from`."""
     if _has_deletes(shard, view, read.at_timestamp, read.retained_from) or _has_expired_rows(view, read):
-        raise ReadTimeoutError(
-            f"timestamp {read.at_timestamp} is older than what is kept: rows that it sees were deleted or expired "
-            f"before the retention period; begin again, and for longer reads raise the property {HISTORY_PROPERTY}"
-        )
+        raise unretained_timestamp(read.at_timestamp)
 
 
 def _timestamp_of(record: Deletes) -> int:

@@ -221,4 +221,5 @@ def _concatenate_deletes(unsent: _UnsentDeletes) -> DeleteRange:
         keys=deletes.keys,
         timestamps=deletes.timestamps,
         partition_ids=deletes.partition_ids,
+        read_timestamps=deletes.read_timestamps,
     )

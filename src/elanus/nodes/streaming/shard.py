@@ -28,7 +28,7 @@ import numpy as np
 
 from elanus.base.errors import InvariantError, QuarantinedError, UnavailableError, check
 from elanus.base.lru import LruCache
-from elanus.model.channel import Position
+from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Column, Values
 from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError, StaleCacheError
 from elanus.model.reads import ANY_SCHEMA, ShardRead
@@ -166,6 +166,9 @@ class Shard:
         self._dropped_through = manifest.flushed_through
         """No rows at or below this position are in memory; an owner's replay starts above its first manifest."""
         self._old_views: list[View] = []
+        self._awaited_version = 0
+        self._awaited_from = 0
+        """From this timestamp on, a view below `_awaited_version` may not know that an import commits."""
 
     # --- applying the WAL -------------------------------------------------------------------------------------------
     def apply(self, record: WriteRecord, position: Position) -> None:
@@ -174,6 +177,8 @@ class Shard:
             raise InvariantError(f"{self.vchannel}: timestamp {record.timestamp} does not rise")
         if record.delete_keys is not None:
             self._apply_deletes(record.delete_keys, record, position)
+        if record.awaited_version:
+            self._await_version(record.awaited_version, record.timestamp)
         if record.batch is not None and record.partition_ids is not None:
             rows, partition_ids = record.batch, record.partition_ids
             if self.dropped_partitions:
@@ -185,6 +190,26 @@ class Shard:
                 self.active.append(rows, partition_ids, record.timestamp, position)
         self._moved_to(position, record.timestamp)
         self._account()
+
+    def _await_version(self, version: int, timestamp: int) -> None:
+        if self.view is not None and self.view.manifest.version >= self._awaited_version:
+            self._awaited_from = timestamp
+        self._awaited_version = max(self._awaited_version, version)
+
+    def awaits_import(self, timestamp: int) -> bool:
+        """Return whether the view may lack the rows of an import that commits at or before `timestamp`."""
+        if self.view is None:
+            return False
+        manifest = self.view.manifest
+        is_outdated = manifest.version < self._awaited_version and timestamp >= self._awaited_from
+        return is_outdated or manifest.may_gain_rows(timestamp)
+
+    async def wait_import(self, timestamp: int) -> None:
+        """Wait while `awaits_import`. Raises ChannelNotAvailableError if the shard is released meanwhile."""
+        while self.awaits_import(timestamp):
+            if self._abandoned:
+                raise ChannelNotAvailableError(self.vchannel)
+            await self._turned.wait()
 
     def apply_change(self, record: ChangeRecord, position: Position) -> None:
         """Apply a DDL change unless it was applied before."""
@@ -315,7 +340,10 @@ class Shard:
         count = len(keys)
         keys = keys.take(np.arange(count))  # a copy, which does not pin the request or the WAL file
         deletes = Deletes(
-            keys, np.full(count, record.timestamp, np.uint64), np.full(count, record.delete_partition_id, np.int64)
+            keys,
+            np.full(count, record.timestamp, np.uint64),
+            np.full(count, record.delete_partition_id, np.int64),
+            np.full(count, record.read_timestamp, np.uint64) if record.read_timestamp else None,
         )
         for segment in self.growing():
             segment.apply_deletes(deletes)
@@ -432,6 +460,7 @@ class Shard:
         if not target.loaded:
             self._retire()
             self.view, self._segment_keys = None, None
+            self._notify_waiters()
             self.key_filters.clear()
             self._drop_through(self.manifest.flushed_through)
             return
@@ -524,4 +553,5 @@ class Shard:
             pinned_version=min([*pinned, served]) if served >= 0 else min(pinned, default=-1),
             last_timestamp=self.last_timestamp,
             unfilled_rows=dict(sum((segment.unfilled_rows for segment in self.growing()), Counter[int]())),
+            has_unflushed_deletes=(self.deletes.last or ORIGIN) > self.manifest.flushed_through,
         )

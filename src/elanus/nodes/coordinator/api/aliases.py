@@ -44,7 +44,8 @@ class AliasDdl(Service):
                     database.name, request.alias, prefix=f"{request.alias} is alias to another collection{other}"
                 )
             alias = Alias(database_id=database.database_id, name=request.alias, collection_id=record.collection_id)
-            await self.ddl.commit(create(alias), record.collection_id)
+            past_names = await self.ddl.record_names(record.collection_id)
+            await self.ddl.commit(create(alias) + past_names, record.collection_id)
             await self.ddl.announce(record.collection_id)
 
     @uninterrupted
@@ -60,7 +61,8 @@ class AliasDdl(Service):
             old = catalog.alias(request.database, request.alias)
             _check_authorized(request, old.record)
             moved = msgspec.structs.replace(old.record, collection_id=record.collection_id)
-            await self.ddl.commit(replace(old, moved), record.collection_id)
+            past_names = await self.ddl.record_names(old.record.collection_id, record.collection_id)
+            await self.ddl.commit(replace(old, moved) + past_names, record.collection_id)
             await self.ddl.changed(old.record.collection_id)
             await self.ddl.announce(record.collection_id)
 
@@ -72,7 +74,8 @@ class AliasDdl(Service):
             old = catalog.aliases.get((database.database_id, request.alias))
             if old is not None:
                 _check_authorized(request, old.record)
-                await self.ddl.commit(remove(old), old.record.collection_id)
+                past_names = await self.ddl.record_names(old.record.collection_id)
+                await self.ddl.commit(remove(old) + past_names, old.record.collection_id)
                 await self.ddl.changed(old.record.collection_id)
 
     @confirmed

@@ -24,12 +24,12 @@ import msgspec
 from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError, suppress_transient
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.tasks import create_detached_future, settle, spawn_awaiting
-from elanus.meta.catalog import replace, run
+from elanus.meta.catalog import combine, replace, run
 from elanus.meta.records import Collection
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
 from elanus.nodes.cluster.protocol_version import FENCES_CACHES
-from elanus.nodes.coordinator.backup.definitions import retain_definition
+from elanus.nodes.coordinator.backup.definitions import changes_definition, retain_definition, retain_names
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
 from elanus.nodes.coordinator.metadata.ddl_intents import AlterSchema
@@ -84,13 +84,24 @@ class DdlRunner:
         """Store a collection record with these fields changed. An addition is only announced."""
         leader = self.leader
         stored = leader.catalog.collections[collection_id]
-        timestamp = await leader.oracle.next()
-        changes.setdefault("updated_timestamp", timestamp)
         changed = msgspec.structs.replace(stored.record, **changes)
+        if changes_definition(stored.record, changed):
+            timestamp = await self.timestamp_after_reads(stored.record)
+        else:
+            timestamp = await leader.oracle.next()
+        if "updated_timestamp" not in changes:
+            changed = msgspec.structs.replace(changed, updated_timestamp=timestamp)
         changed = retain_definition(leader, stored.record, changed, timestamp)
         check_size(changed)
         await self.commit(replace(stored, changed), collection_id)
         await (self.announce if is_addition else self.changed)(collection_id)
+
+    async def record_names(self, *collection_ids: int) -> Transaction:
+        """Return the transaction that must accompany a change of these collections' aliases."""
+        leader = self.leader
+        timestamp = await leader.oracle.next()
+        records = [leader.catalog.collections[collection_id] for collection_id in dict.fromkeys(collection_ids)]
+        return combine(replace(stored, retain_names(leader, stored.record, timestamp)) for stored in records)
 
     async def timestamp_after_reads(self, record: Collection) -> int:
         """Return a timestamp above that of every read of the collection so far.

@@ -9,6 +9,7 @@ import msgspec
 from elanus.functions.changes import with_changed_function
 from elanus.functions.schema_changes import changed_schema, index_of, with_fields
 from elanus.meta.catalog import replace
+from elanus.meta.definitions import with_row_security_of
 from elanus.meta.records import Collection
 from elanus.model.errors import (
     AliasNameConflictError,
@@ -55,7 +56,7 @@ from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.row_policies import RowPolicies, check_policy_fields, with_protection
-from elanus.nodes.coordinator.backup.definitions import with_row_security_of
+from elanus.nodes.coordinator.backup.definitions import retain_names
 from elanus.nodes.coordinator.backup.history import snapshot_before
 from elanus.nodes.coordinator.backup.restores import new_vchannels
 from elanus.nodes.coordinator.metadata.alter import (
@@ -164,6 +165,7 @@ class CollectionDdl(Service):
             consistency_level=request.consistency_level,
             created_timestamp=created,
             updated_timestamp=created,
+            names_from=created,
             properties=request.properties,
         )
 
@@ -208,12 +210,13 @@ class CollectionDdl(Service):
                 duplicate = f"{target.name}:{request.new_name}"
                 raise RequestError(f"duplicated new collection name {duplicate} with other collection name or alias")
             schema = msgspec.structs.replace(stored.record.schema, name=request.new_name)
+            timestamp = await self.leader.oracle.next()
             renamed = msgspec.structs.replace(
-                stored.record,
+                retain_names(self.leader, stored.record, timestamp),
                 name=request.new_name,
                 database_id=target.database_id,
                 schema=schema,
-                updated_timestamp=await self.leader.oracle.next(),
+                updated_timestamp=timestamp,
             )
             grants = await self._access.moved_grants(
                 (database.name, stored.record.name), (target.name, request.new_name)

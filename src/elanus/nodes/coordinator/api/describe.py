@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from elanus.meta.definitions import reads_changed_at
 from elanus.meta.records import Collection
 from elanus.model.channel import pchannel_of
 from elanus.model.requests import (
@@ -52,6 +53,7 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         released_at={} if load is None else load.record.released_at,
         retention_ms=leader.background.retention_ms(record),
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,
+        reads_changed_at=reads_changed_at(record),
     )
 
 

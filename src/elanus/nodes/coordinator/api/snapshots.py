@@ -26,6 +26,7 @@ from elanus.meta.backup_manifest import (
     parse_backup_key,
 )
 from elanus.meta.catalog import StoredRecord, fetch, fetch_all
+from elanus.meta.definitions import rewind_definition
 from elanus.meta.records import (
     BackupPointRecord,
     Collection,
@@ -67,7 +68,7 @@ from elanus.nodes.cluster.protocol_version import RECORDS_HISTORY
 from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.backup import capture, history, restores
-from elanus.nodes.coordinator.backup.definitions import protect_like, rewind_definition
+from elanus.nodes.coordinator.backup.definitions import protect_like
 from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDestination, RestoreDraft, RestoreRequest
 from elanus.objects.checksums import read_verified
 from elanus.objects.export_locations import ExportLocation

@@ -3,6 +3,7 @@
 1. The backup timestamp is chosen above every timestamp issued so far, and every channel advances past it.
 2. Every shard is flushed until its files cover that timestamp.
 3. The manifests are read at one meta store revision, so each import or compaction is included whole or not at all.
+   An import that may be committing before the timestamp is waited for.
 
 DDL and file deletion are blocked meanwhile; reads and writes continue. If deleted rows are retained only very briefly,
 a compaction may purge rows that the backup point still sees, and the capture must be retried.
@@ -21,7 +22,7 @@ from elanus.base.errors import UnavailableError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.tasks import gather_all
 from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
-from elanus.meta.catalog import StoredRecord, fetch, fetch_all
+from elanus.meta.catalog import fetch, fetch_all
 from elanus.meta.records import (
     ACCESS,
     CLUSTER,
@@ -35,6 +36,7 @@ from elanus.meta.records import (
     principals_prefix,
 )
 from elanus.model.channel import pchannel_of
+from elanus.model.segment import Manifest
 from elanus.model.snapshots import SnapshotMetadata
 from elanus.model.timestamp import TIMESTAMP_MAX, compose, physical_ms
 from elanus.nodes.coordinator.backup.store_settings import with_store_settings
@@ -138,16 +140,33 @@ async def _capture(leader: Leader, collections: Sequence[Collection], as_of: int
     now = await _advance_channels(leader, as_of)
     timestamp = as_of or now
     await _flush(leader, collections, timestamp)
-    pointers = {one.record.vchannel: one for one in await fetch_all(leader.context.meta, ShardPointer, SHARDS)}
+    captured = await _capture_collections(leader, collections, timestamp)
     cluster = await fetch(leader.context.meta, Cluster, CLUSTER)
     access = await fetch(leader.context.meta, AccessRecord, ACCESS)
     return BackupManifest(
         cluster_id="" if cluster is None else cluster.record.cluster_id,
         timestamp=timestamp,
         databases=tuple(one.record for one in leader.catalog.databases.values()),
-        collections=tuple([await _collection(leader, one, pointers, timestamp) for one in collections]),
+        collections=captured,
         access=None if access is None else access.record,
     )
+
+
+async def _capture_collections(
+    leader: Leader, collections: Sequence[Collection], timestamp: int
+) -> tuple[CollectionBackupManifest, ...]:
+    context = leader.context
+    backoff = Backoff(None, POLL_S, POLL_S_MAX)
+    while True:
+        pointers = {stored.record.vchannel: stored for stored in await fetch_all(context.meta, ShardPointer, SHARDS)}
+        manifests = {
+            vchannel: await context.manifests.named(pointers[vchannel])
+            for collection in collections
+            for vchannel in collection.vchannels
+        }
+        if not any(manifest.may_gain_rows(timestamp) for manifest in manifests.values()):
+            return tuple([await _collection(leader, collection, manifests, timestamp) for collection in collections])
+        await context.runtime.clock.sleep(backoff.next_s())
 
 
 async def _advance_channels(leader: Leader, at_least: int) -> int:
@@ -186,10 +205,10 @@ async def _flush_shard(leader: Leader, vchannel: str, timestamp: int) -> None:
 
 
 async def _collection(
-    leader: Leader, collection: Collection, pointers: Mapping[str, StoredRecord[ShardPointer]], timestamp: int
+    leader: Leader, collection: Collection, by_vchannel: Mapping[str, Manifest], timestamp: int
 ) -> CollectionBackupManifest:
     load = leader.catalog.loads.get(collection.collection_id)
-    manifests = [await leader.context.manifests.named(pointers[vchannel]) for vchannel in collection.vchannels]
+    manifests = [by_vchannel[vchannel] for vchannel in collection.vchannels]
     if any(manifest.readable_from > timestamp for manifest in manifests):
         raise UnavailableError(f"{collection.name}: a compaction purged rows that the backup point needs; try again")
     principals = await fetch_all(leader.context.meta, PrincipalTags, principals_prefix(collection.collection_id))

@@ -1,30 +1,39 @@
-"""The definition of a restored collection: the properties and indexes of its time, under today's row policies."""
+"""Records the definitions and names that DDL replaces, and gives a restored collection today's row policies."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from elanus.base.limits import KIB
 from elanus.meta.backup_manifest import CollectionBackupManifest
-from elanus.meta.records import Collection, PastDefinition, encode
+from elanus.meta.definitions import with_row_security_of
+from elanus.meta.records import Collection, PastDefinition, PastNames, encode
 from elanus.model.history import format_time
-from elanus.model.properties import ROW_SECURITY_PROPERTIES
 from elanus.model.row_policies import Tags
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import DDL_BYTES_MAX
 
+Past = TypeVar("Past", PastDefinition, PastNames)
+
 PAST_BYTES_MAX: Final = 64 * KIB
-"""For one collection's past definitions: a few hundred ordinary ones. Beyond it, the oldest are forgotten."""
+"""For one collection's past definitions, and again for its past names: a few hundred ordinary ones."""
+PAST_COUNT_MIN: Final = 16
+"""So many outlast the retention period, since a backup may hold the rows of much earlier times."""
+
+
+def changes_definition(old: Collection, new: Collection) -> bool:
+    """Return whether the records differ in something that a `PastDefinition` holds."""
+    return (old.properties, old.indexes, old.consistency_level) != (new.properties, new.indexes, new.consistency_level)
 
 
 def retain_definition(leader: Leader, old: Collection, new: Collection, timestamp: int) -> Collection:
-    """Return the new record with the definition that it replaces at `timestamp`, and without those that expired."""
-    if (old.properties, old.indexes, old.consistency_level) == (new.properties, new.indexes, new.consistency_level):
+    """Return the new record with the definition that it replaces at `timestamp`, and without the oldest ones."""
+    if not changes_definition(old, new):
         return new
     replaced = PastDefinition(
         replaced_at=timestamp,
@@ -34,35 +43,39 @@ def retain_definition(leader: Leader, old: Collection, new: Collection, timestam
         field_ids=tuple(field.field_id for field in old.schema.fields),
     )
     purge_ms = min(leader.background.purge_ms(old), leader.background.purge_ms(new))
-    retained = [past for past in old.past_definitions if physical_ms(past.replaced_at) >= purge_ms]
-    retained.append(replaced)
-    free_bytes = DDL_BYTES_MAX - len(encode(replace(new, past_definitions=())))
-    while retained and len(msgspec.msgpack.encode(retained)) > min(PAST_BYTES_MAX, free_bytes // 2):
-        until = format_time(physical_ms(retained.pop(0).replaced_at))
-        if leader.catalog.history_ms(new):
-            leader.context.events.warning("history.definition_forgotten", collection=new.name, until=until)
-    return replace(new, past_definitions=tuple(retained))
+    others = replace(new, past_definitions=())
+    retained, forgotten_at = _forget_oldest((*old.past_definitions, replaced), others, purge_ms)
+    if physical_ms(forgotten_at) >= purge_ms and leader.catalog.history_ms(new):
+        until = format_time(physical_ms(forgotten_at))
+        leader.context.events.warning("history.definition_forgotten", collection=new.name, until=until)
+    return replace(new, past_definitions=retained, definitions_from=forgotten_at or old.definitions_from)
 
 
-def rewind_definition(source: CollectionBackupManifest, timestamp: int) -> CollectionBackupManifest:
-    """Return the collection with the properties and indexes that it had at `timestamp` (0: at its capture).
-
-    Fields that were added since keep their indexes. It is loaded only if all its vector fields have one.
-    """
-    record = replace(source.collection, past_definitions=())
-    past = next((past for past in source.collection.past_definitions if 0 < timestamp < past.replaced_at), None)
-    if past is None:
-        return replace(source, collection=record)
-    later_indexes = [index for index in record.indexes if index.field_id not in past.field_ids]
-    record = replace(
-        record,
-        properties=with_row_security_of(past.properties, record.properties),
-        consistency_level=past.consistency_level,
-        indexes=(*past.indexes, *later_indexes),
+def retain_names(leader: Leader, record: Collection, timestamp: int) -> Collection:
+    """Return the record with its present names among the past ones, for a change of them at `timestamp`."""
+    replaced = PastNames(
+        replaced_at=timestamp,
+        database=leader.catalog.database_name(record.database_id),
+        name=record.name,
+        aliases=leader.catalog.aliases_of(record.collection_id),
     )
-    indexed_ids = {index.field_id for index in record.indexes}
-    is_loadable = all(field.field_id in indexed_ids for field in record.schema.vector_fields)
-    return replace(source, collection=record, load=source.load if is_loadable else None)
+    others = replace(record, past_names=())
+    retained, forgotten_at = _forget_oldest((*record.past_names, replaced), others, leader.background.purge_ms(record))
+    names_from = forgotten_at or record.names_from or record.updated_timestamp
+    return replace(record, past_names=retained, names_from=names_from)
+
+
+def _forget_oldest(versions: Sequence[Past], others: Collection, purge_ms: int) -> tuple[tuple[Past, ...], int]:
+    """Return the versions to store beside the record's `others`, and when the last forgotten one ended, or 0."""
+    bytes_max = min(PAST_BYTES_MAX, (DDL_BYTES_MAX - len(encode(others))) // 2)
+    retained = list(versions)
+    forgotten_at = 0
+    while retained:
+        is_expired = len(retained) > PAST_COUNT_MIN and physical_ms(retained[0].replaced_at) < purge_ms
+        if not is_expired and len(msgspec.msgpack.encode(retained)) <= bytes_max:
+            break
+        forgotten_at = retained.pop(0).replaced_at
+    return tuple(retained), forgotten_at
 
 
 def protect_like(
@@ -84,9 +97,3 @@ def protect_like(
         row_policies=current.row_policies if is_applicable else (),
     )
     return replace(source, collection=record, principals=principals)
-
-
-def with_row_security_of(properties: Mapping[str, str], other: Mapping[str, str]) -> dict[str, str]:
-    """Return the properties, with those about row-level security taken from `other`."""
-    retained = {key: value for key, value in properties.items() if key not in ROW_SECURITY_PROPERTIES}
-    return retained | {key: other[key] for key in ROW_SECURITY_PROPERTIES if key in other}

@@ -14,10 +14,12 @@ import msgspec
 
 from elanus.base.errors import TRANSIENT_ACTIONS, Action, DiskFullError, ElanusError, UnavailableError
 from elanus.meta.backup_manifest import BackupManifest
+from elanus.meta.definitions import readable_from
 from elanus.meta.records import Collection
 from elanus.model.channel import pchannel_of
 from elanus.model.errors import RequestError
 from elanus.model.history import HISTORY_PROPERTY, HistoryRange, format_time
+from elanus.model.segment import Manifest
 from elanus.model.snapshots import SnapshotMetadata
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.backup import capture
@@ -37,8 +39,8 @@ async def live_range(leader: Leader, record: Collection) -> HistoryRange | None:
         return None
     async with leader.quarantine.reading_manifests(record.collection_id):
         states = [await leader.placement.shard_as_seen(vchannel) for vchannel in record.vchannels]
-    purged = max((state.manifest.readable_from for state in states if state is not None), default=0)
-    earliest_ms = max(_earliest_ms(record, purged), leader.background.purge_ms(record))
+    manifests = tuple(state.manifest for state in states if state is not None)
+    earliest_ms = max(_earliest_ms(record, manifests), leader.background.retained_from_ms(record))
     now_ms = leader.context.runtime.clock.now_ms()
     found = HistoryRange(collection=record.name, earliest_ms=earliest_ms, latest_ms=max(now_ms, earliest_ms))
     return found if earliest_ms <= now_ms + 1 else None
@@ -65,8 +67,8 @@ def snapshot_range(leader: Leader, snapshot: SnapshotMetadata) -> HistoryRange |
     )
 
 
-def _earliest_ms(record: Collection, purged: int) -> int:
-    return physical_ms(max(record.created_timestamp, record.history_from, purged)) + 1
+def _earliest_ms(record: Collection, manifests: tuple[Manifest, ...]) -> int:
+    return physical_ms(max(record.created_timestamp, readable_from(record, manifests))) + 1
 
 
 async def snapshot_before(leader: Leader, record: Collection, change: str) -> None:
@@ -111,7 +113,7 @@ async def _take(leader: Leader, record: Collection, change: str, is_full: bool) 
         return msgspec.structs.replace(
             described,
             expires_ms=described.created_ms + leader.catalog.history_ms(record),
-            earliest_ms=_earliest_ms(record, max(manifest.readable_from for manifest in one.manifests)),
+            earliest_ms=_earliest_ms(record, one.manifests),
             latest_ms=latest_ms,
         )
 

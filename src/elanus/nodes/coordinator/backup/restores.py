@@ -187,6 +187,10 @@ def _complete(
         created_timestamp=created,
         updated_timestamp=created,
         state=CollectionState.CREATED,
+        past_definitions=(),
+        definitions_from=0,
+        past_names=(),
+        names_from=created,
     )
     check_size(changed)
     return msgspec.structs.replace(one, collection=changed, load=load)

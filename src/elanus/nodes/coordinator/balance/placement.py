@@ -277,11 +277,30 @@ class Placement:
         status: ShardStatus = await self._owners.call_owner(pchannel_of(vchannel), lambda node: node.status(vchannel))
         return status
 
-    async def mark_log(self, vchannel: str, schema_version: int) -> int:
-        """Append an empty record to the shard's WAL and return its timestamp. All later writes have higher ones."""
-        empty = ShardWrite(vchannel=vchannel, schema_version=schema_version, is_authorized=True)
+    async def mark_log(
+        self, vchannel: str, schema_version: int, *, awaited_version: int = 0, after_timestamp: int = 0
+    ) -> int:
+        """Append an empty record to the shard's WAL and return its timestamp. All later writes have higher ones.
+
+        For the keyword arguments, see `ShardWrite`.
+        """
+        empty = ShardWrite(
+            vchannel=vchannel,
+            schema_version=schema_version,
+            is_authorized=True,
+            awaited_version=awaited_version,
+            after_timestamp=after_timestamp,
+        )
         reply: WriteReply = await self._owners.call_owner(pchannel_of(vchannel), lambda owner: owner.write(empty))
         return reply.timestamp
+
+    async def flush_deletes(self, vchannel: str, timestamp: int) -> bool:
+        """Return whether the shard's manifest has all deletes up to `timestamp`. If not, start a flush."""
+        status = await self.owner_status(vchannel)
+        if not status.has_unflushed_deletes or status.flushed_timestamp >= timestamp:
+            return True
+        await self._owners.call_owner(pchannel_of(vchannel), lambda owner: owner.flush(vchannel))
+        return False
 
     def forget_delegator(self, vchannel: str, node_id: int) -> None:
         """Forget a delegator's target, because the node has just started or stopped serving the shard."""

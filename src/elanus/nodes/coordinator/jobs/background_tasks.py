@@ -21,7 +21,7 @@ from elanus.meta.records import Collection, CollectionState, PastDefinition
 from elanus.model.erasure import DEADLINE_S
 from elanus.model.properties import AUTO_COMPACTION_PROPERTY, is_enabled
 from elanus.model.segment import Manifest
-from elanus.model.timestamp import compose
+from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import longest_ttl
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.balance.placement import Placement
@@ -29,6 +29,7 @@ from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.compaction_policy import (
     INDEX_ROWS_MIN,
 )
+from elanus.nodes.coordinator.jobs.reader_leases import ReaderLeases
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
@@ -98,6 +99,7 @@ class BackgroundTasks:
         self.slots = slots
         self.limits = limits
         self.guard = elected(placement.term)
+        self.leases = ReaderLeases(context, self.guard)
         self.merged_bytes_max = limits.segment_bytes_max
         """Size limit for automatic merges; lowered when no data node has the memory for a merge or a build."""
         self.count = 0
@@ -167,19 +169,29 @@ class BackgroundTasks:
         """Return whether the collection is compacted automatically."""
         return self.limits.compacts and is_enabled(collection.properties, AUTO_COMPACTION_PROPERTY, default=True)
 
-    def purge_ms(self, collection: Collection) -> int:
-        """Return the time before which deleted and expired rows may be purged; pinned reads cannot see them."""
+    def retained_from_ms(self, collection: Collection) -> int:
+        """Return when the retention period starts. Only a reader with a lease sees the rows that died earlier."""
         now_ms = self.context.runtime.clock.now_ms()
         erased_ms = 0 if collection.erasure is None else min(collection.erasure.time_ms, now_ms)
         return max(erased_ms, now_ms - self.retention_ms(collection))
 
+    def retained_from(self, collection: Collection) -> int:
+        """Like `retained_from_ms`, as a timestamp."""
+        erased = 0 if collection.erasure is None else collection.erasure.timestamp
+        return max(erased, compose(self.retained_from_ms(collection)))
+
+    def purge_ms(self, collection: Collection) -> int:
+        """Return the time before which expired rows may be purged, because no read can see them."""
+        leased_ms = (physical_ms(lease.first) for lease in self.leases.active(collection))
+        return min((self.retained_from_ms(collection), *leased_ms))
+
     def purge_before(self, collection: Collection) -> int:
         """Return the timestamp through which deleted rows may be purged."""
-        erased = 0 if collection.erasure is None else collection.erasure.timestamp
-        return max(erased, compose(self.purge_ms(collection)))
+        leased = (lease.first for lease in self.leases.active(collection))
+        return min((self.retained_from(collection), *leased))
 
     def recent_definitions(self, collection: Collection) -> list[PastDefinition]:
-        """Return the definitions that were replaced within the retention period, oldest first."""
+        """Return the definitions that were replaced within the retention period or under a lease, oldest first."""
         purge_before = self.purge_before(collection)
         return [past for past in collection.past_definitions if past.replaced_at > purge_before]
 

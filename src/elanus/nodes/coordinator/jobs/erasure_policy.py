@@ -46,7 +46,7 @@ class ErasurePolicy(msgspec.Struct, frozen=True):
     def is_requested(self, entry: SegmentEntry) -> bool:
         """Return whether the segment may hold something that the last requested erasure covers."""
         point = self.collection.erasure
-        if point is None or entry.timestamp_min > point.timestamp:
+        if point is None or entry.deletable_after > point.timestamp:
             return False
         if not entry.scalar_field_ids:  # An earlier release wrote it, and recorded too little.
             return True

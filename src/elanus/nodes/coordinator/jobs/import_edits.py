@@ -89,14 +89,35 @@ def merged(job_id: int, vchannel: str, inputs: Sequence[SegmentEntry], outputs: 
     return ShardEdit(vchannel, edit)
 
 
-def publish_edits(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
-    """Return the edits that publish the import's segments, except those of partitions dropped meanwhile."""
+def announce_edits(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit]:
+    """Return the edits that say, for each shard, above which timestamp the import is about to commit."""
+
+    def announce(timestamp: int) -> Callable[[Manifest], Manifest | EditRefusal]:
+        return _changed(job_id, lambda job: msgspec.structs.replace(job, commits_after=job.commits_after or timestamp))
+
+    return [ShardEdit(vchannel, announce(timestamp)) for vchannel, timestamp in timestamps.items()]
+
+
+def publish_edits(job_id: int, vchannels: Sequence[str], committed_at: int = 0) -> list[ShardEdit]:
+    """Return the edits that publish the import's segments, except those of partitions dropped meanwhile.
+
+    Their rows get the timestamp `committed_at`. If that is 0, they keep that of the import's start.
+    """
+
+    def dated(entry: SegmentEntry) -> SegmentEntry:
+        if not committed_at:
+            return entry
+        return msgspec.structs.replace(
+            entry, staged_at=entry.timestamp_min, timestamp_min=committed_at, timestamp_max=committed_at
+        )
 
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
         one = manifest.open_import(job_id)
         if one is None:
             return _lost(job_id)
-        retained = tuple(entry for entry in one.segments if entry.partition_id not in manifest.dropped_partitions)
+        retained = tuple(
+            dated(entry) for entry in one.segments if entry.partition_id not in manifest.dropped_partitions
+        )
         return msgspec.structs.replace(_without(manifest, job_id), segments=manifest.segments + retained)
 
     return [ShardEdit(vchannel, edit) for vchannel in vchannels]

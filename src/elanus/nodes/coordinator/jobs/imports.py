@@ -3,14 +3,16 @@
 A job's record holds the request. Its progress is stored in the manifests of the collection's shards (`import_edits`),
 so it resumes from there after any crash:
 
-1. Each shard's owner appends an empty write to the WAL. The imported rows get its timestamp, so later deletes and
-   upserts apply to them and earlier ones do not. Only then does the request return.
+1. Each shard's owner appends an empty write to the WAL. That is the job's start: later deletes and upserts by key
+   apply to its rows, and earlier ones do not. Only then does the request return.
 2. Data nodes turn the files into segments, one file group per slot. One commit records a group's segments in all
    manifests; without it the group is redone.
 3. The segments are indexed, unless the request opts out of waiting for indexes. Small ones are merged first, since
    compaction would otherwise merge them afterwards and index their rows again.
 4. With `auto_commit=false`, the job is stored as uncommitted, and waits for its client.
-5. One commit publishes them in all shards and ends the job. It is reported as completed once reads of a loaded
+5. The commit is announced in the manifests and then in each WAL. From there on, repeatable reads wait for its outcome.
+   All rows get the highest of these records' timestamps, which lies above that of every such read without them.
+6. One commit publishes them in all shards and ends the job. It is reported as completed once reads of a loaded
    collection can see the rows.
 
 An invalid file fails the job, leaving nothing behind. Transient errors are retried.
@@ -55,6 +57,7 @@ from elanus.model.imports import (
 )
 from elanus.model.index import IndexDefinition
 from elanus.model.segment import Manifest, OpenImport, SegmentEntry
+from elanus.nodes.cluster.protocol_version import DATES_COMMITS
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -83,6 +86,8 @@ RETRY_S: Final = 1.0
 CHECK_S: Final = 0.1
 SERVED_S_MAX: Final = 600.0
 """How long a job waits for its rows to be loaded."""
+COMMIT_SERVED_S_MAX: Final = 5.0
+"""How long a client's commit waits for the same, so that its next read sees the rows of all but a large job."""
 UNCOMMITTED_MS_MAX: Final = 24 * 3600 * 1000
 """How long a job waits for its commit. An open import keeps its shards' delete files from being dropped."""
 ABORTED: Final = "the import was aborted by a client"
@@ -197,6 +202,10 @@ class ImportJobRunner:
         job = await self._wait_ended(job_id)
         if job.state is ImportState.FAILED:
             raise ImportFailedError(f"import job {job_id} has failed and cannot be committed: {job.reason}")
+        clock = self._runtime.clock
+        deadline_s = clock.monotonic_s() + COMMIT_SERVED_S_MAX
+        while job_id in self._loading and clock.monotonic_s() < deadline_s:
+            await clock.sleep(CHECK_S)
 
     async def abort(self, job_id: int) -> None:
         """End a job without its rows. Raises ImportFailedError if they have been published."""
@@ -312,14 +321,17 @@ class ImportJobRunner:
 
     async def _advance(self, job_id: int) -> None:
         job = self._jobs[job_id].record
-        if job.state is ImportState.UNCOMMITTED:
-            await self._wait_for_commit(job)
-            await self._publish(job)
-            return
         collection = self._existing(job)
         await self._mark(collection, job_id)
         self._notify_marked(job_id)
         opens = await self._opens(collection, job_id)
+        if any(progress.commits_after for progress in opens.values()):  # Reads are waiting for it.
+            await self._publish(job)
+            return
+        if job.state is ImportState.UNCOMMITTED:
+            await self._wait_for_commit(job)
+            await self._publish(job)
+            return
         missing = sorted(set(range(len(job.groups))) - set(next(iter(opens.values())).groups))
         await gather_all([self._import_group(job, group) for group in missing])
         if job.options.get(WAIT_FOR_INDEX) != "false":
@@ -356,7 +368,7 @@ class ImportJobRunner:
         return found
 
     async def _mark(self, collection: Collection, job_id: int) -> None:
-        """Append an empty record to each shard's WAL and use its timestamp for the imported rows."""
+        """Append an empty record to each shard's WAL and record its timestamp as the job's start."""
         opens = await self._opens(collection, job_id)
         version = collection.schema.version
         timestamps = {
@@ -507,13 +519,41 @@ class ImportJobRunner:
         opens = await self._opens(collection, job.job_id)
         row_count = sum(entry.row_count for one in opens.values() for entry in one.segments)
         size_bytes = sum(entry.size_bytes for one in opens.values() for entry in one.segments)
-        edits = import_edits.publish_edits(job.job_id, collection.vchannels)
+        committed_at = 0
+        if self._context.protocol.active >= DATES_COMMITS:
+            committed_at = await self._take_commit_timestamp(job)
+        edits = import_edits.publish_edits(job.job_id, collection.vchannels, committed_at)
         self._loading.add(job.job_id)
         try:
             await self._end(job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes)
             await self._wait_served(collection)
         finally:
             self._loading.discard(job.job_id)
+
+    async def _take_commit_timestamp(self, job: ImportJob) -> int:
+        """Announce the commit, and return a timestamp for it that every shard has reached."""
+        placement = self._placement
+        collection = self._existing(job)
+        vchannels = collection.vchannels
+        schema_version = collection.schema.version
+        read_through = {vchannel: (await placement.owner_status(vchannel)).last_timestamp for vchannel in vchannels}
+        announced = await self._manifests.commit(import_edits.announce_edits(job.job_id, read_through), (self._guard,))
+        if isinstance(announced, EditRefusal):
+            raise ImportFailedError(announced.reason)
+        # A delegator learns of that manifest late, but of a WAL record before it serves any later timestamp.
+        marks = {}
+        for manifest in announced.manifests:
+            vchannel = manifest.vchannel
+            marks[vchannel] = await placement.mark_log(vchannel, schema_version, awaited_version=manifest.version)
+        committed_at = max(marks.values())
+        for vchannel in vchannels:
+            if marks[vchannel] < committed_at:
+                await placement.mark_log(vchannel, schema_version, after_timestamp=committed_at)
+            # A merge forgets the job's start, so it must find the deletes since then in the manifest.
+            while not await placement.flush_deletes(vchannel, committed_at):
+                self._existing(job)
+                await self._runtime.clock.sleep(CHECK_S)
+        return committed_at
 
     async def _wait_served(self, collection: Collection) -> None:
         versions = {one: await self._placement.shard(one) for one in collection.vchannels}

@@ -168,7 +168,7 @@ class Merges:
     def erasure_policy(self, collection: Collection) -> ErasurePolicy:
         return ErasurePolicy(
             collection,
-            self._tasks.purge_ms(collection),
+            self._tasks.retained_from_ms(collection),
             self._limits.erasure_deadline_s,
             self._tasks.purge_ttl(collection),
         )
@@ -274,6 +274,9 @@ class Merges:
     async def _merge_at(
         self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
     ) -> _MergeResult:
+        erasure = self.erasure_policy(collection)
+        if any(erasure.due_in_s(entry) <= 0 for entry in merge.inputs):
+            await self._tasks.leases.end_before(collection, self._tasks.retained_from(collection))
         purge_ms = self._tasks.purge_ms(collection)
         ttl = self._tasks.purge_ttl(collection)
         ids = await self._ids.allocate(merge.output_count(merge.inputs))
@@ -283,7 +286,8 @@ class Merges:
             inputs=tuple(entry.segment_id for entry in merge.inputs),
             output_ids=tuple(range(ids.first, ids.end)),
             schema=collection.schema,
-            purge_before=self._tasks.purge_before(collection),
+            # A reader that starts meanwhile on an idle shard takes the timestamp of its last write.
+            purge_before=min(self._tasks.purge_before(collection), manifest.timestamp_max),
             expire_before=expire_before(ttl_ms(ttl), purge_ms),
             expiry=expiry_of_rows(ttl, collection.schema, purge_ms),
             token=token,

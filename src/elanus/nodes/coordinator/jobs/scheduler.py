@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError
@@ -54,6 +55,7 @@ from elanus.nodes.coordinator.jobs.delete_resolution import DeleteResolver
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
 from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.nodes.coordinator.jobs.reader_leases import EXPIRY_CHECK_S
 from elanus.nodes.coordinator.jobs.settled_shards import SettledShards
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
@@ -90,6 +92,7 @@ class BackgroundScheduler:
         self._runtime = context.runtime
         self._events = context.events
         self._tasks = BackgroundTasks(context, catalog, placement, workers, limits, self._task_ended, replaced)
+        self.leases = self._tasks.leases
         self._resolver = DeleteResolver(self._tasks)
         self.builds = IndexBuilds(self._tasks)
         self.merges = Merges(self._tasks, self.builds, ids)
@@ -107,6 +110,8 @@ class BackgroundScheduler:
     def start(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
         self._loop.start()
+        remove_leases = partial(self.leases.remove_ended, self._tasks.collection, self.replan)
+        Loop(self._runtime, "reader leases", remove_leases, LoopSchedule(EXPIRY_CHECK_S), self._events).start()
 
     def works_on(self, collection_id: int) -> bool:
         """Return whether a data node may be working on the collection."""
@@ -120,6 +125,14 @@ class BackgroundScheduler:
     def purge_ms(self, collection: Collection) -> int:
         """See `BackgroundTasks.purge_ms`."""
         return self._tasks.purge_ms(collection)
+
+    def purge_before(self, collection: Collection) -> int:
+        """See `BackgroundTasks.purge_before`."""
+        return self._tasks.purge_before(collection)
+
+    def retained_from_ms(self, collection: Collection) -> int:
+        """See `BackgroundTasks.retained_from_ms`."""
+        return self._tasks.retained_from_ms(collection)
 
     def retention_ms(self, collection: Collection) -> int:
         """See `BackgroundTasks.retention_ms`."""
@@ -281,7 +294,10 @@ class BackgroundScheduler:
             times_ms += (physical_ms(expiry_of(one)) + lifetime_ms for one in segments)
         elif (expiry := expiry_of_rows(ttl, collection.schema, 0)) is not None:
             times_ms += (row_expiry_of(one, expiry.field_id) / 1000 for one in segments)
-        wait_s = (min(times_ms, default=math.inf) - self._tasks.purge_ms(collection)) / 1000 + 1
+        due_ms = min(times_ms, default=math.inf)
+        if any(physical_ms(lease.first) <= due_ms for lease in self.leases.active(collection)):
+            return  # The end of the lease brings the next check.
+        wait_s = (due_ms - self._tasks.retained_from_ms(collection)) / 1000 + 1
         self._check_in(collection.collection_id, max(1.0, wait_s))
 
     def _await_erasure(self, collection: Collection, manifest: Manifest) -> None:

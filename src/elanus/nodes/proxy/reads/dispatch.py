@@ -24,8 +24,10 @@ from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
 from elanus.nodes.proxy.reads.legacy_iterator import LegacyIteratorReader, is_range_page_request
+from elanus.nodes.proxy.reads.pinned import PinnedReader
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_iterator import IteratorReader, is_page_request
+from elanus.nodes.proxy.reads.search_plan import boolean
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 ITERATOR_KEYS: Final = frozenset(("iterator", "search_iter_v2"))
@@ -35,6 +37,7 @@ class ReadDispatcher:
     """The entry point of all reads."""
 
     def __init__(self, runtime: Runtime, reader: Reader, cache: CollectionCache, routes: ShardRouter) -> None:
+        self._pinned = PinnedReader(runtime, cache.coordinator, routes, reader)
         self._runtime = runtime
         self._reader = reader
         self._cache = cache
@@ -64,6 +67,10 @@ class ReadDispatcher:
             check_collection(request)
             request = await pin_to_time(self._cache, request)
         check_collection(request)
+        if "iterator" in request.params and boolean(
+            request.params, {}, "iterator", "value for iterator field is invalid"
+        ):
+            return await self._pinned.read_page(request, self._reader.query_entry)
         return await self._reader.query(request)
 
     async def _search_and_highlight(
@@ -77,7 +84,7 @@ class ReadDispatcher:
 
     async def _iterate(self, request: SearchRequest) -> SearchReply:
         if is_page_request(request):
-            return await self._pages.search(request)
+            return await self._pinned.read_page(request, self._pages.search_entry)
         if is_range_page_request(request):
-            return await self._range_pages.search(request)
+            return await self._pinned.read_page(request, self._range_pages.search_entry)
         return await self._reader.search(request)

@@ -13,6 +13,7 @@ as requested.
 from __future__ import annotations
 
 import json
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -42,16 +43,18 @@ class LegacyIteratorReader:
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the iterator's next batch."""
-        return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
+        return await self._routes.with_entry(request, partial(self.search_entry, request))
 
-    async def _search(self, entry: AdmittedEntry, request: SearchRequest) -> SearchReply:
+    async def search_entry(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
+        """Like `search`, in a collection that the caller has looked up."""
         plan = search_plan(entry, request)
         timestamp = freshness(request.consistency, entry, is_iterator=True).at_timestamp
-        if timestamp:
-            is_open = self._is_open.get(_identity(request, timestamp))
-            edge = -FLOAT32_MAX if plan.larger_is_better else FLOAT32_MAX
-            return await self._reader.search(_with_engine(request, {"radius": edge}) if is_open else request)
-        reply = await self._reader.search(request)
+        is_first = not timestamp if entry.pin is None else entry.pin.is_first_page
+        if not is_first:
+            if self._is_open.get(_identity(request, timestamp)):
+                request = _with_engine(request, {"radius": -FLOAT32_MAX if plan.larger_is_better else FLOAT32_MAX})
+            return await self._reader.search_entry(request, entry)
+        reply = await self._reader.search_entry(request, entry)
         identity = _identity(request, reply.session_timestamp)
         # If two iterators are indistinguishable, treat them as unbounded only if both are.
         self._is_open.put(identity, self._is_open.peek(identity) is not False and plan.radius is None)

@@ -89,13 +89,14 @@ class Reader:
 
     def search(self, request: SearchRequest) -> Coroutine[Any, Any, SearchReply]:
         """Return the best hits of each query vector."""
-        return self._routes.with_entry(request, partial(self._search, request))
+        return self._routes.with_entry(request, partial(self.search_entry, request))
 
     def query(self, request: QueryRequest) -> Coroutine[Any, Any, QueryReply]:
         """Return the rows that match the filter, in primary key order, or their count."""
-        return self._routes.with_entry(request, partial(self._query, request))
+        return self._routes.with_entry(request, partial(self.query_entry, request))
 
-    async def _search(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
+    async def search_entry(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
+        """Like `search`, in a collection that the caller has looked up."""
         plan = search_plan(entry, request)
         if is_plain_search(plan, request):
             read = await self.search_read(entry, request, plan, freshness(request.consistency, entry))
@@ -222,17 +223,16 @@ class Reader:
 
         One shard's response may have `limit_bytes`, or less if the memory budget cannot hold that.
         """
-        now_ms = self._runtime.clock.now_ms() if entry.has_ttl or fresh.at_timestamp else 0
+        now_ms = self._runtime.clock.now_ms() if entry.has_ttl else 0
         required_ids = (
             check_pinned_partitions(entry, request.partitions, fresh.at_timestamp) if fresh.at_timestamp else ()
         )
         budget_bytes = self._runtime.memory.request_bytes_max // (RESPONSE_COPIES + len(entry.shards) - 1)
-        return msgspec.structs.replace(
+        read = msgspec.structs.replace(
             read,
             level=fresh.level,
             guarantee_timestamp=fresh.guarantee_timestamp,
             at_timestamp=fresh.at_timestamp,
-            retained_from=entry.view.retained_from(now_ms) if fresh.at_timestamp else 0,
             partition_ids=partition_ids,
             required_partition_ids=required_ids,
             filter=request.filter,
@@ -242,6 +242,7 @@ class Reader:
             expire_before=entry.expire_before(now_ms) if entry.ttl_ms else 0,
             expiry=entry.expiry(now_ms) if entry.ttl_field_id else None,
         )
+        return read if entry.pin is None else with_pin(entry, read)
 
     def _with_rescoring(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, vector: VectorQuery
@@ -277,9 +278,11 @@ class Reader:
         """
         assert request.ids is not None
         field = query_source_field(entry, plan)
-        read = with_ttl_at(
-            entry, read_of_ids(entry, request.ids, field, plan, fresh), begun_ms or self._runtime.clock.now_ms()
-        )
+        read = read_of_ids(entry, request.ids, field, plan, fresh)
+        if entry.pin is not None:
+            read = with_pin(entry, read)
+        if begun_ms or entry.pin is None:
+            read = with_ttl_at(entry, read, begun_ms or self._runtime.clock.now_ms())
         parts = await self.query_shards(owners_of(entry, request.ids), read)
         return with_vectors(request, field, merge_parts(parts, read))
 
@@ -373,7 +376,8 @@ class Reader:
             responses.append((one, [own for (own,) in found]))
         return fill_groups(read, hits, responses)
 
-    async def _query(self, request: QueryRequest, entry: AdmittedEntry) -> QueryReply:
+    async def query_entry(self, request: QueryRequest, entry: AdmittedEntry) -> QueryReply:
+        """Like `query`, in a collection that the caller has looked up."""
         plan = query_plan(entry, request)
         read, bound = await self.query_read(entry, request, plan)
         is_few = bound.keys is not None and len(bound.keys) <= SMALL_ROWS
@@ -478,6 +482,16 @@ def with_ttl_at(entry: CollectionEntry, read: ShardRead, at_ms: int) -> ShardRea
         expiry=expiry,
         living_at_us=1000 * at_ms if expire_before or expiry else 0,
     )
+
+
+def with_pin(entry: CollectionEntry, read: ShardRead) -> ShardRead:
+    """Return the read as a part of the page that the entry is pinned for."""
+    pin = entry.pin
+    assert pin is not None
+    pinned = msgspec.structs.replace(
+        read, at_timestamp=pin.timestamp, retained_from=pin.retained_from, is_repeatable=True
+    )
+    return with_ttl_at(entry, pinned, pin.time_ms)
 
 
 def with_fields(entry: CollectionEntry, read: ShardRead, field_ids: Sequence[int]) -> ShardRead:

@@ -4,8 +4,8 @@ With each request the client returns the previous batch's bound, which in Milvus
 resume within ties, so here the bound is a position in the ranking. Any proxy that gets the next request can recompute
 the ranking and give the same answer.
 
-TTL expiry is evaluated once, when the iterator starts. The iterator's token carries that time to every proxy, because
-the read timestamp can be much older on an idle collection.
+TTL expiry is evaluated at the time of that timestamp (`pinned`). The iterator's token repeats the time, because a proxy
+of an earlier release may have chosen a much older timestamp.
 
 To avoid recomputing the ranking for every batch, a stretch of it (keys and scores only) is cached. A stretch never
 splits a tie, so the next one holds the strictly worse scores. Correctness does not depend on the cache.
@@ -14,6 +14,7 @@ splits a tie, so the next one holds the strictly worse scores. Correctness does 
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -34,7 +35,6 @@ from elanus.model.columns import Column, concatenate
 from elanus.model.errors import RequestError, UnsupportedError
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import SearchReply, SearchRequest
-from elanus.model.timestamp import physical_ms
 from elanus.model.types import ConsistencyLevel, Metric
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
@@ -112,9 +112,10 @@ class IteratorReader:
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the next batch and the position at which the following one starts."""
-        return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
+        return await self._routes.with_entry(request, partial(self.search_entry, request))
 
-    async def _search(self, entry: AdmittedEntry, request: SearchRequest) -> SearchReply:
+    async def search_entry(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
+        """Like `search`, in a collection that the caller has looked up."""
         plan = search_plan(entry, request)
         if query_count_of(request) != 1:
             raise RequestError("search_iterator_v2 does not support processing multiple vectors simultaneously")
@@ -127,14 +128,14 @@ class IteratorReader:
                 raise UnsupportedError("the mmr reranker in a search iterator")
             check_search_count(ranker, 1)
             check_model(entry, ranker)
-        begin, name = plan.iterator.position, plan.iterator.token or self._new_name()
-        begun_ms = start_time_ms(name) or physical_ms(fresh.at_timestamp) or self._runtime.clock.now_ms()
+        begin = plan.iterator.position
+        time_ms = self._runtime.clock.now_ms() if entry.pin is None else entry.pin.time_ms
+        name = plan.iterator.token or f"{self._runtime.random.token()}-{time_ms:x}"
+        begun_ms = start_time_ms(name) or time_ms
         if request.ids is not None:
             request, positions = await self._reader.with_stored_vectors(entry, request, plan, fresh, begun_ms)
             if not len(positions):
                 return self._reply(entry, plan, empty_hits(1), name, begin)
-            # Later batches look up the vector at this batch's timestamp.
-            fresh = freshness(request.consistency, entry, is_iterator=True)
         looked_at = () if ranker is None else (ranker.input_field_id,)
         read = with_fields(entry, await self._reader.search_read(entry, request, plan, fresh), looked_at)
         read = with_ttl_at(entry, read, begun_ms)
@@ -145,9 +146,6 @@ class IteratorReader:
         if ranker is not None:
             hits = await rank(entry, self._reader.compute, [hits], [Metric(plan.metric)], ranker)
         return self._reply(entry, plan, hits, name, end if len(found.scores) else begin)
-
-    def _new_name(self) -> str:
-        return f"{self._runtime.random.token()}-{self._runtime.clock.now_ms():x}"
 
     async def _ranking_window(
         self, entry: AdmittedEntry, plan: SearchPlan, read: ShardRead, identity: bytes, begin: int, end: int

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from elanus.base.runtime.interfaces import Clock
-from elanus.model.errors import PartitionNotFoundError
+from elanus.model.errors import PartitionNotFoundError, ShardLoadingError
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import CollectionRequest
 from elanus.nodes.protocols.contracts import ShardRoute
@@ -48,6 +48,8 @@ class CompleteReader:
             entry.require_partitions(read.partition_ids, action)
             try:
                 return await self._reader.query_shards(shards_of(entry), read)
+            except ShardLoadingError:
+                pass  # The shard has waited already. The client's deadline ends this loop.
             except MOVED:
                 if not await retries.pause():
                     raise

@@ -42,7 +42,7 @@ from elanus.model.reads import PARTITION_IDS_ID, QueryResult, ShardRead
 from elanus.model.requests import FieldOperation, InsertRequest, MutationReply, WriteCondition
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.cluster.protocol_version import KEEPS_ROW_IDENTITY
+from elanus.nodes.cluster.protocol_version import DATES_COMMITS, KEEPS_ROW_IDENTITY
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite
 from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.reader import Reader
@@ -123,6 +123,8 @@ class PartialUpserter:
         # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
         record = msgspec.structs.replace(record, guard_timestamp=found.read_timestamp)
+        if read.is_repeatable and self._routes.supports(DATES_COMMITS):  # A filter chose the rows.
+            record = msgspec.structs.replace(record, read_timestamp=found.read_timestamp)
         if read.with_partitions and found.row_count:
             stored_ids = found.fields[PARTITION_IDS_ID].values[positions]
             partition_ids = np.where(positions < 0, patch.partition_id, stored_ids)
@@ -151,8 +153,7 @@ class PartialUpserter:
 
     def _keeps_partitions(self, request: InsertRequest, patch: Patch) -> bool:
         """Return whether rule 6 applies."""
-        protocol = self._routes.protocol
-        if protocol is not None and protocol.active < KEEPS_ROW_IDENTITY:
+        if not self._routes.supports(KEEPS_ROW_IDENTITY):
             return False
         entry = patch.entry
         return entry.has_unique_keys and entry.partition_key is None and request.is_partial and not request.partition

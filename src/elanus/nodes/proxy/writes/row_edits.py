@@ -93,7 +93,7 @@ class _Undelete(Replacement):
     """Writes the rows whose keys no row has, in any partition and whoever owns it."""
 
     def stored_rows_read(self) -> ShardRead:
-        return replace(super().stored_rows_read(), partition_ids=None)
+        return replace(super().stored_rows_read(), partition_ids=None, is_repeatable=True)
 
     def route(self, entry: AdmittedEntry, shard: int) -> ShardRoute:
         return _without_policies(entry).shards[shard]
@@ -130,6 +130,7 @@ class _Edit:
             partition_ids=(self.partition_id,),
             filter=" and ".join(f"({part})" for part in (key_condition, request.filter) if part.strip()),
             templates={**request.templates, **templates},
+            is_repeatable=True,
         )
 
 

@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from elanus.base.limits import FILLED_BYTES_MAX
 from elanus.base.process.memory_budget import MemoryBudget
@@ -28,6 +29,7 @@ from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import Consistency, DeleteRequest, IncomingField, InsertRequest, MutationReply
 from elanus.model.row_policies import RowAction
 from elanus.model.schema import DEFAULT_PARTITION
+from elanus.nodes.cluster.protocol_version import DATES_COMMITS
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
@@ -112,18 +114,25 @@ class Writer:
             )
         scope = delete_scope(entry, request.partition)
         listed = None if entry.guard is not None and entry.guard.restricts else listed_keys(entry, bound, exact=True)
-        keys = listed if listed is not None else await self._matching_keys(entry, request, scope)
+        matches = () if listed is not None else await self._read_matches(entry, request, scope)
+        keys = listed if listed is not None else found_keys(matches)
         if not len(keys):
             return MutationReply(keys=None)
         writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
+        if matches and self._routes.supports(DATES_COMMITS):
+            read_at = {shard.vchannel: part.read_timestamp for shard, part in zip(entry.shards, matches, strict=True)}
+            writes = [replace(write, read_timestamp=read_at[write.vchannel]) for write in writes]
         if entry.guard is None:
             replies, count = await self._routes.write_all(request, entry, writes), len(keys)
         else:
             replies, count = await self._protected.write_all(request, entry, writes)
         return MutationReply(keys=None, delete_count=count, timestamp=newest(replies) if replies else 0)
 
-    async def _matching_keys(self, entry: AdmittedEntry, request: DeleteRequest, scope: int) -> Column:
-        """Return the keys that match the filter, at the request's consistency level."""
+    async def _read_matches(self, entry: AdmittedEntry, request: DeleteRequest, scope: int) -> Sequence[QueryResult]:
+        """Return each shard's keys that match the filter, at the request's consistency level.
+
+        The owners are asked, because the delete would spare the acknowledged rows that a follower still lacks.
+        """
         fresh = freshness(Consistency(level=request.consistency_level), entry)
         read = ShardRead(
             vchannel="",
@@ -132,8 +141,13 @@ class Writer:
             partition_ids=(scope,) if scope else None,
             filter=request.filter,
             templates=request.templates,
+            is_repeatable=True,
         )
-        return found_keys(await self._reader.query(request, entry, read, "delete"))
+        return await self._reader.query(request, entry, read, "delete", _owner_routes)
+
+
+def _owner_routes(entry: AdmittedEntry) -> Sequence[ShardRoute]:
+    return [replace(shard, followers=()) for shard in entry.shards]
 
 
 def checking_us(request: InsertRequest) -> float:

@@ -1,0 +1,35 @@
+"""The coordinator's calls for reads that stay at one timestamp."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from elanus.meta.backup_manifest import CollectionBackupManifest
+from elanus.meta.definitions import gained_ttl, rewind_definition
+from elanus.model.history import LeaseRequest, ReaderLease, unretained_timestamp
+from elanus.model.requests import CollectionRequest
+from elanus.nodes.coordinator.api import describe
+from elanus.nodes.coordinator.api.base import Service, confirmed
+from elanus.nodes.protocols.contracts import CollectionView
+
+
+class PinnedReads(Service):
+    """Leases timestamps to readers, and describes a collection as it was at one."""
+
+    async def renew_lease(self, request: LeaseRequest) -> ReaderLease | None:
+        background = self.leader.background
+        record = self.leader.catalog.collection(CollectionRequest(collection_id=request.collection_id)).record
+        return await background.leases.renew(record, request, background.retention_ms(record))
+
+    @confirmed
+    async def describe_as_of(self, collection_id: int, timestamp: int) -> CollectionView:
+        leader = self.leader
+        record = leader.catalog.collection(CollectionRequest(collection_id=collection_id)).record
+        if gained_ttl(record, timestamp, leader.background.purge_before(record)):
+            raise unretained_timestamp(timestamp)
+        source = CollectionBackupManifest(database="", collection=record, manifests=())
+        past = rewind_definition(source, timestamp).collection
+        # Of the indexes, only those that cast values change a result. The others must be those that are loaded.
+        indexes = [index for index in record.indexes if not index.casts_texts]
+        indexes += (index for index in past.indexes if index.casts_texts)
+        return describe.view(leader, replace(past, indexes=tuple(indexes)))

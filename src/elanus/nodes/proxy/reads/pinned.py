@@ -1,0 +1,149 @@
+"""Reads that stay at one timestamp from page to page: iterators, exports and undeletes.
+
+The first page chooses the timestamp, and then runs like any other. Each page sees the collection's definition and TTL
+of that time, and renews a lease that keeps its rows from being purged. Without a lease, the shards refuse a timestamp
+that sees rows whose retention period is over (`nodes.streaming.retention`). A page that passes them starts a lease.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from elanus.base.errors import DiskFullError, suppress_transient
+from elanus.base.runtime.interfaces import Runtime
+from elanus.model.history import LeaseRequest, ReaderLease
+from elanus.model.reads import ShardRead
+from elanus.model.requests import Consistency, QueryRequest, SearchRequest
+from elanus.model.timestamp import compose, physical_ms
+from elanus.nodes.cluster.protocol_version import LEASES_TIMESTAMPS
+from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry, ReadPin
+from elanus.nodes.proxy.reads.consistency import Freshness, freshness
+from elanus.nodes.proxy.reads.reader import Reader
+from elanus.nodes.proxy.shard_router import ShardRouter
+
+R = TypeVar("R", SearchRequest, QueryRequest)
+T = TypeVar("T")
+
+LEASE_MS_MIN: Final = 300_000
+"""A lease lasts for the retention period after each page, and at least this long."""
+LEASE_SLACK_MS: Final = 15_000
+"""A renewal asks for this much more, so that the pages within that time need no call."""
+RENEWAL_S_MAX: Final = 1.0
+"""How long a page waits for a lease that it can do without. The next page asks again."""
+RENEWAL_PAUSE_MS: Final = 5_000
+"""After a renewal has failed, pages go without one for this long."""
+CLOCK_LEAD_MS_MAX: Final = 15_000
+"""A timestamp is ahead of the clock by seconds after a restart. Rows do not expire earlier than this because of it."""
+
+
+class PinnedReader:
+    """Gives each page of a long read its timestamp, its lease and the definition of its time."""
+
+    def __init__(self, runtime: Runtime, coordinator: Coordinator, routes: ShardRouter, reader: Reader) -> None:
+        self._clock = runtime.clock
+        self._tasks = runtime.tasks
+        self._coordinator = coordinator
+        self._routes = routes
+        self._reader = reader
+        self._paused_until_ms = 0
+
+    def read_page(self, request: R, read: Callable[[R, AdmittedEntry], Awaitable[T]]) -> Awaitable[T]:
+        """Run `read` for a page of an iterator, with a request that names the iterator's timestamp."""
+        return self._routes.with_entry(request, partial(self._read_page, request, read))
+
+    async def _read_page(self, request: R, read: Callable[[R, AdmittedEntry], Awaitable[T]], entry: AdmittedEntry) -> T:
+        fresh = freshness(request.consistency, entry, is_iterator=True)
+        if not entry.is_loaded:
+            return await read(request, entry)  # It raises the error of its kind of request.
+        timestamp = fresh.at_timestamp or await self.choose_timestamp(entry, fresh)
+        async with self.pin(entry, timestamp, is_first_page=not fresh.at_timestamp) as pinned:
+            return await read(replace(request, consistency=Consistency(guarantee_timestamp=timestamp)), pinned)
+
+    async def choose_timestamp(self, entry: AdmittedEntry, fresh: Freshness) -> int:
+        """Return a timestamp that meets the consistency level in all shards, and has the present definition.
+
+        It is that of the last write if possible, because followers can serve no later one.
+        """
+        probe = ShardRead(
+            vchannel="",
+            level=fresh.level,
+            filter=f"{entry.primary.name} in {{keys}}",
+            templates={"keys": []},
+            count_only=True,
+        )
+        timestamps = [fresh.guarantee_timestamp, entry.view.erased_timestamp, entry.view.reads_changed_at]
+        timestamps += (part.read_timestamp for part in await self._reader.query_shards(entry.shards, probe))
+        if entry.has_ttl or not any(timestamps):
+            timestamps.append(compose(self._clock.now_ms()))
+        return max(timestamps)
+
+    @asynccontextmanager
+    async def pin(
+        self, entry: AdmittedEntry, timestamp: int, *, is_first_page: bool = False
+    ) -> AsyncIterator[AdmittedEntry]:
+        """Yield the collection as of a timestamp, for the reads of one page. `is_first_page`: it was just chosen."""
+        now_ms = self._clock.now_ms()
+        retained_from = entry.view.retained_from(now_ms)
+        is_leased = await self._renew(entry, timestamp, may_start=is_first_page or timestamp >= retained_from)
+        if is_leased:
+            retained_from = min(retained_from, timestamp)
+        time_ms = min(physical_ms(timestamp + 1), now_ms + CLOCK_LEAD_MS_MAX)
+        past = await self._rewind(entry, timestamp, is_leased=is_leased)
+        yield AdmittedEntry(past.pinned(ReadPin(timestamp, time_ms, retained_from, is_first_page)))
+        if not is_leased:
+            await self._renew(entry, timestamp, may_start=True)
+
+    async def _rewind(self, entry: CollectionEntry, timestamp: int, *, is_leased: bool) -> CollectionEntry:
+        """Return the entry with the definition of that time, under the request's own row policies."""
+        if timestamp >= entry.view.reads_changed_at:
+            return entry
+        key = (CollectionEntry, timestamp)
+        past: CollectionEntry | None = entry.plans.get(key) if is_leased else None
+        if past is None:
+            view = await self._coordinator.describe_as_of(entry.collection_id, timestamp)
+            past = CollectionEntry(view, entry.services, checks_plans=entry.checks_plans)
+            entry.remember_plan(key, past)
+        return past if entry.guard is None else past.guarded(entry.guard)
+
+    async def _renew(self, entry: CollectionEntry, timestamp: int, *, may_start: bool) -> bool:
+        """Extend or start the lease on a timestamp, and return whether it has one."""
+        if not self._routes.supports(LEASES_TIMESTAMPS):
+            return False
+        now_ms = self._clock.now_ms()
+        period_ms = max(LEASE_MS_MIN, entry.view.retention_ms or 0)
+        expires_ms = max((lease.expires_ms for lease in entry.leases if lease.covers(timestamp)), default=0)
+        if expires_ms >= now_ms + period_ms:
+            return True
+        request = LeaseRequest(
+            collection_id=entry.collection_id,
+            timestamp=timestamp,
+            period_ms=period_ms + LEASE_SLACK_MS,
+            may_start=may_start,
+        )
+        is_leased = expires_ms > now_ms
+        if not is_leased and not may_start:  # Only the coordinator knows whether the page may be read.
+            with suppress(DiskFullError):
+                return await self._request_lease(entry, request)
+        elif now_ms >= self._paused_until_ms:
+            with suppress(TimeoutError, DiskFullError), suppress_transient():
+                return await self._tasks.timeout(RENEWAL_S_MAX, self._request_lease(entry, request))
+            self._paused_until_ms = self._clock.now_ms() + RENEWAL_PAUSE_MS
+        return is_leased
+
+    async def _request_lease(self, entry: CollectionEntry, request: LeaseRequest) -> bool:
+        granted = await self._coordinator.renew_lease(request)
+        now_ms = self._clock.now_ms()
+
+        def is_outdated(lease: ReaderLease) -> bool:
+            return lease.covers(request.timestamp) or lease.expires_ms <= now_ms
+
+        retained = [lease for lease in entry.leases if not is_outdated(lease)]
+        entry.leases.clear()
+        entry.leases.extend(retained if granted is None else [*retained, granted])
+        return granted is not None

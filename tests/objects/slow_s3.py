@@ -45,6 +45,7 @@ class SlowS3(ThreadingHTTPServer):
         self.on_cut: Callable[[], None] = lambda: None
         self.refusal: Callable[[BaseHTTPRequestHandler], tuple[int, str] | None] = lambda _: None
         """Returns the status and error code with which to refuse a request."""
+        self.missing_body = "<Error><Code>NoSuchKey</Code></Error>"
         self.requests: list[str] = []
         self.sent_bytes = 0
         self.limit()
@@ -99,6 +100,8 @@ class _Handler(BaseHTTPRequestHandler):
         self._key()
         self._body()
         body = f'<?xml version="1.0"?>\n<Error><Code>{code}</Code><Message>The reason.</Message></Error>'
+        if not code.isalpha():  # Not S3's kind of error: the whole body.
+            body = code
         self._answer(status, b"" if self.command == "HEAD" else body.encode())
         return False
 
@@ -192,7 +195,7 @@ class _Handler(BaseHTTPRequestHandler):
             return self._list(request)
         found = self.server.objects.get(key)
         if found is None:
-            return self._answer(404)
+            return self._answer(404, self.server.missing_body.replace("KEY", key).encode())
         tag = f'"{crc32(found)}"'
         if self.headers.get("If-Match", tag) != tag:
             return self._answer(412)

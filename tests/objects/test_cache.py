@@ -13,6 +13,7 @@ from elanus.base.errors import CorruptedError, StorageError
 from elanus.base.process.memory_budget import Consumer, MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
+from elanus.base.telemetry.events import Events, discard
 from elanus.model.segment import FileRef
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.checksums import checksum, map_verified
@@ -259,5 +260,24 @@ def test_memory_budget_counts_and_evicts_small_objects(tmp_path: Path) -> None:
         assert budget.held_bytes(Consumer.CACHES) == 0
         assert await cache.get("small") == bytes(4_000)
         assert remote.reads == 2
+
+    play(tmp_path, scenario)
+
+
+def test_limit_follows_the_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        def stored_bytes() -> int:
+            return sum(path.stat().st_size for path in tmp_path.iterdir())
+
+        volume_bytes = 400_000
+        monkeypatch.setattr(type(runtime.files), "free_bytes", lambda *_: volume_bytes - stored_bytes())
+        remote, events = Counting(), Events(int, sink=discard)
+        cache = await open_cache(runtime, remote, str(tmp_path), CacheLimits(), events)
+        for number in range(30):
+            volume_bytes = 400_000 if number < 10 else 900_000
+            await remote.put(f"k{number}", bytes(100_000))
+            await cache.map(f"k{number}")
+            assert cache.local_path(f"k{number}") and stored_bytes() < volume_bytes
+        assert stored_bytes() == 700_000 and len(events.recent("cache.volume_small")) == 1
 
     play(tmp_path, scenario)

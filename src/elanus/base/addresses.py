@@ -68,3 +68,14 @@ def bypass_proxy_for_loopback(environment: MutableMapping[str, str]) -> None:
     if "*" not in names:
         names += [name for name in _NAMES if name not in names]
     environment["no_proxy"] = environment["NO_PROXY"] = ",".join(names)
+
+
+def is_http_url(url: str) -> bool:
+    """Return whether this is a well-formed http:// or https:// URL."""
+    try:
+        parts = urlsplit(url)
+        has_address = bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+    has_stray_character = not url.isprintable() or any(character in url for character in ' "<>\\`')
+    return parts.scheme in ("http", "https") and has_address and not has_stray_character

@@ -3,7 +3,7 @@
 Objects are immutable, so a cached copy is either correct or damaged, and nothing needs invalidation. An object that is
 read or mapped whole is downloaded once, concurrent readers wait for the same download, and the file is then mapped, so
 all readers share one copy in the OS page cache. The least recently used files are evicted when a new one would exceed
-the limit.
+the limit, which is lowered to what the volume has space for before each download.
 
 A mapping outlives the unlinking of its file, and the disk space is freed only with the last mapping. So long-term users
 pin their files (`PinningStore`): a pinned copy stays, and counts towards the limit, until it is unmapped and unpinned.
@@ -46,6 +46,7 @@ from elanus.base.lru import LruCache
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime, SparseFiles, is_absolute
 from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.segment import FileRef
 from elanus.objects import paths
 from elanus.objects.block_checksums import body_bytes, read_table
@@ -73,6 +74,9 @@ _FETCHES_AT_ONCE: Final = 8
 _CHECK_BYTES: Final = 8 * MIB
 _DESCRIPTORS_SHARE: Final = 1 / 4
 """Incomplete copies may hold this share of the process's file descriptors. Further files are fetched whole."""
+_SPARE_SHARE: Final = 1 / 8
+_SPARE_BYTES_MAX: Final = GIB
+"""Of the space that the cache could have, it leaves this share free, but no more than this."""
 _PINNED_SHARE: Final = 15 / 16
 """Fraction of the limit that may be pinned. The rest is for occasional reads."""
 
@@ -108,13 +112,21 @@ class _Partial(msgspec.Struct):
 class CachedObjectStore:
     """An `ObjectStore` that caches another one. Create it with `open_cache`."""
 
-    def __init__(self, runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits) -> None:
+    def __init__(
+        self, runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits, events: Events = QUIET
+    ) -> None:
         check(is_absolute(root), f"{root!r} is not an absolute path")
         self._runtime = runtime
         self._files = runtime.files
         self._remote = remote
         self._root = root.rstrip("/")
         self._limits = limits
+        self._events = events
+        self._disk_bytes_max = limits.disk_bytes_max
+        """The configured limit, or less on a volume that lacks the space."""
+        self._has_warned = False
+        self._arriving_bytes = 0
+        """The part of `disk_bytes` that may not be on the disk yet."""
         self._copies: OrderedDict[str, _Copy] = OrderedDict()
         """Cached files by key hash, least recently used first."""
         self._pins: Counter[str] = Counter()
@@ -145,6 +157,7 @@ class CachedObjectStore:
                 self.disk_bytes += int(match[2])
             else:
                 self._files.remove(path)
+        self._follow_free_space()
         for path in self._free_space():
             self._files.remove(path)
 
@@ -242,7 +255,7 @@ class CachedObjectStore:
     # --- pinning ----------------------------------------------------------------------------------------------------
     @property
     def lent_bytes_max(self) -> int:
-        return int(_PINNED_SHARE * self._limits.disk_bytes_max)
+        return int(_PINNED_SHARE * self._disk_bytes_max)
 
     async def lend(self, file: FileRef) -> memoryview:
         """Pin, verify and map the object. If the disk has no space for it, return it in memory."""
@@ -319,13 +332,32 @@ class CachedObjectStore:
 
     @asynccontextmanager
     async def _reserve(self, size_bytes: int) -> AsyncIterator[None]:
+        self._follow_free_space()
         self.disk_bytes += size_bytes
+        self._arriving_bytes += size_bytes
         try:
             self._evicted.update(self._free_space())
             await self._remove_evicted()
             yield
         finally:
             self.disk_bytes -= size_bytes
+            self._arriving_bytes -= size_bytes
+
+    def _follow_free_space(self) -> None:
+        """Set the limit from the volume's free space, which other programs change too."""
+        try:
+            free_bytes = self._files.free_bytes(self._root)
+        except (FileNotFoundError, StorageError):  # The directory was wiped, and the download creates it again.
+            return
+        possible_bytes = self.disk_bytes - self._arriving_bytes + free_bytes
+        spare_bytes = min(int(_SPARE_SHARE * possible_bytes), _SPARE_BYTES_MAX)
+        self._disk_bytes_max = min(self._limits.disk_bytes_max, possible_bytes - spare_bytes)
+
+    def _warn_of_small_volume(self) -> None:
+        if self._disk_bytes_max < self._limits.disk_bytes_max and not self._has_warned:
+            self._has_warned = True
+            note = "the volume has less space than cluster.cache_bytes_max, so files are evicted earlier"
+            self._events.warning("cache.volume_small", directory=self._root, bytes_max=self._disk_bytes_max, note=note)
 
     def _count_blocks(self, copy: SparseCopy) -> None:
         """Account for a run of fetched blocks, and keep a complete copy under its final name."""
@@ -379,23 +411,30 @@ class CachedObjectStore:
 
     async def _fetch(self, key: str, name: str, needed: int) -> memoryview:
         may_exceed = name in self._pins and needed > WHOLE_BYTES_MAX
-        if needed > self._limits.disk_bytes_max and not may_exceed:
+        self._follow_free_space()
+        if needed > self._disk_bytes_max and not may_exceed:
+            self._warn_of_small_volume()
             return memoryview(await self._remote.get(key))
         self.disk_bytes += needed
+        self._arriving_bytes += needed
         try:
             self._evicted.update(self._free_space())
             await self._remove_evicted()
-            if self.disk_bytes > self._limits.disk_bytes_max and not may_exceed:
+            if self.disk_bytes > self._disk_bytes_max and not may_exceed:
                 raise DiskFullError(f"{key}: no cache space, because the cached files are in use")
             copy = await self._copy(key, name, needed)
             mapped = await self._runtime.compute.run_io(self._files.map, copy.path)
         except (DiskFullError, FileNotFoundError):
             # No space, or the directory was wiped meanwhile: serve the object uncached.
             self.disk_bytes -= needed
-            return memoryview(await self._remote.get(key))
+            copy = None
         except BaseException:
             self.disk_bytes -= needed
             raise
+        finally:
+            self._arriving_bytes -= needed
+        if copy is None:
+            return memoryview(await self._remote.get(key))
         self._copies[name] = copy
         self._verified.add(name)
         return mapped
@@ -448,7 +487,8 @@ class CachedObjectStore:
 
     def _free_space(self) -> Iterator[str]:
         """Evict unpinned copies in LRU order until the limit holds, and yield their paths for removal."""
-        while self.disk_bytes > self._limits.disk_bytes_max:
+        while self.disk_bytes > self._disk_bytes_max:
+            self._warn_of_small_volume()
             name = next((one for one in self._copies if one not in self._pins), None)
             if name is None:
                 return
@@ -500,9 +540,9 @@ def _checksum(data: memoryview) -> int:
 
 
 async def open_cache(
-    runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits | None = None
+    runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits | None = None, events: Events = QUIET
 ) -> CachedObjectStore:
     """Return `remote` with a cache in the absolute directory `root`, which only one process may use at a time."""
-    store = CachedObjectStore(runtime, remote, root, limits or CacheLimits())
+    store = CachedObjectStore(runtime, remote, root, limits or CacheLimits(), events)
     await runtime.compute.run_io(store.prepare)
     return store

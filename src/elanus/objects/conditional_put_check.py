@@ -10,7 +10,7 @@ import asyncio
 from typing import Final
 
 from elanus.base.errors import Action, ElanusError
-from elanus.objects.remote import StoreRefusesError
+from elanus.objects.remote import RemoteObjectStore, StoreRefusesError
 from elanus.objects.store import ObjectExistsError, ObjectStore
 
 WRITERS: Final = 8
@@ -28,7 +28,7 @@ async def probe(store: ObjectStore, key: str, *, needs_deletes: bool = True) -> 
     """Race `WRITERS` puts of different bytes on an unused key, then put once more. Delete the key afterwards.
 
     Raises UnsafeStoreError unless exactly one put succeeds and its bytes are the ones stored. A store that refuses
-    the delete is accepted unless `needs_deletes` is set.
+    the delete is accepted unless `needs_deletes` is set. A remote store also learns how it words a 404.
     """
     contents = [bytes([writer]) * _CONTENT_BYTES for writer in range(WRITERS)]
     outcomes = await asyncio.gather(*(store.put(key, content) for content in contents), return_exceptions=True)
@@ -48,6 +48,8 @@ async def probe(store: ObjectStore, key: str, *, needs_deletes: bool = True) -> 
         raise UnsafeStoreError("conditional writes do not work: an existing key was overwritten")
     if await store.get(key) != contents[winners[0]]:
         raise UnsafeStoreError("conditional writes do not work: the bytes of a rejected put were stored")
+    if isinstance(store, RemoteObjectStore):
+        await store.learn_missing_wording(key)
     try:
         await store.delete(key)
     except StoreRefusesError:

@@ -14,6 +14,10 @@ progress, so its timeout is the time that its bytes take at an adaptive minimum 
 Each error is classified as a conflict, a permanent failure or a retryable failure (`remote_errors`). Two refusals of S3
 change how requests are sent instead: Object Lock needs checksums, and some compatible stores lack batch deletes. At
 most `REQUESTS_MAX` requests are in flight; the rest wait.
+
+Only the store says that an object is missing. A 404 counts if it has a standard code, or the wording that the start's
+probe has learnt. If the store has no standard code, any other 404 counts once a listing confirms it. The rest are a
+gateway's, and are retried. The reply to a HEAD has no body and so no wording, which is why `stat` reads one byte.
 """
 
 from __future__ import annotations
@@ -22,6 +26,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import timedelta
+from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
@@ -34,7 +39,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects import paths
 from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, MultipartUploader
-from elanus.objects.remote_errors import ErrorReply, parse_error_reply
+from elanus.objects.remote_errors import MISSING_CODES, ErrorReply, parse_error_reply
 from elanus.objects.store import (
     Content,
     ObjectExistsError,
@@ -65,6 +70,10 @@ PUTS_SHARING: Final = 8
 REQUEST_S_MAX: Final = 7 * 24 * 3600.0
 """obstore's own request timeout, set so high that our timeouts always fire first."""
 UPLOAD_IDLE_S_MAX: Final = 4.0
+CREDENTIALS_READ_S: Final = 60.0
+"""Credentials are read from their file this often, and after each refusal."""
+LEARNING_ROUNDS: Final = 3
+_KEY_OPTIONS: Final = ("access_key_id", "secret_access_key", "session_token")
 _COMPARE_BYTES: Final = 4 * MIB
 _LIST_ENTRIES: Final = 1000
 """Keys per list request."""
@@ -104,6 +113,8 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
     bucket: str
     prefix: str = ""
     options: Mapping[str, Any] = {}
+    read_credentials: Callable[[], Awaitable[Mapping[str, str]]] | None = None
+    """Returns the options with the keys that are in their file now, or none if it cannot be used."""
 
 
 class _MinimumThroughput:
@@ -168,6 +179,29 @@ class RemoteObjectStore:
         self._uploads = TransferWindow()
         self._request_slots = asyncio.Semaphore(REQUESTS_MAX)
         self._pace = _MinimumThroughput(retry_timeout.bytes_per_s_min)
+        self._missing_wording = ""
+        """Of the store's own 404, if it is known."""
+        self._credentials_read_s = runtime.clock.monotonic_s()
+
+    async def learn_missing_wording(self, stored_key: str) -> None:
+        """Learn how the store words its 404, from reads of an absent key between reads of one that exists.
+
+        Those wait for the end of a gateway's outage. Each round has two reads, in case only one of two gateways fails.
+        """
+        absent_key, wordings = f"{stored_key}-0", set()
+        for _ in range(LEARNING_ROUNDS):
+            for _ in range(2):
+                try:
+                    await self._call(absent_key, partial(self._read_size, absent_key))
+                except ObjectNotFoundError:
+                    return  # It has a standard code.
+                except _UnexplainedNotFound as failure:
+                    wordings.add(failure.wording)
+                except StorageError:
+                    wordings.add("")
+            await self.stat(stored_key)
+        if len(wordings) == 1:
+            self._missing_wording = wordings.pop()
 
     # --- operations -------------------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
@@ -217,6 +251,9 @@ class RemoteObjectStore:
             except StoreRefusesError as refusal:
                 if may_be_stored:
                     raise StorageError(f"object {key} may or may not be stored: {refusal.message}") from None
+                if isinstance(refusal, _UnsupportedRequest):
+                    hint = "the store may lack conditional puts (If-None-Match), which Elanus needs"
+                    raise StoreRefusesError(f"{refusal.message}; {hint}") from None
                 raise
             except _TransientFailure as unknown:
                 may_be_stored = True
@@ -296,7 +333,7 @@ class RemoteObjectStore:
                 sizes |= {entry["path"]: entry["size"] for entry in entries if entry["path"].startswith(prefix)}
             return sizes
 
-        return await self._retry(what, attempt)
+        return await self._retry(what, attempt, is_object=False)
 
     async def delete(self, key: str) -> None:
 
@@ -339,17 +376,22 @@ class RemoteObjectStore:
         return True
 
     async def stat(self, key: str) -> ObjectInfo | None:
-
         check_readable_key(key)
-
-        async def attempt() -> ObjectInfo:
-            found = await self._in_time(key, self._library.head_async(self._store, key))
-            return ObjectInfo(key, found["size"])
-
         try:
-            return await self._retry(key, attempt)
+            return ObjectInfo(key, await self._retry(key, partial(self._read_size, key)))
         except ObjectNotFoundError:
             return None
+
+    async def _read_size(self, key: str) -> int:
+        try:
+            response = await self._in_time(key, self._library.get_async(self._store, key, options={"range": (0, 1)}))
+            size: int = response.meta["size"]
+            await self._in_time(key, _next(response.stream()))  # This frees the connection for the next request.
+        except self._library.exceptions.BaseError as error:
+            if not parse_error_reply(error).may_lack_first_byte:
+                raise
+            size = (await self._in_time(key, self._library.head_async(self._store, key)))["size"]
+        return size
 
     async def map(self, key: str) -> memoryview:
         """Download the object into memory. `objects.cache` provides mapped files."""
@@ -378,7 +420,17 @@ class RemoteObjectStore:
 
     def _try_options(self, options: Mapping[str, Any]) -> bool:
         """Reconnect with more options. Return False if the installed obstore does not know them."""
-        location = msgspec.structs.replace(self._location, options={**self._location.options, **options})
+        return self._try_reconnect({**self._location.options, **options})
+
+    async def _renew_credentials(self) -> None:
+        """Reconnect if the file of the credentials has new ones."""
+        self._credentials_read_s = self._runtime.clock.monotonic_s()
+        if self._location.read_credentials is not None and (keys := await self._location.read_credentials()):
+            others = {name: value for name, value in self._location.options.items() if name not in _KEY_OPTIONS}
+            self._try_reconnect({**others, **keys})
+
+    def _try_reconnect(self, options: Mapping[str, Any]) -> bool:
+        location = msgspec.structs.replace(self._location, options=options)
         if location != self._location:  # A concurrent request may have been first.
             try:
                 _, self._store = connect_library(location)
@@ -407,10 +459,17 @@ class RemoteObjectStore:
         await self._retry(key, attempt, lambda: received.offset)
         return b"".join(received.chunks)
 
-    async def _retry(self, key: str, attempt: Callable[[], Awaitable[T]], offset: Callable[[], int] = lambda: 0) -> T:
+    async def _retry(
+        self,
+        key: str,
+        attempt: Callable[[], Awaitable[T]],
+        offset: Callable[[], int] = lambda: 0,
+        *,
+        is_object: bool = True,
+    ) -> T:
         """Retry an idempotent call. Raises StorageError at the retry deadline.
 
-        An attempt that advances `offset` restarts the deadline.
+        An attempt that advances `offset` restarts the deadline. Unless `is_object`, `key` only describes the call.
         """
         clock, calls_s = self._runtime.clock, self._timeouts.calls_s
         pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
@@ -421,6 +480,8 @@ class RemoteObjectStore:
             except ObjectExistsError:
                 raise StorageError(f"{self._name}: {key} was replaced while it was read") from None
             except _TransientFailure as trouble:
+                if is_object and isinstance(trouble, _UnexplainedNotFound) and await self._is_missing(key, trouble):
+                    raise ObjectNotFoundError(f"object {key} not found") from None
                 if offset() > reached:
                     pauses.reset()
                     deadline_s, reached = clock.monotonic_s() + calls_s, offset()
@@ -428,15 +489,58 @@ class RemoteObjectStore:
                     raise StorageError(trouble.message) from None
             await self._runtime.clock.sleep(pauses.next_s())
 
+    async def _is_missing(self, key: str, failure: _UnexplainedNotFound) -> bool:
+        """Return whether a 404 without a standard code was the store's own."""
+        if self._missing_wording in MISSING_CODES:
+            return False
+        if self._missing_wording and failure.wording == self._missing_wording:
+            return True
+
+        async def is_absent() -> bool:
+            listing = self._library.list(self._store, key.rpartition("/")[0] or None, offset=key[:-1] or None)
+            while (entries := await self._in_time(key, _next(listing))) is not None:
+                if last := [entry["path"] for entry in entries if entry["path"] >= key]:
+                    return key not in last
+            return True
+
+        try:
+            return await self._call(key, is_absent)
+        except _TransientFailure:
+            return False
+
     async def _call(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Make one attempt. Raises ObjectNotFoundError, ObjectExistsError, StorageError or `_TransientFailure`."""
+        """Make one attempt, and a second if it is refused and there are new credentials.
+
+        Raises ObjectNotFoundError, ObjectExistsError, StorageError or `_TransientFailure`.
+        """
+        if self._runtime.clock.monotonic_s() - self._credentials_read_s >= CREDENTIALS_READ_S:
+            await self._renew_credentials()
+        used_keys = self._current_keys()
+        try:
+            return await self._call_once(key, attempt)
+        except StoreRefusesError:
+            await self._renew_credentials()
+            if self._current_keys() == used_keys:
+                raise
+        return await self._call_once(key, attempt)
+
+    def _current_keys(self) -> tuple[Any, ...]:
+        return tuple(map(self._location.options.get, _KEY_OPTIONS))
+
+    async def _call_once(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
         async with self._request_slots:
             try:
                 return await attempt()
             except FileNotFoundError as error:
-                if parse_error_reply(error).lacks_bucket:
+                reply = parse_error_reply(error)
+                if reply.code in MISSING_CODES:
+                    self._missing_wording = reply.code
+                    raise ObjectNotFoundError(f"object {key} not found") from None
+                if reply.lacks_bucket:
                     raise self._classify_failure(key, error) from None
-                raise ObjectNotFoundError(f"object {key} not found") from None
+                failure = _UnexplainedNotFound(f"{self._name}: a gateway or the store answers 404: {reply.describe()}")
+                failure.wording = reply.wording
+                raise failure from None
             except self._library.exceptions.BaseError as error:
                 raise self._classify_failure(key, error) from None
 
@@ -460,7 +564,8 @@ class RemoteObjectStore:
         if reply.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE or "StartTooLarge" in str(error):
             return _RangeError(f"object {key} has no such range")
         if reply.is_permanent or isinstance(error, kinds.PermissionDeniedError | kinds.UnauthenticatedError):
-            return StoreRefusesError(f"{self._name} refuses the request for {key}: {reply.describe()}")
+            refusal = _UnsupportedRequest if reply.may_be_unsupported else StoreRefusesError
+            return refusal(f"{self._name} refuses the request for {key}: {reply.describe()}")
         if isinstance(error, kinds.InvalidPathError | kinds.NotSupportedError):
             return StorageError(f"{self._name}: {reply.describe()}")
         return _TransientFailure(f"{self._name}: {reply.describe()}")
@@ -497,6 +602,16 @@ class _TransientFailure(StorageError):
 
 class _TimeOut(_TransientFailure):
     """The request timed out."""
+
+
+class _UnexplainedNotFound(_TransientFailure):
+    """A 404 without a standard code."""
+
+    wording = ""
+
+
+class _UnsupportedRequest(StoreRefusesError):
+    """The store refuses a request in the way in which stores refuse what they lack."""
 
 
 class _RangeError(StorageError):
@@ -554,6 +669,10 @@ def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tupl
         store = _connect_s3(connect, options) if location.scheme == "s3" else connect(**options)
     except (obstore.exceptions.BaseError, ValueError, TypeError) as error:
         words = str(error).partition("\n")[0]
+        if "root_certificate" in client and isinstance(error, obstore.exceptions.UnknownConfigurationKeyError):
+            del client["root_certificate"]  # An older obstore takes further authorities only from SSL_CERT_FILE.
+            older = msgspec.structs.replace(location, options={**location.options, "client": client})
+            return connect_library(older, repeats_after_s=repeats_after_s)
         if "No CA certificates" in str(error):
             words = "this system has no CA certificates; install the package ca-certificates, or set SSL_CERT_FILE"
         raise StoreRefusesError(f"{location.scheme}://{location.bucket}: {words}") from None

@@ -10,9 +10,18 @@ MESSAGE_LENGTH_MAX: Final = 300
 _STATUS: Final = re.compile(r"status(?: code:)? (\d{3}) ")
 _CODE: Final = re.compile(r"(?:<Code>|\(code: )([\w.]+)")
 _MESSAGE: Final = re.compile(r"<Message>([^<\n]+)")
+_BODY: Final = re.compile(r"404 Not Found:(.*)", re.DOTALL)
+_VARYING_WORD: Final = re.compile(r"[\w/.%+=-]*[\d/%][\w/.%+=-]*")
+"""A key, a request id or a time."""
+_CERTIFICATE_FAULT: Final = re.compile(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)")
+_CAUSE: Final = re.compile(r'(?:message|error): "([^"\n]+)"|^\s*([A-Z]\w+),$', re.MULTILINE)
+"""A text or a bare variant in Rust's nested debug output."""
 
-_TRANSIENT_STATUSES: Final = frozenset((408, 409, 425, 429, 499))
-"""The client errors that may pass."""
+MISSING_CODES: Final = frozenset(("NoSuchKey", "BlobNotFound"))
+"""How S3, Google Cloud Storage and Azure say that an object does not exist."""
+
+_TRANSIENT_STATUSES: Final = frozenset((404, 408, 409, 425, 429, 499))
+"""The client errors that may pass. A gateway answers 404 while the store behind it restarts."""
 _TRANSIENT_CODES: Final = frozenset(
     (
         "BadDigest",
@@ -27,6 +36,7 @@ _TRANSIENT_CODES: Final = frozenset(
     )
 )
 """Errors with status 400 that are caused by the link or by load."""
+_ARCHIVED_CODES: Final = ("InvalidObjectState", "BlobArchived")
 _REGION: Final = "set AWS_REGION to the bucket's region"
 _KEYS: Final = "check the access key and its secret"
 _PERMISSIONS: Final = "check the permissions of these credentials, and the bucket's policy"
@@ -38,6 +48,7 @@ _REMEDIES: Final = {
     "ContainerNotFound": "create the container, or correct its name",
     "ExpiredToken": "renew the session's credentials",
     "InvalidAccessKeyId": _KEYS,
+    "InvalidCertificate": "name the file of its certificate authority in AWS_CA_BUNDLE or SSL_CERT_FILE",
     "InvalidObjectState": "restore the object from its archive storage class",
     "InvalidToken": "check AWS_SESSION_TOKEN",
     "NoSuchBucket": "create the bucket, or correct its name",
@@ -54,10 +65,14 @@ class ErrorReply(NamedTuple):
     status: int
     code: str
     message: str
+    wording: str = ""
+    """What tells one sender's 404 from another's: its code, or else its body without the words that vary."""
 
     @property
     def is_permanent(self) -> bool:
         """Whether the store did nothing, and will answer a retry in the same way."""
+        if self.lacks_bucket:
+            return True
         if self.code in _TRANSIENT_CODES or self.status in _TRANSIENT_STATUSES:
             return False
         is_client_error = HTTPStatus.BAD_REQUEST <= self.status < HTTPStatus.INTERNAL_SERVER_ERROR
@@ -66,6 +81,13 @@ class ErrorReply(NamedTuple):
     @property
     def lacks_bucket(self) -> bool:
         return self.code in ("NoSuchBucket", "ContainerNotFound")
+
+    @property
+    def may_lack_first_byte(self) -> bool:
+        """Whether this is how a store answers the read of a range of an empty, archived or transcoded object."""
+        if self.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE or self.code in _ARCHIVED_CODES:
+            return True
+        return not self.status and "range" in self.message.lower()
 
     @property
     def may_need_checksum(self) -> bool:
@@ -86,13 +108,24 @@ class ErrorReply(NamedTuple):
 
 def parse_error_reply(error: Exception) -> ErrorReply:
     """Parse an error of obstore, which has the status and the body only in its message."""
-    text = str(error).partition("\n\nDebug source:")[0]
+    text, _, causes = str(error).partition("\n\nDebug source:")
     if "redirect without LOCATION" in text:
         return ErrorReply(HTTPStatus.MOVED_PERMANENTLY, "PermanentRedirect", "the bucket is in another region")
     status, code, message = (_first_group(pattern, text) for pattern in (_STATUS, _CODE, _MESSAGE))
+    if not status and (fault := _first_group(_CERTIFICATE_FAULT, causes)):
+        return ErrorReply(0, "InvalidCertificate", f"the store's TLS certificate is not trusted ({fault})")
     if not message and not code:
         message = " ".join(text.split())
-    return ErrorReply(int(status or 0), code, message[:MESSAGE_LENGTH_MAX].rstrip("."))
+    message = message[:MESSAGE_LENGTH_MAX].rstrip(".")
+    if not status and (cause := _find_innermost_cause(causes)) not in message:
+        message = f"{message}: {cause}"
+    body = " ".join(_VARYING_WORD.sub("", _first_group(_BODY, text)).split())
+    return ErrorReply(int(status or 0), code, message, code or body[:MESSAGE_LENGTH_MAX])
+
+
+def _find_innermost_cause(causes: str) -> str:
+    matches = _CAUSE.findall(causes)
+    return "".join(matches[-1])[:MESSAGE_LENGTH_MAX] if matches else ""
 
 
 def _first_group(pattern: re.Pattern[str], text: str) -> str:

@@ -22,6 +22,8 @@ from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError, ObjectStore
 
 CLAIM_ATTEMPTS_MAX: Final = 8
+UNCONFIRMED_S_MAX: Final = 10.0
+"""A server is not ready once it has tried for this long to confirm its claim."""
 FORMAT_VERSION: Final = 1
 """Of the metadata's journal and checkpoints. A claim states it, so that a release that cannot read them takes nothing
 over."""
@@ -37,7 +39,15 @@ class _ClaimRecord(msgspec.Struct, frozen=True):
 class TermClaim:
     """This process's term. `on_replaced` is called once, when a newer claim is first noticed."""
 
-    def __init__(self, bucket: ObjectStore, term: int, on_replaced: Callable[[ReplacedError], None]) -> None:
+    def __init__(
+        self,
+        bucket: ObjectStore,
+        term: int,
+        on_replaced: Callable[[ReplacedError], None],
+        now_s: Callable[[], float] = float,
+    ) -> None:
+        self._now_s = now_s
+        self._in_doubt_from_s = now_s() + UNCONFIRMED_S_MAX
         self.term = term
         self.replacement: ReplacedError | None = None
         self._bucket = bucket
@@ -48,11 +58,18 @@ class TermClaim:
         if self.replacement is None:
             try:
                 if await self._bucket.stat(paths.server_claim(self.term + 1)) is None:
+                    self._in_doubt_from_s = self._now_s() + UNCONFIRMED_S_MAX
                     return
             except StorageError as error:
+                self._in_doubt_from_s = self._now_s()
                 raise UnavailableError(f"cannot confirm that this server owns the store: {error.message}") from error
             self.mark_replaced()
         raise UnavailableError("another server has taken this store over; send the request there")
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the last confirmation failed, or none has succeeded for a while."""
+        return self._now_s() >= self._in_doubt_from_s
 
     def mark_replaced(self) -> None:
         """Record that a newer claim exists."""
@@ -68,7 +85,7 @@ async def claim_term(runtime: Runtime, bucket: ObjectStore, on_replaced: Callabl
         term = await find_newest_term(bucket) + 1
         with suppress(ObjectExistsError):  # The winner may be the late put of a process that has died.
             await bucket.put(paths.server_claim(term), msgspec.json.encode(record))
-            return TermClaim(bucket, term, on_replaced)
+            return TermClaim(bucket, term, on_replaced, runtime.clock.monotonic_s)
     raise UnavailableError("other servers keep starting on this store: run only one")
 
 

@@ -71,7 +71,7 @@ class BucketServer(SingleServer):
         self._claim, self.meta = stores.claim, stores.meta
         cluster_id = await settle_cluster_id(runtime, self.meta, bucket, meta_name="the metadata in the bucket")
         limits = CacheLimits(disk_bytes_max=settings.cluster.cache_bytes_max)
-        self._cache = await open_cache(runtime, stores.objects, f"{self._directory}/objects", limits)
+        self._cache = await open_cache(runtime, stores.objects, f"{self._directory}/objects", limits, self.events)
         context = ProcessContext(
             runtime,
             self.meta,
@@ -95,6 +95,12 @@ class BucketServer(SingleServer):
     async def _clean_up(self, objects: ObjectStore) -> None:
         await self.runtime.compute.run_io(_empty_unused_caches, self.runtime.files, self._directory)
         await collect_expired(self.runtime, objects)
+
+    def fault(self) -> str:
+        """Return why the server cannot serve. It stays alive meanwhile, since a restart could undo a takeover."""
+        if self._claim is not None and self._claim.is_in_doubt and not self._host.failure():
+            return "the bucket does not confirm that this server owns the store; the log has the reason"
+        return super().fault()
 
     def _identify(self) -> ProcessIdentity:
         is_open = bool(self.address) and is_unauthenticated(self._settings)

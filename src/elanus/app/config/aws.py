@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from elanus.app.config.settings import SettingsError
+from elanus.base.addresses import is_http_url
 
 ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 """The first two are AWS's, the last one is obstore's."""
@@ -42,9 +43,44 @@ def s3_options(environment: Mapping[str, str], config: str = "", credentials: st
     profile, services = _profile(environment, config, credentials)
     region = environment.get("AWS_REGION") or environment.get("AWS_DEFAULT_REGION") or profile.get("region", "")
     options = {"endpoint": _endpoint(environment, profile, services, region), "region": region}
+    source = next((name for name in ENDPOINT_VARIABLES if environment.get(name)), "endpoint_url in the AWS profile")
+    check_endpoint(source, options["endpoint"])
+    check_key("AWS_REGION", region)
+    if " " in region and not options["endpoint"]:
+        raise SettingsError(f"AWS_REGION = {region!r} is not a region, such as eu-west-1")
+    for name in _KEYS.values():
+        check_key(name.upper(), environment.get(name.upper(), ""))
     if not any(environment.get(name) for name in _OWN_IDENTITY):
         options |= _identity(environment, profile)
     return {name: value for name, value in options.items() if value}
+
+
+def read_keys(environment: Mapping[str, str], config: str, credentials: str) -> dict[str, str]:
+    """Return obstore's options with the profile's keys, or none if there is no whole pair, as during a rewrite."""
+    try:
+        options = s3_options(environment, config, credentials)
+    except SettingsError:
+        return {}
+    has_pair = "access_key_id" in options and "secret_access_key" in options
+    return {name: options[name] for name in _KEYS if name in options} if has_pair else {}
+
+
+def find_ca_bundle(environment: Mapping[str, str], config: str, credentials: str) -> str:
+    """Return the path of the file with further certificate authorities, or an empty string."""
+    profile, _ = _profile(environment, config, credentials)
+    return os.path.expanduser(environment.get("AWS_CA_BUNDLE") or profile.get("ca_bundle", ""))
+
+
+def check_endpoint(source: str, url: str) -> None:
+    """Raise SettingsError if a URL is set and malformed. The message leaves it out, since it may have a password."""
+    if url and not is_http_url(url):
+        raise SettingsError(f"{source} is not a URL: write it as https://HOST[:PORT] or http://HOST[:PORT]")
+
+
+def check_key(source: str, value: str) -> None:
+    """Raise SettingsError if a value cannot be part of a signed request."""
+    if not value.isprintable() or value != value.strip():
+        raise SettingsError(f"{source} has a line end, a control character or a space at its ends: remove it")
 
 
 def _profile(environment: Mapping[str, str], config: str, credentials: str) -> tuple[Section, Section]:
@@ -99,4 +135,6 @@ def _identity(environment: Mapping[str, str], profile: Section) -> dict[str, str
             f"the AWS profile in use signs in by {wants}, which is not supported; use the variables from "
             "`aws configure export-credentials --format env` instead"
         )
+    for key in _KEYS.values():
+        check_key(f"{key} in the AWS profile", profile.get(key, ""))
     return {name: profile[key] for name, key in _KEYS.items() if key in profile}

@@ -11,11 +11,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
+from msgspec.structs import replace
+
 from elanus.app.config import aws
-from elanus.base.errors import Action, ElanusError
+from elanus.app.config.settings import SettingsError
+from elanus.base.errors import Action, ElanusError, StorageError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
@@ -28,6 +32,9 @@ _ENDPOINTS: Final = {
     "az": ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
     "gs": ("GOOGLE_BASE_URL",),
 }
+_PLAIN_HTTP: Final = {"client": {"allow_http": True}}
+"""Plain HTTP needs an opt-in, which the endpoint's URL implies."""
+_AZURE_KEYS: Final = ("AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_TOKEN")
 
 
 class StoreUrlError(ElanusError):
@@ -93,18 +100,45 @@ def same_log(one: str, other: str) -> bool:
 async def remote_location(runtime: Runtime, url: str, environment: Mapping[str, str]) -> Location:
     """Resolve a remote object store's URL to its bucket and options. Raises StoreUrlError or SettingsError."""
     parts = split_url(url)
-    if not parts.netloc:
+    if not parts.netloc or " " in parts.netloc:
         raise StoreUrlError(f"{parts.geturl()}: {parts.scheme}://BUCKET/PREFIX")
-    options: dict[str, Any] = {}
+    location = Location(scheme=parts.scheme, bucket=parts.netloc, prefix=parts.path.strip("/"))
     if parts.scheme == "s3":
-        files = [await _text(runtime, path) for path in aws.profile_files(environment)]
-        options |= aws.s3_options(environment, *files)
-        endpoint = options.get("endpoint", "")
-    else:
-        endpoint = next((environment[name] for name in _ENDPOINTS[parts.scheme] if environment.get(name)), "")
-    if endpoint.startswith("http://"):  # plain HTTP needs an opt-in, which the URL implies
-        options["client"] = {"allow_http": True}
-    return Location(scheme=parts.scheme, bucket=parts.netloc, prefix=parts.path.strip("/"), options=options)
+        return await _locate_on_s3(runtime, location, environment)
+    source = next((name for name in _ENDPOINTS[parts.scheme] if environment.get(name)), "")
+    endpoint = environment.get(source, "")
+    aws.check_endpoint(source, endpoint)
+    if parts.scheme == "az":
+        for name in _AZURE_KEYS:
+            aws.check_key(name, environment.get(name, ""))
+    return replace(location, options=_PLAIN_HTTP) if endpoint.startswith("http://") else location
+
+
+async def _locate_on_s3(runtime: Runtime, location: Location, environment: Mapping[str, str]) -> Location:
+    files = await _read_profiles(runtime, environment)
+    options: dict[str, Any] = aws.s3_options(environment, *files)
+    if options.get("endpoint", "").startswith("http://"):
+        options |= _PLAIN_HTTP
+    elif path := aws.find_ca_bundle(environment, *files):
+        authorities = await _text(runtime, path)
+        if "-----BEGIN CERTIFICATE-----" not in authorities:
+            raise SettingsError(
+                f"AWS_CA_BUNDLE (or the profile's ca_bundle) = {path} is not a PEM file of certificates"
+            )
+        options["client"] = {"root_certificate": authorities}
+    read_keys = partial(_read_keys, runtime, environment) if "access_key_id" in options else None
+    return replace(location, options=options, read_credentials=read_keys)
+
+
+async def _read_profiles(runtime: Runtime, environment: Mapping[str, str]) -> list[str]:
+    return [await _text(runtime, path) for path in aws.profile_files(environment)]
+
+
+async def _read_keys(runtime: Runtime, environment: Mapping[str, str]) -> Mapping[str, str]:
+    try:
+        return aws.read_keys(environment, *await _read_profiles(runtime, environment))
+    except (OSError, StorageError):  # The file is being replaced. The keys in use stay until the next read.
+        return {}
 
 
 async def _text(runtime: Runtime, path: str) -> str:

@@ -159,7 +159,8 @@ class Node:
         if not cluster.cache or self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
             return objects
         limits = CacheLimits(disk_bytes_max=cluster.cache_bytes_max)
-        self._cache = await open_cache(self._host.runtime, objects, f"{absolute(cluster.cache)}/objects", limits)
+        root = f"{absolute(cluster.cache)}/objects"
+        self._cache = await open_cache(self._host.runtime, objects, root, limits, self._host.events)
         return self._cache
 
     async def _keep_history(self) -> None:

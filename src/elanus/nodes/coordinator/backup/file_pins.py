@@ -10,6 +10,7 @@ A restore that has begun to commit no longer expires: its DDL intent is stored a
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -46,6 +47,8 @@ PIN_TTL_MS: Final = int(1000 * PIN_TTL_S)
 JOB_RETENTION_MS: Final = 3 * 3600 * 1000
 """How long the status of a finished job stays available."""
 EXPIRY_CHECK_S: Final = 60.0
+SECOND_READ_S: Final = 1.0
+"""Pause before a manifest that was not found is read again."""
 
 
 class FilePins:
@@ -76,7 +79,7 @@ class FilePins:
             file = stored.record.file
             self._schedule_expiry(stored.record.snapshot)
             try:
-                data = await read_verified(self._context.runtime, self._context.objects, file)
+                data = await self._read_manifest(file)
             except ObjectNotFoundError:  # Its writer crashed before storing the file, or the file is lost.
                 if stored.record.snapshot is not None:
                     self._context.events.warning(
@@ -95,6 +98,19 @@ class FilePins:
         for restore in await fetch_all(self._meta, RestoreRecord, RESTORES):
             self._collector.expect(_plan_of(restore.record), restore.record.collection_ids)
         self._loop.start()
+
+    async def _read_manifest(self, file: FileRef) -> bytes:
+        """Read a backup point's manifest. Raises CorruptedError, or ObjectNotFoundError if a listing lacks it too."""
+        runtime, objects = self._context.runtime, self._context.objects
+        with suppress(ObjectNotFoundError):
+            return await read_verified(runtime, objects, file)
+        await runtime.clock.sleep(SECOND_READ_S)
+        try:
+            return await read_verified(runtime, objects, file)
+        except ObjectNotFoundError:
+            if file.key in await objects.list(file.key):
+                raise CorruptedError(f"{file.key} is listed, but the store does not return it") from None
+            raise
 
     def _later_ms(self) -> int:
         return self._context.runtime.clock.now_ms() + PIN_TTL_MS

@@ -128,6 +128,6 @@ def test_an_indexed_selective_filter_makes_no_dense_mask(segment: SealedSegment,
         BuiltScalar(IndexFile(1, 106, "INVERTED", "", segment.entry.scalars), ResidentFile(index)),
     )
     with pytest.MonkeyPatch.context() as patch:
-        patch.delattr("elanus.index.scalars.postings.Postings.mask")
+        patch.setattr("elanus.index.scalars.postings.Postings.mask", lambda *_: pytest.fail("a mask was built"))
         mask = masks.filter_mask(segment, filter_)
     assert not mask.is_dense and np.array_equal(mask.rows, expected) and len(expected)

@@ -129,7 +129,7 @@ def test_older_reader_ignores_newer_index() -> None:
 
 
 def test_index_is_built_only_when_useful_and_one_at_a_time() -> None:
-    small, large = (Vectors(np.ones((rows, 384), np.float32)) for rows in (5_000, 60_000))
+    small, large = (Vectors(np.ones((rows, 384), np.float32)) for rows in (4_000, 60_000))
     grown = Grown()
     heads = grown.segment.interim
     assert not heads.begin(101, small, Metric.L2)

@@ -38,8 +38,10 @@ def distinct(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
 
     `np.unique` builds a hash table first, which takes 50 times as long for half a million integers.
     """
-    ordered = np.sort(values)
-    is_new = np.ones(len(ordered), np.bool_)
+    ordered = np.array(values)
+    ordered.sort()
+    is_new = np.empty(len(ordered), np.bool_)
+    is_new[:1] = True
     np.not_equal(ordered[1:], ordered[:-1], out=is_new[1:])
     return ordered[is_new]
 

@@ -38,8 +38,29 @@ def make_string_reader(values: pa.Array) -> Callable[[int], bytes]:
 
     As the key of `bisect`, it finds a few strings faster than one call of an Arrow kernel starts.
     """
+    offsets, text = view_strings(values)
+    return lambda position: text[offsets[position] : offsets[position + 1]].tobytes()
+
+
+def view_strings(values: pa.Array) -> tuple[memoryview, memoryview]:
+    """Return the offsets (int64) and the bytes of a large_string or large_binary array."""
     _, offset_buffer, text_buffer = values.buffers()
     start = 8 * values.offset
     offsets = memoryview(offset_buffer or b"")[start : start + 8 * len(values) + 8].cast("q")
-    text = memoryview(text_buffer or b"")
-    return lambda position: text[offsets[position] : offsets[position + 1]].tobytes()
+    return offsets, memoryview(text_buffer or b"")
+
+
+def bisect_strings(offsets: memoryview, text: memoryview, needle: bytes, start: int, stop: int) -> tuple[int, bool]:
+    """Return the first of the sorted strings [start, stop) that is not below the needle, and whether it is equal.
+
+    It stays within the buffers whatever the offsets are, and finds one string faster than an Arrow kernel starts.
+    """
+    bound = None
+    while start < stop:
+        middle = (start + stop) >> 1
+        string = text[offsets[middle] : offsets[middle + 1]].tobytes()
+        if string < needle:
+            start = middle + 1
+        else:
+            stop, bound = middle, string
+    return start, bound == needle

@@ -6,7 +6,7 @@ from typing import Final
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import ExactIndex, IndexType, RowMask, SearchParams, VectorIndex
-from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_kernel, plan_vector_search
+from elanus.index.planner import EXACT, Scorer, VectorSearch, VectorSearchPlan, plan_vector_search
 from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
@@ -38,15 +38,20 @@ def plan_search(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan:
     """Plan like `planner.plan_vector_search`, for a search that may have the parameters `EFFORT` and `BACKGROUND`."""
-    params = request.params
+    return plan_with_effort(Scorer(index, vectors), request, mask)
+
+
+def plan_with_effort(scorer: Scorer, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+    """Plan like `plan_search`, with a scorer that may have served earlier searches."""
+    index, params = scorer.index, request.params
     if BACKGROUND in params and params.get(EXACT) and not isinstance(index, ExactIndex):
         # The graph kernel's own scores are good enough for a measurement, and do not page in the vectors.
-        by_kernel = None if "radius" in params else plan_kernel(index, vectors, request, mask)
-        return by_kernel or plan_vector_search(None, vectors, request, mask)
+        by_kernel = None if "radius" in params else scorer.plan_kernel(request, mask)
+        return by_kernel or plan_vector_search(None, scorer.vectors, request, mask)
     if index is None or EFFORT not in params:
-        return plan_vector_search(index, vectors, request, mask)
+        return scorer.plan(request, mask)
     params = scaled_params(index, request.k, params)
-    plan = plan_vector_search(index, vectors, VectorSearch(request.queries, request.k, request.metric, params), mask)
+    plan = scorer.plan(VectorSearch(request.queries, request.k, request.metric, params), mask)
     return VectorSearchPlan(plan.cost_us, lambda one: plan.run(VectorSearch(one.queries, one.k, one.metric, params)))
 
 

@@ -34,14 +34,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from functools import cached_property, partial
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 
-from elanus.base.errors import check
+from elanus.base.errors import InvariantError, check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
-from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Bools, ExactIndex, Floats, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.inverted_file.ivf import IvfIndex
 from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
@@ -49,21 +49,22 @@ from elanus.index.nullable import NullableIndex
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
 from elanus.index.rescoring import CodedVectors
 from elanus.index.scan.brute_force import (
+    FEW_QUERIES,
     SHORT_FLOATS_MAX,
     SHORT_ROWS_MAX,
-    ShortScan,
     are_apart,
     best_among,
     best_of,
     cost_us,
     empty_best_rows,
     pairs_cost_us,
+    scan_short,
     score_all,
     search_exact,
 )
 from elanus.index.scan.interim import InterimIndex
 from elanus.index.scan.range_search import in_range
-from elanus.index.vectors import Vectors
+from elanus.index.vectors import Vectors, prepare
 from elanus.model.types import Metric
 
 ATTEMPTS_MAX: Final = 3
@@ -88,6 +89,8 @@ RANGE_FACTORS: Final = (4, 32)
 """The multiples of k that a search with `range_filter` fetches from the index before it falls back to brute force."""
 
 
+MEMO_ENTRIES_MAX: Final = 64
+"""The plans, and the widths of walks, that one scorer retains."""
 EXACT: Final = "exact"
 """The search parameter that requests exact results, bypassing any approximate index."""
 NO_EFFORT: Final = frozenset((EXACT, "radius", "range_filter"))
@@ -106,6 +109,11 @@ class VectorSearch:
     k: int
     metric: Metric
     params: SearchParams = field(default_factory=dict)
+
+    @cached_property
+    def prepared_queries(self) -> Floats:
+        """The dense queries as scans take them, computed once for all segments."""
+        return prepare(self.queries, self.metric)
 
 
 SearchRequest: TypeAlias = VectorSearch
@@ -137,30 +145,104 @@ def plan_vector_search(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> VectorSearchPlan:
     """Plan `search_planned` without running it, so that the caller can choose a thread by its cost."""
-    row_count = len(vectors)
-    if index is not None:
-        is_matching = index.row_count == row_count and index.metric is request.metric
-        check(is_matching, "the index does not match the vectors or the metric")
-    scanned = None
-    if request.params.get(EXACT) and not isinstance(index, ExactIndex):
-        index, scanned = None, index
-    if index is None and not isinstance(vectors, Vectors):
-        return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
-    if mask is not None:
-        check(mask.row_count == row_count, "the mask and the vectors differ in length")
-        mask = None if mask.count == row_count else mask
-    if isinstance(index, ExactIndex):
-        return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
-    best = (
-        plan_kernel(index, vectors, request, mask)
-        or _plan_exact_by_codes(scanned, vectors, request, mask)
-        or _plan_top_k(index, vectors, request, mask)
-    )
-    if "radius" not in request.params:
-        return best
-    if "range_filter" not in request.params:
-        return VectorSearchPlan(best.cost_us, partial(_search_radius, best))
-    return VectorSearchPlan(best.cost_us, partial(_search_ring, index, vectors, mask))
+    return Scorer(index, vectors).plan(request, mask)
+
+
+class Scorer:
+    """Plans the searches of one column that have one metric and the same parameters. Threads may share it.
+
+    What depends on neither the queries nor the rows is prepared once, so a new mask costs only the choice of a plan.
+    """
+
+    __slots__ = ("_kernel", "_unmasked", "index", "row_count", "vectors")
+
+    def __init__(self, index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> None:
+        self.index = index
+        self.vectors = vectors
+        self.row_count = len(vectors)
+        if index is not None:
+            check(index.row_count == self.row_count, "the index does not match the vectors or the metric")
+        self._kernel: _KernelScorer | None = None
+        self._unmasked: dict[tuple[int, int], VectorSearchPlan] = {}
+        """The plans of all rows, by k and the number of queries."""
+
+    def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+        """Plan the search of the rows in `mask` (None: all)."""
+        index, vectors = self.index, self.vectors
+        if mask is not None and mask.row_count != self.row_count:
+            raise InvariantError("the mask and the vectors differ in length")
+        if index is not None and index.metric is not request.metric:
+            raise InvariantError("the index does not match the vectors or the metric")
+        if mask is not None and mask.count == self.row_count:
+            mask = None
+        if isinstance(index, ExactIndex):
+            cost_us = index.queries_cost_us(request.queries, mask)
+            return VectorSearchPlan(cost_us, partial(_search_complete, index, mask))
+        if not isinstance(vectors, Vectors):
+            if index is None or request.params.get(EXACT):
+                cost_us = scored_cost_us(vectors, request.queries)
+                return VectorSearchPlan(cost_us, partial(_search_column, vectors, mask))
+            return self._plan_anew(request, mask)
+        if mask is not None:
+            return self._plan_anew(request, mask)
+        key = request.k, len(request.queries)
+        plan = self._unmasked.get(key)
+        if plan is None:
+            plan = self._plan_anew(request, None)
+            if len(self._unmasked) < MEMO_ENTRIES_MAX:
+                self._unmasked[key] = plan
+        return plan
+
+    def _plan_anew(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+        index, vectors = self.index, self.vectors
+        best = None
+        if request.params.get(EXACT):
+            best = self._plan_exact_by_codes(request, mask)
+            index = None
+        elif index is not None:
+            best = self.plan_kernel(request, mask) or _plan_index_search(index, vectors, request, mask)
+        if best is None:
+            best = _plan_scan(vectors, request, mask)
+        if "radius" not in request.params:
+            return best
+        if "range_filter" not in request.params:
+            return VectorSearchPlan(best.cost_us, partial(_search_radius, best))
+        return VectorSearchPlan(best.cost_us, partial(_search_ring, index, vectors, mask))
+
+    def plan_kernel(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        """Plan a top-k search by the graph kernel's walk or scan; return None if the kernel cannot serve the index.
+
+        Its scores may differ from those of a scan of the vectors by rounding.
+        """
+        passing = self.row_count if mask is None else mask.count
+        if passing <= request.k:
+            return None
+        if self._kernel is None:
+            index, vectors = self.index, self.vectors
+            if not isinstance(index, KernelSearchable) or index.kernel_graph is None or not KERNEL.is_possible:
+                return None
+            if not isinstance(vectors, Vectors) or not (index.scores_exactly or vectors.is_verified):
+                return None  # The kernel may read any vector, whereas the general path reads only the candidates'.
+            graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
+            self._kernel = _KernelScorer(index, graph, vectors)
+        return self._kernel.plan(request, mask, passing)
+
+    def _plan_exact_by_codes(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        """Plan an `EXACT` search whose candidates come from the kernel's scan; return None unless that is cheaper.
+
+        The result is brute force's, bit for bit, since an iterator compares the scores of separate searches.
+        """
+        vectors = self.vectors
+        if self.index is None or not isinstance(vectors, Vectors):
+            return None
+        count = request.k + request.k // 16 + SPARE_CANDIDATES
+        scan = self.plan_kernel(replace(request, k=count), mask)
+        rescoring_us = len(request.queries) * pairs_cost_us(vectors, count)
+        if scan is None or scan.cost_us + rescoring_us >= _exact_us(vectors, request, mask):
+            return None
+        return VectorSearchPlan(
+            scan.cost_us + rescoring_us, partial(_search_exactly_by_codes, scan, count, vectors, mask)
+        )
 
 
 def estimate_us(
@@ -205,21 +287,18 @@ def _plan_top_k(
 
 def _plan_scan(vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
     """Plan a search by brute force."""
-    exact_us, passing = _exact_us(vectors, request, mask), len(vectors) if mask is None else mask.count
-    if not (
-        type(vectors) is Vectors  # Its subclasses may have to fetch or verify rows.
-        and len(request.queries) == 1
-        and 0 < request.k <= passing <= min(SHORT_ROWS_MAX, SHORT_FLOATS_MAX // vectors.dimension)
-        and vectors.is_wide
-    ):
-        return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
-    scan = ShortScan(vectors, np.arange(passing) if mask is None else mask.rows, request.k, request.metric)
+    exact_us = _exact_us(vectors, request, mask)
+    if isinstance(vectors, Vectors) and not isinstance(vectors, CodedVectors) and len(request.queries) <= FEW_QUERIES:
+        passing = len(vectors) if mask is None else mask.count
+        if 0 < request.k <= passing <= min(SHORT_ROWS_MAX, SHORT_FLOATS_MAX // vectors.dimension):
+            return VectorSearchPlan(exact_us, partial(_scan_short, vectors, mask))
+    return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
 
-    def run(search: VectorSearch) -> BestRows:
-        note_scan(SCAN, 1, vectors, mask)
-        return scan.run(search.queries)
 
-    return VectorSearchPlan(exact_us, run)
+def _scan_short(vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
+    note_scan(SCAN, len(request.queries), vectors, mask)
+    rows = np.arange(len(vectors)) if mask is None else mask.rows
+    return scan_short(vectors, request.prepared_queries, request.k, request.metric, rows)
 
 
 def _plan_index_search(
@@ -363,114 +442,105 @@ def _order_ties(found: BestRows, metric: Metric) -> BestRows:
 # --- the graph kernel -----------------------------------------------------------------------------------------------
 
 
-@dataclass(slots=True)
-class _KernelPlan:
-    """A search by the graph kernel. `walked` has the parameters of a walk, and is None for a scan."""
+def plan_kernel(
+    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
+) -> VectorSearchPlan | None:
+    """Plan one search like `Scorer.plan_kernel`."""
+    return Scorer(index, vectors).plan_kernel(request, mask)
 
-    search: KernelSearch
-    index: VectorIndex
-    graph: KernelGraph
-    vectors: Vectors
-    mask: RowMask | None
-    walked: SearchParams | None
 
-    def run(self, request: VectorSearch) -> BestRows:
-        """Search, by the general path while the kernel is being compiled."""
-        index, vectors, mask = self.index, self.vectors, self.mask
+class _KernelScorer:
+    """Chooses between the walk and the scan of one graph, whose scores come from `vectors`."""
+
+    __slots__ = ("_efs", "_graph", "_index", "_row_count", "_vectors")
+
+    def __init__(self, index: Any, graph: KernelGraph, vectors: Vectors) -> None:
+        """`index` is a `VectorIndex` that is `KernelSearchable`."""
+        self._index = index
+        self._graph = graph
+        self._vectors = vectors
+        self._row_count = len(vectors)
+        self._efs: dict[tuple[int, int | None], int] = {}
+
+    def plan(self, request: VectorSearch, mask: RowMask | None, passing: int) -> VectorSearchPlan:
+        graph, vectors = self._graph, self._vectors
+        k, params, count = request.k, request.params, len(request.queries)
+        rank = k * self._row_count / passing
+        coded_us = graph.scan_us(k, passing)
+        exact_us = _scan_us(vectors, passing, 1)
+        alone_us = min(coded_us, exact_us)
+        if count > 1:
+            exact_us = _scan_us(vectors, passing, count)
+        if params.get(EXACT) or graph.walk_us(k, int(rank)) >= alone_us:  # No walk is narrower than the rank.
+            return self._plan_scan(request, mask, count * coded_us, exact_us)
+        unfiltered_ef = self._ef_for(k, None, params)
+        if _is_nearly_all(mask):
+            ef, per_rank = unfiltered_ef, 1.0
+        else:  # The calibration as a line through two ranks.
+            ef, far = self._ef_for(k, k, params), max(2 * k, math.ceil(rank))
+            per_rank = max(1.0, (self._ef_for(k, far, params) - ef) / (far - k))
+        expected = int(ef + per_rank * (rank - k))
+        first_ef = max(unfiltered_ef, (ef + 3 * expected) // 4)  # A filter never narrows the walk.
+        expected = max(unfiltered_ef, expected)
+        walk_us = graph.walk_us(k, expected)
+        is_alone = count == 1 or _plans_per_query(self._index, request, mask)
+        if walk_us >= alone_us or (not is_alone and count * walk_us >= exact_us):
+            return self._plan_scan(request, mask, count * coded_us, exact_us)
+        if mask is None:
+            widths = Widths.fixed(ef)
+        else:
+            ef_max = max(2 * expected, min(graph.ef_within(alone_us), KERNEL_WIDENING_MAX * expected))
+            widths = Widths(ef, per_rank, math.ceil(1.5 * rank), first_ef, ef_max)
+            params = {**params, "ef": expected}
+        return VectorSearchPlan(count * walk_us, partial(self._run, graph.walk(k, mask, widths), mask, params))
+
+    def _ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
+        ef = self._efs.get((k, rank))
+        if ef is None:
+            if len(self._efs) >= MEMO_ENTRIES_MAX:
+                self._efs = {}
+            ef = self._efs[k, rank] = self._index.ef_for(k, rank, params)
+        return ef
+
+    def _plan_scan(
+        self, request: VectorSearch, mask: RowMask | None, coded_us: float, exact_us: float
+    ) -> VectorSearchPlan:
+        """Plan a scan of the passing rows: of their codes by the kernel, or of the vectors if that is cheaper."""
+        if exact_us + NUMPY_SETUP_US <= coded_us:
+            return _plan_scan(self._vectors, request, mask)
+        return VectorSearchPlan(coded_us, partial(self._run, self._graph.scan(request.k, mask), mask, None))
+
+    def _run(
+        self, search: KernelSearch, mask: RowMask | None, walked: SearchParams | None, request: VectorSearch
+    ) -> BestRows:
+        """Search, by the general path while the kernel is being compiled. `walked` has the parameters of a walk."""
+        index, vectors = self._index, self._vectors
         if not KERNEL.entries:
             return _plan_top_k(None if request.params.get(EXACT) else index, vectors, request, mask).run(request)
-        if self.walked is None:
+        if walked is None:
             note_scan(SQ8_SCAN, len(request.queries), vectors, mask)
         else:
-            note_index_search(index, len(request.queries), request.k, self.walked)
-        found, short = self.search.run(request.queries)
+            note_index_search(index, len(request.queries), request.k, walked)
+        found, short = search.run(request.queries)
         if short:
             positions = np.flatnonzero(found.rows[:, -1] < 0)
             rest = replace(request, queries=request.queries[positions])
-            scan = _plan_kernel_scan(index, self.graph, vectors, rest, mask)
+            coded_us = len(positions) * self._graph.scan_us(rest.k, self._row_count if mask is None else mask.count)
+            scan = self._plan_scan(rest, mask, coded_us, _exact_us(vectors, rest, mask))
             found.scores[positions], found.rows[positions] = scan.run(rest)
         return found
 
 
-def plan_kernel(
-    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
-) -> VectorSearchPlan | None:
-    """Plan a top-k search by the graph kernel's walk or by a scan; return None if the kernel cannot serve the index.
-
-    Its scores may differ from those of a scan of `vectors` by rounding.
-    """
-    if not isinstance(index, KernelSearchable) or index.kernel_graph is None or not KERNEL.is_possible:
-        return None
-    k, params, count = request.k, request.params, len(request.queries)
-    passing = len(vectors) if mask is None else mask.count
-    if passing <= k or not isinstance(vectors, Vectors):
-        return None
-    if not index.scores_exactly and not vectors.is_verified:
-        return None  # The kernel may read any vector, whereas the general path reads only those of the candidates.
-    graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
-    rank, alone_us = k * index.row_count / passing, min(graph.scan_us(k, passing), _scan_us(vectors, passing, 1))
-    if params.get(EXACT) or graph.walk_us(k, int(rank)) >= alone_us:  # No walk is narrower than the rank.
-        return _plan_kernel_scan(index, graph, vectors, request, mask)
-    if _is_nearly_all(mask):
-        ef, per_rank = index.ef_for(k, None, params), 1.0
-    else:  # The calibration as a line through two ranks.
-        ef, far = index.ef_for(k, k, params), max(2 * k, math.ceil(rank))
-        per_rank = max(1.0, (index.ef_for(k, far, params) - ef) / (far - k))
-    expected = int(ef + per_rank * (rank - k))
-    unfiltered_ef = index.ef_for(k, None, params)  # A filter never narrows the walk.
-    first_ef = max(unfiltered_ef, (ef + 3 * expected) // 4)
-    expected = max(unfiltered_ef, expected)
-    walk_us = graph.walk_us(k, expected)
-    is_alone = count == 1 or _plans_per_query(index, request, mask)
-    if walk_us >= alone_us or (not is_alone and count * walk_us >= _scan_us(vectors, passing, count)):
-        return _plan_kernel_scan(index, graph, vectors, request, mask)
-    widths = Widths.fixed(ef)
-    if mask is not None:
-        ef_max = max(2 * expected, min(graph.ef_within(alone_us), KERNEL_WIDENING_MAX * expected))
-        widths, params = (
-            Widths(ef, per_rank, math.ceil(1.5 * rank), first_ef, ef_max),
-            {**params, "ef": expected},
-        )
-    plan = _KernelPlan(graph.walk(k, mask, widths), index, graph, vectors, mask, params)
-    return VectorSearchPlan(count * walk_us, plan.run)
-
-
-def _plan_kernel_scan(
-    index: VectorIndex, graph: KernelGraph, vectors: Vectors, request: VectorSearch, mask: RowMask | None
-) -> VectorSearchPlan:
-    """Plan a scan of the passing rows: of their codes by the kernel, or of the vectors if that is cheaper."""
-    coded_us = len(request.queries) * graph.scan_us(request.k, len(vectors) if mask is None else mask.count)
-    exact_us = _exact_us(vectors, request, mask)
-    if exact_us + NUMPY_SETUP_US <= coded_us:
-        return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
-    plan = _KernelPlan(graph.scan(request.k, mask), index, graph, vectors, mask, None)
-    return VectorSearchPlan(coded_us, plan.run)
-
-
-def _plan_exact_by_codes(
-    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
-) -> VectorSearchPlan | None:
-    """Plan an `EXACT` search whose candidates come from the kernel's scan; return None unless that is cheaper.
-
-    The result is brute force's, bit for bit, since an iterator compares the scores of separate searches.
-    """
-    if index is None or not isinstance(vectors, Vectors):
-        return None
-    count = request.k + request.k // 16 + SPARE_CANDIDATES
-    scan = plan_kernel(index, vectors, replace(request, k=count), mask)
-    rescoring_us = len(request.queries) * pairs_cost_us(vectors, count)
-    if scan is None or scan.cost_us + rescoring_us >= _exact_us(vectors, request, mask):
-        return None
-
-    def run(search: VectorSearch) -> BestRows:
-        near = scan.run(replace(search, k=count))
-        found = best_among(vectors, search.queries, search.k, search.metric, near.rows)
-        is_settled = are_apart(vectors, search.queries, search.metric, found.scores[:, -1], near.scores[:, -1])
-        if not is_settled.all():
-            _search_exactly(found, np.flatnonzero(~is_settled), vectors, search, mask)
-        return found
-
-    return VectorSearchPlan(scan.cost_us + rescoring_us, run)
+def _search_exactly_by_codes(
+    scan: VectorSearchPlan, count: int, vectors: Vectors, mask: RowMask | None, request: VectorSearch
+) -> BestRows:
+    """Rescore the `count` rows of the kernel's scan, and use brute force where rounding leaves the result open."""
+    near = scan.run(replace(request, k=count))
+    found = best_among(vectors, request.queries, request.k, request.metric, near.rows)
+    is_settled = are_apart(vectors, request.queries, request.metric, found.scores[:, -1], near.scores[:, -1])
+    if not is_settled.all():
+        _search_exactly(found, np.flatnonzero(~is_settled), vectors, request, mask)
+    return found
 
 
 # --- costs ----------------------------------------------------------------------------------------------------------

@@ -150,7 +150,7 @@ class Vectors:
     def __len__(self) -> int:
         return len(self.values)
 
-    @property
+    @cached_property
     def dimension(self) -> int:
         return int(self.values.shape[1])
 
@@ -159,7 +159,7 @@ class Vectors:
         """Whether the column is stored as float32, so that reads copy nothing."""
         return self.values.dtype == np.float32
 
-    @property
+    @cached_property
     def widening_ns(self) -> float:
         """The extra nanoseconds to convert one value to float32."""
         return WIDENING_NS[self.values.dtype.kind][self.values.dtype.itemsize]
@@ -183,7 +183,7 @@ class Vectors:
 
     def view_for(self, rows: Rows) -> Floats | None:
         """Return the column for a kernel that reads only these rows, or None if it must `take` them."""
-        return self.values if self.is_wide else None
+        return self.values if self.values.dtype == np.float32 else None
 
     def prefetch(self, rows: Rows) -> None:
         """Start reading these rows from disk, all at once and without those around them. `take` reads one by one."""
@@ -241,6 +241,12 @@ class Vectors:
         )
 
     def _invert(self, squares: Floats, rows: Rows) -> Floats:
+        if (
+            len(squares)
+            and np.minimum.reduce(squares) > SAFE_SQUARE_MIN
+            and np.maximum.reduce(squares) < SAFE_SQUARE_MAX
+        ):
+            return np.asarray(np.reciprocal(np.sqrt(squares)))
         return inverse(_lengths(squares, self.dimension, lambda some: self.take(rows[some])))
 
     @cached_property

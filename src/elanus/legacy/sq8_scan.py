@@ -17,9 +17,9 @@ import numpy as np
 
 from elanus.base.jit import is_compiled
 from elanus.index.contract import BestRows, Bools, Bytes, Floats, RowMask, Rows
-from elanus.index.scan.brute_force import UNIT_ROUNDOFF, best_of, pairs_cost_us, score_all, search_exact
+from elanus.index.scan.brute_force import UNIT_ROUNDOFF, best_of, pairs_cost_us, scan_short, score_all, search_exact
 from elanus.index.scan.faiss_kernels import library
-from elanus.index.vectors import Vectors, normalize
+from elanus.index.vectors import Vectors, normalize, prepare
 from elanus.legacy.byte_scan import scan_codes
 from elanus.model.types import Metric
 
@@ -130,3 +130,16 @@ def coded_cost_us(codes: Sq8Codes, vectors: Vectors, k: int) -> float:
     row_count = len(codes.codes)
     scanned = row_count * (vectors.dimension * SCANNED_CODE_NS + SCANNED_ROW_NS) / 1000
     return CALL_US + scanned + pairs_cost_us(vectors, math.ceil(CANDIDATES_FACTOR * k + CANDIDATES_SHARE * row_count))
+
+
+class ShortScan(NamedTuple):
+    """The exact top k of one query among the `rows` (distinct and ascending) of a short column."""
+
+    vectors: Vectors
+    rows: Rows
+    k: int
+    metric: Metric
+
+    def run(self, queries: Floats) -> BestRows:
+        """Return what `search_exact` would. There must be at least k rows."""
+        return scan_short(self.vectors, prepare(queries, self.metric), self.k, self.metric, self.rows)

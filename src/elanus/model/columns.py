@@ -10,17 +10,19 @@ Columns are immutable: an array must not be modified once it is passed to a `Col
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import chain
 from operator import attrgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Self, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.errors import InvariantError
+from elanus.base.sorted_search import view_strings
 from elanus.model.types import DataType
 
 Values: TypeAlias = "npt.NDArray[Any] | pa.Array"
@@ -33,6 +35,9 @@ FEW_TAKEN_ROWS: Final = 192
 IPC_OPTIONS: Final = pa.ipc.IpcWriteOptions()
 """Arrow's default IPC options, created once so that each write does not consult the environment."""
 _NBYTES: Final[Callable[[Column], int]] = attrgetter("nbytes")
+_VALUES: Final[Callable[[Column], Any]] = attrgetter("values")
+_ITEMS: Final[Callable[[Column], list[Any]]] = attrgetter("items")
+
 Mask: TypeAlias = npt.NDArray[np.bool_]
 Rows: TypeAlias = npt.NDArray[np.int64]
 
@@ -103,7 +108,7 @@ class Column:
             # For 2-D arrays `np.take` copies whole rows, three times as fast as fancy indexing.
             return Column(values.take(rows, 0), valid)
         if 0 < len(rows) <= FEW_TAKEN_ROWS and (kind := _STRING_TYPES.get(type(values))) is not None:
-            return FewStrings(_strings_at(values, rows.tolist()), kind, valid)
+            return FewStrings(copy_strings(*view_strings(values), rows.tolist()), kind, valid)
         return Column(values.take(pa.array(rows)), valid)
 
     def slice(self, start: int, stop: int) -> Column:
@@ -120,20 +125,21 @@ class Column:
 
 STRING: Final = pa.large_string()
 BINARY: Final = pa.large_binary()
+STRING_LISTS: Final = pa.large_list(STRING)
 _STRING_TYPES: Final = {pa.LargeStringArray: STRING, pa.LargeBinaryArray: BINARY}
 
 
-class FewStrings(Column):
-    """A short column of `kind` STRING (valid UTF-8) or BINARY, held as the list `items`.
+class FewValues(Column):
+    """A short column of the Arrow type `kind`, held as the list `items`.
 
-    The strings of a small request can go from the wire to a segment and back without becoming an Arrow array. Code
-    that does not know this class reads `values`, which builds that array.
+    The values of a small request can go from the wire to a segment and back without becoming an Arrow array. Code
+    that does not know these classes reads `values`, which builds that array.
     """
 
-    items: list[bytes]
+    items: list[Any]
     kind: pa.DataType
 
-    def __init__(self, items: list[bytes], kind: pa.DataType, valid: Mask | None = None) -> None:
+    def __init__(self, items: list[Any], kind: pa.DataType, valid: Mask | None = None) -> None:
         self.__dict__.update(items=items, kind=kind)  # Column is frozen
         object.__setattr__(self, "valid", valid)
 
@@ -148,15 +154,37 @@ class FewStrings(Column):
         if len(rows) > FEW_TAKEN_ROWS:
             return super().take(rows)
         items = list(map(self.items.__getitem__, rows.tolist()))
-        return FewStrings(items, self.kind, None if self.valid is None else self.valid[rows])
+        return type(self)(items, self.kind, None if self.valid is None else self.valid[rows])
 
-    def slice(self, start: int, stop: int) -> Column:
-        return FewStrings(self.items[start:stop], self.kind, None if self.valid is None else self.valid[start:stop])
+    def slice(self, start: int, stop: int) -> Self:
+        return type(self)(self.items[start:stop], self.kind, None if self.valid is None else self.valid[start:stop])
+
+
+class FewStrings(FewValues):
+    """A few values of `kind` STRING (valid UTF-8) or BINARY."""
+
+    items: list[bytes]
 
     @property
     def nbytes(self) -> int:
         """The size of the Arrow array, with its offsets."""
         return sum(map(len, self.items)) + (8 if self.valid is None else 9) * len(self.items)
+
+
+class FewLists(FewValues):
+    """A few arrays without null elements. Strings are valid UTF-8, as bytes."""
+
+    items: list[list[Any]]
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the Arrow array, with its offsets."""
+        element_count = sum(map(len, self.items))
+        if self.kind == STRING_LISTS:
+            size_bytes = 8 * element_count + sum(map(len, chain.from_iterable(self.items)))
+        else:
+            size_bytes = -(-element_count * self.kind.value_type.bit_width // 8)
+        return int(size_bytes + (8 if self.valid is None else 9) * len(self.items))
 
 
 def values_at(column: Column, rows: list[int]) -> list[Any]:
@@ -168,18 +196,31 @@ def values_at(column: Column, rows: list[int]) -> list[Any]:
     elif isinstance(values := column.values, np.ndarray):
         found = list(map(values.item, rows))
     else:
-        found = [values[rows[0]].as_py()] if len(rows) == 1 else list(map(bytes.decode, _strings_at(values, rows)))
+        found = (
+            [values[rows[0]].as_py()]
+            if len(rows) == 1
+            else list(map(bytes.decode, copy_strings(*view_strings(values), rows)))
+        )
     valid = column.valid
     return found if valid is None else [one if valid[row] else None for one, row in zip(found, rows, strict=True)]
 
 
-def _strings_at(values: pa.Array, rows: list[int]) -> list[bytes]:
-    """Copy these rows out of the buffers of a large_string or large_binary array."""
-    _, offset_buffer, data_buffer = values.buffers()
-    start = 8 * values.offset
-    offsets = memoryview(offset_buffer)[start : start + 8 * len(values) + 8].cast("q")
-    data = memoryview(data_buffer or b"")
-    return [data[offsets[row] : offsets[row + 1]].tobytes() for row in rows]
+def copy_strings(offsets: memoryview, text: memoryview, rows: Iterable[int]) -> list[bytes]:
+    """Copy these rows out of the buffers of a column of strings."""
+    return [text[offsets[row] : offsets[row + 1]].tobytes() for row in rows]
+
+
+def copy_lists(
+    offsets: memoryview, elements: memoryview, text: memoryview | None, rows: Iterable[int]
+) -> list[list[Any]]:
+    """Copy these rows out of the buffers of a column of arrays. With `text`, the `elements` are offsets into it."""
+    if text is None:
+        return [elements[offsets[row] : offsets[row + 1]].tolist() for row in rows]
+    lists = []
+    for row in rows:
+        bounds = elements[offsets[row] : offsets[row + 1] + 1]
+        lists.append(list(map(bytes, map(text.__getitem__, map(slice, bounds, bounds[1:])))))
+    return lists
 
 
 def repeated(value: int, count: int, dtype: type[np.generic]) -> npt.NDArray[Any]:
@@ -194,17 +235,17 @@ def concatenate(columns: Sequence[Column]) -> Column:
     if len(columns) == 1:
         return columns[0]
     valid = None
-    if any(column.valid is not None for column in columns):
-        valid = np.concatenate(
-            [np.ones(len(column), np.bool_) if column.valid is None else column.valid for column in columns]
-        )
-    few = [column for column in columns if isinstance(column, FewStrings)]
-    if len(few) == len(columns) <= FEW_ROWS:
-        return FewStrings([item for column in few for item in column.items], few[0].kind, valid)
+    for column in columns:
+        if column.valid is not None:
+            valid = np.concatenate([np.ones(len(one), np.bool_) if one.valid is None else one.valid for one in columns])
+            break
+    few = columns[0]
+    if isinstance(few, FewValues) and len(columns) <= FEW_ROWS and len(set(map(type, columns))) == 1:
+        return type(few)(list(chain.from_iterable(map(_ITEMS, columns))), few.kind, valid)
     first = columns[0].values
     if isinstance(first, np.ndarray):
-        return Column(np.concatenate([column.values for column in columns]), valid)
-    return Column(pa.concat_arrays([column.values for column in columns]), valid)
+        return Column(np.concatenate(list(map(_VALUES, columns))), valid)
+    return Column(pa.concat_arrays(list(map(_VALUES, columns))), valid)
 
 
 def take_across(columns: Sequence[Column], rows: Rows) -> Column:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import partial
+from operator import eq
 from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -18,8 +19,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeat_in_chunks
-from elanus.base.sorted_search import search_sorted
-from elanus.model.columns import STRING, Rows, Values
+from elanus.base.sorted_search import search_sorted, view_strings
+from elanus.model.columns import STRING, Rows, Values, copy_strings
 
 _SHORT_ROWS: Final = 256
 _FEW_KEYS: Final = 16
@@ -68,7 +69,7 @@ def has_duplicates(sorted_keys: Values) -> bool:
     return bool(pc.any(pc.equal(sorted_keys[1:], sorted_keys[:-1])).as_py())
 
 
-def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
+def find_rows(sorted_keys: Values, probes: Values, *, is_distinct: bool = False) -> tuple[Rows, Rows]:
     """Return all pairs (index in `probes`, index in `sorted_keys`) with equal keys, as two int64 arrays."""
     if isinstance(sorted_keys, np.ndarray) and len(probes) == 1:  # One binary search is enough for a unique key.
         rows, key = sorted_keys.searchsorted(probes), probes.item()
@@ -85,8 +86,20 @@ def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
         right = sorted_keys.searchsorted(probes, "right")
     else:
         left = search_sorted(sorted_keys, probes)
+        if is_distinct and 0 < len(probes) <= _SHORT_ROWS:
+            return _find_equal_strings(sorted_keys, probes, left)
         right = search_sorted(sorted_keys, probes, "right")
     return pairs_between(left, right)
+
+
+def _find_equal_strings(keys: pa.Array, probes: pa.Array, positions: Rows) -> tuple[Rows, Rows]:
+    """Return the pairs for a few strings, given where each would be inserted. A second search would cost more."""
+    if not len(keys):
+        return _NOTHING
+    candidates = copy_strings(*view_strings(keys), np.minimum(positions, len(keys) - 1).tolist())
+    needles = copy_strings(*view_strings(probes), range(len(probes)))
+    (probe_rows,) = np.array(list(map(eq, candidates, needles))).nonzero()
+    return probe_rows, positions[probe_rows]
 
 
 def pairs_between(left: Rows, right: Rows) -> tuple[Rows, Rows]:
@@ -95,7 +108,7 @@ def pairs_between(left: Rows, right: Rows) -> tuple[Rows, Rows]:
         start, stop = left.item(), right.item()
         return _NOTHING if start == stop else (np.zeros(stop - start, np.int64), np.arange(start, stop))
     counts = right - left
-    most = int(counts.max(initial=0))
+    most = int(np.maximum.reduce(counts, initial=0))
     if most == 0:
         return _NOTHING
     if most == 1:

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cache
-from typing import Final, NamedTuple, Protocol, TypeGuard, runtime_checkable
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 
@@ -42,7 +41,7 @@ _PARSE_COST: Final = 1000
 """Cost of parsing one JSON document. A path that has an index is rarely in the cache of shredded paths."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Lookup:
     """A lazily evaluated index lookup for one leaf.
 
@@ -87,13 +86,11 @@ def normalize_for_lookup(tree: Leaf | Not) -> LookupLeaf:
 
 def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     """Return an index lookup for this leaf if there is one that is cheaper than a scan."""
-    if isinstance(tree, (And, Or, Always)) or not _has_indexes(scope.source):
+    if isinstance(tree, (And, Or, Always)):
         return None
     leaf = normalize_for_lookup(tree).leaf
-    if isinstance(leaf, MatchElements) or (isinstance(leaf, IsNull) and leaf.operand.kind is OperandKind.ELEMENT):
-        return None
     if tree not in scope.lookups:
-        scope.lookups[tree] = scope.source.lookup(leaf)
+        scope.lookups[tree] = find_lookup(leaf, scope.source)
     lookup: Lookup | None = scope.lookups[tree]
     if lookup is None or lookup.cost < scope.count:  # No scan costs less.
         return lookup
@@ -103,14 +100,15 @@ def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     return lookup if lookup.cost < scan_cost else None
 
 
-def _has_indexes(source: Source) -> TypeGuard[IndexedSource]:
-    return _is_indexed(type(source))
-
-
-@cache
-def _is_indexed(kind: type) -> bool:
-    """Check the protocol once per class, because a runtime protocol check inspects every member."""
-    return issubclass(kind, IndexedSource)
+def find_lookup(leaf: Leaf, source: Source) -> Lookup | None:
+    """Return the source's lookup for a leaf other than `!=`, whatever it costs."""
+    # `isinstance` with the protocol would cost more than a lookup.
+    lookup: Callable[[RowLeaf], Lookup | None] | None = getattr(source, "lookup", None)
+    if lookup is None or isinstance(leaf, MatchElements):
+        return None
+    if isinstance(leaf, IsNull) and leaf.operand.kind is OperandKind.ELEMENT:
+        return None
+    return lookup(leaf)
 
 
 def run_lookup(tree: Leaf | Not, lookup: Lookup, scope: Scope) -> Mask:

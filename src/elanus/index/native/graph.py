@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from elanus.base.errors import check
+from elanus.base.errors import InvariantError, check
 from elanus.base.limits import MIB
 from elanus.base.native.language import address_of
 from elanus.base.native.program import Program
@@ -74,7 +74,8 @@ class KernelSearch:
         """Return the best rows, and the number of queries that got fewer than k. The kernel must be ready."""
         queries = np.ascontiguousarray(queries, np.float32)
         count, dimension = queries.shape
-        check(dimension == self._dimension, "queries and vectors differ in dimension")
+        if dimension != self._dimension:
+            raise InvariantError("queries and vectors differ in dimension")
         scores, rows = np.empty((count, self._k), np.float32), np.empty((count, self._k), np.int64)
         try:
             scratch = _idle_scratch.pop()

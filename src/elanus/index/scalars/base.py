@@ -23,17 +23,17 @@ class MappedIndex:
     def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
         self.file = MappedFile(data, verifier)
 
-    @property
+    @cached_property
     def trailer(self) -> ScalarTrailer:
         """The file's metadata."""
         return self.file.trailer
 
-    @property
+    @cached_property
     def index_type(self) -> str:
         """The concrete type's name."""
         return self.trailer.index_type
 
-    @property
+    @cached_property
     def row_count(self) -> int:
         """The number of rows in the column."""
         return self.trailer.row_count

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -11,7 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeat_in_chunks
-from elanus.base.sorted_search import make_string_reader, search_sorted
+from elanus.base.sorted_search import bisect_strings, search_sorted, view_strings
 from elanus.expr.operators.arrays import compare_values, sorted_span, take_values
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
 from elanus.index.scalars.contract import KeyOrdinals
@@ -60,17 +59,18 @@ def _distinct_numbers(values: npt.NDArray[Any]) -> Distinct:
 def in_relation(keys: Values, symbol: str, value: Any) -> range:
     """Return the keys that satisfy `key <symbol> value`, for any comparison except `!=`."""
     if symbol == "==" and isinstance(value, str):
-        ordinals = _find_strings(keys, [value])
-        return range(ordinals[0], ordinals[0] + 1) if ordinals else range(0)
+        ordinal, is_found = bisect_strings(*view_strings(keys), value.encode(), 0, len(keys))
+        return range(ordinal, ordinal + is_found)
     return range(*sorted_span(keys, symbol, value))
 
 
 def _find_strings(keys: pa.Array, strings: list[str]) -> list[int]:
     """Return the ordinals of those of a few strings that are keys."""
-    read_key, all_ordinals, ordinals = make_string_reader(keys), range(len(keys)), []
+    offsets, text = view_strings(keys)
+    ordinals = []
     for needle in map(str.encode, strings):
-        ordinal = bisect_left(all_ordinals, needle, key=read_key)
-        if ordinal in all_ordinals and read_key(ordinal) == needle:
+        ordinal, is_found = bisect_strings(offsets, text, needle, 0, len(keys))
+        if is_found:
             ordinals.append(ordinal)
     return ordinals
 

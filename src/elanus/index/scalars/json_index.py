@@ -70,6 +70,10 @@ SECTIONS: Final = tuple(
     for is_list in (False, True)
     for label, value_type in (("bool", DataType.BOOL), ("double", DataType.DOUBLE), ("text", DataType.VARCHAR))
 )
+_TYPED_SECTIONS: Final = tuple(
+    (number, section, KeyType(section.value_type, of_json=True)) for number, section in enumerate(SECTIONS)
+)[::-1]
+"""Strings come first, as most constants are."""
 OTHERS: Final = "others"
 """The section of a path's last span: the rows where EXISTS is true of some other value, such as an object."""
 _NO_ROWS: Final[Rows] = np.zeros(0, np.int64)
@@ -261,7 +265,7 @@ class DocumentIndex(MappedIndex):
                 return None if spans is None else self._existing(spans)
             case Compare(operand) | Between(operand) | InSet(operand) | Like(operand):
                 lookups = self._lookups(operand, leaf)
-                return None if lookups is None else lookups.of_values(leaf)
+                return None if lookups is None else lookups.look_up_values(leaf)
             case Contains(operand, values) if values:
                 lookups = self._lookups(operand, leaf)
                 return None if lookups is None else lookups.of_lists(leaf)
@@ -272,7 +276,7 @@ class DocumentIndex(MappedIndex):
         if operand.kind is not OperandKind.JSON or operand.path[: len(self._prefix)] != self._prefix:
             return None
         beneath = operand.path[len(self._prefix) :]
-        if any(isinstance(step, int) for step in beneath):
+        if int in map(type, beneath):
             return None
         return self._spans.get(operand.path, self._nowhere if self.trailer.knows_all else None)
 
@@ -287,9 +291,9 @@ class DocumentIndex(MappedIndex):
         spans, is_list = self._spans_at(operand), isinstance(leaf, Contains)
         if spans is None:
             return None
-        for number, section in reversed(list(enumerate(SECTIONS))):  # Most constants are strings.
+        for number, section, key_type in _TYPED_SECTIONS:
             casts = operand.numeric_texts and section.value_type is DataType.DOUBLE and not is_list
-            if section.is_list is is_list and not casts and KeyType(section.value_type, of_json=True).accepts(leaf):
+            if section.is_list is is_list and not casts and key_type.accepts(leaf):
                 keys, postings = self._pages_of(section, spans[number]).read(leaf)
                 return KeyLookups(self.index_type, self.row_count, section.value_type, True, keys, postings, self.known)
         return None

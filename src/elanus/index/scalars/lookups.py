@@ -45,6 +45,8 @@ class KeyType(NamedTuple):
     def accepts(self, leaf: Compare | Between | InSet | Like | Contains) -> bool:
         """Return whether keys of this type can decide the predicate."""
         match leaf:
+            case Compare(value=str()):
+                return not self.of_json or self.value_type is DataType.VARCHAR
             case Compare():
                 return self._fits(leaf.value)
             case Between():
@@ -97,8 +99,13 @@ class KeyLookups:
     # --- one value per row ------------------------------------------------------------------------------------------
     def of_values(self, leaf: Compare | Between | InSet | Like) -> Lookup | None:
         """Look up a predicate on a single-valued field."""
-        if not KeyType(self.value_type, self.of_json).accepts(leaf):
-            return None
+        return self.look_up_values(leaf) if KeyType(self.value_type, self.of_json).accepts(leaf) else None
+
+    def look_up_values(self, leaf: Compare | Between | InSet | Like) -> Lookup:
+        """Like `of_values`, for a predicate that the keys' type accepts."""
+        if isinstance(leaf, Compare):
+            value = leaf.value
+            return self.match(in_relation(self.keys, leaf.operator, int(value) if isinstance(value, bool) else value))
         if isinstance(leaf, Like):
             return self._like(leaf.pattern)
         if isinstance(leaf, InSet) and _is_large(leaf.values):
@@ -108,14 +115,14 @@ class KeyLookups:
     def match(self, ordinals: KeyOrdinals) -> Lookup:
         """Look up the rows that have one of these keys."""
         postings = self.postings
-        return Lookup(
-            self.index_type,
-            postings.cost(ordinals),
-            postings.count(ordinals),
-            lambda: postings.mask(ordinals),
-            self.known,
-            rows=self._listed(lambda: ordinals),
+        count = postings.count(ordinals)
+        mask = partial(postings.mask, ordinals)
+        if not isinstance(postings, Postings):
+            return Lookup(self.index_type, postings.cost(ordinals), count, mask, self.known)
+        cost = (
+            postings.cost(ordinals) if 2 * count > self.row_count else MASK_COST * self.row_count + SCATTER_COST * count
         )
+        return Lookup(self.index_type, cost, count, mask, self.known, rows=partial(postings.sorted_rows, ordinals))
 
     def _of_many(self, probes: NumberSet | StringSet) -> Lookup:
         """Look up a large IN list, deferring the key search until the mask is needed."""
@@ -133,13 +140,10 @@ class KeyLookups:
         postings = self.postings
         return (lambda: postings.sorted_rows(find())) if isinstance(postings, Postings) else None
 
-    def _ordinals(self, leaf: Compare | Between | InSet) -> KeyOrdinals:
+    def _ordinals(self, leaf: Between | InSet) -> KeyOrdinals:
         """Return the keys for which the predicate is TRUE."""
-        match leaf:
-            case Compare(_, symbol, value):
-                return in_relation(self.keys, symbol, _key(value))
-            case InSet(_, wanted):
-                return members(self.keys, wanted)
+        if isinstance(leaf, InSet):
+            return members(self.keys, leaf.values)
         lower = in_relation(self.keys, ">=" if leaf.lower_inclusive else ">", leaf.lower)
         return within(lower, in_relation(self.keys, "<=" if leaf.upper_inclusive else "<", leaf.upper))
 
@@ -204,8 +208,3 @@ def _size(probes: ValueSet) -> int:
 
 def _is_large(probes: ValueSet) -> TypeGuard[NumberSet | StringSet]:
     return not isinstance(probes, BoolSet) and len(probes.values) > _MEMBERS_FOUND_MAX
-
-
-def _key(value: Any) -> Any:
-    """Convert a constant to the keys' representation, in which booleans are integers."""
-    return int(value) if isinstance(value, bool) else value

@@ -28,7 +28,7 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.errors import check
+from elanus.base.errors import InvariantError, check
 from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows
 from elanus.index.scan.faiss_kernels import scan, scan_rows, score_pairs
 from elanus.index.vectors import BLOCK_FLOATS, Vectors, prepare
@@ -77,7 +77,9 @@ SPARSE_SHARE: Final = 0.5
 MANY_SHARE: Final = 1 / 32
 """Once k exceeds this fraction of the rows, rereading the best rows costs more than pair-scoring all of them."""
 SHORT_ROWS_MAX, SHORT_FLOATS_MAX = 4096, 1 << 19
-"""The most rows and values that a `ShortScan` reads."""
+"""The most rows and values that `scan_short` reads for each query."""
+SORTED_ROWS_MAX: Final = 128
+"""Sorting this many scores costs less than selecting the best ones first."""
 ROW_BLOCK: Final = 8192
 QUERY_BLOCK_MAX: Final = 256
 CANDIDATES_MAX: Final = 4 << 20
@@ -129,31 +131,34 @@ def search_exact(vectors: Vectors, queries: Floats, k: int, metric: Metric, mask
     return _search(_task(vectors, queries, k, metric, None, mask.keep))
 
 
-class ShortScan:
-    """The exact top k of one query among the `rows` (distinct and ascending) of a short float32 column.
+def scan_short(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
+    """Return what `search_rows` would, for a few `prepared` queries and at least k, but not many, rows.
 
-    It pair-scores them all, and has everything ready that does not depend on the query, because at this size each
-    NumPy call costs as much as scoring a hundred rows.
+    It pair-scores them all in few calls, because at this size each NumPy call costs as much as a hundred rows.
     """
-
-    def __init__(self, vectors: Vectors, rows: Rows, k: int, metric: Metric) -> None:
-        self._values, self._rows, self._k, self._metric = vectors.values, rows, k, metric
-        self._is_distance = metric is Metric.L2
-        self._inverse_norms = vectors.inverse_norms_of(rows) if metric is Metric.COSINE else None
-
-    def run(self, queries: Floats) -> BestRows:
-        """Return what `search_exact` would. There must be at least k rows."""
-        check(queries.shape == (1, self._values.shape[1]), "queries and vectors differ in dimension")
-        scores = scan_rows(prepare(queries, self._metric), self._values, self._rows, self._is_distance)
-        if self._inverse_norms is not None:
-            scores *= self._inverse_norms
-            np.maximum(np.minimum(scores, 1, out=scores), -1, out=scores)
-        badness = np.fmin(scores if self._is_distance else np.negative(scores, out=scores), -WORST, out=scores)
+    if prepared.shape[1] != vectors.dimension:
+        raise InvariantError("queries and vectors differ in dimension")
+    is_distance = metric is Metric.L2
+    values, positions = vectors.view_for(rows), rows
+    if values is None:
+        values, positions = vectors.take(rows), np.arange(len(rows))
+    badness = np.empty((len(prepared), len(rows)), np.float32)
+    for line, query in enumerate(prepared):
+        badness[line] = scan_rows(query, values, positions, is_distance)
+    if metric is Metric.COSINE:
+        badness *= vectors.inverse_norms_of(rows)
+        np.maximum(np.minimum(badness, 1, out=badness), -1, out=badness)
+    if not is_distance:
+        np.negative(badness, out=badness)
+    np.fmin(badness, -WORST, out=badness)
+    if len(rows) > SORTED_ROWS_MAX:
         partitioned = badness.copy()
-        partitioned.partition(self._k - 1)
-        best = (badness <= partitioned[self._k - 1]).nonzero()[0]
-        best = best[badness[best].argsort(kind="stable")[None, : self._k]]
-        return BestRows(badness[best] if self._is_distance else -badness[best], self._rows[best])
+        partitioned.partition(k - 1)
+        (contenders,) = np.logical_or.reduce(badness <= partitioned[:, k - 1 : k]).nonzero()
+        badness, rows = badness.take(contenders, 1), rows[contenders]
+    best = rows[badness.argsort(kind="stable")[:, :k]]
+    badness.sort()
+    return BestRows(badness[:, :k].copy() if is_distance else -badness[:, :k], best)
 
 
 def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:

@@ -22,8 +22,8 @@ from elanus.index.scan.two_bit import TYPICAL_K, TwoBitCodes, can_be_coarse
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
-EXACT_US_MIN: Final = 1000.0
-"""No head is built while a scan is estimated to be cheaper than this: about 12000 rows of 384 dimensions."""
+EXACT_US_MIN: Final = 400.0
+"""No head is built while a scan is estimated to be cheaper than this: about 5000 rows of 384 dimensions."""
 TAIL_US_MIN: Final = 250.0
 TAIL_SHARE_MIN: Final = 0.05
 """The head is extended once the tail takes TAIL_US_MIN to scan and is this fraction of the head, which is copied."""

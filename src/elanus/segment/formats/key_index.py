@@ -12,7 +12,6 @@ copy it stays between two *fence keys*. A file without those has all its keys fe
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -21,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.cache_miss import map_gathering_misses
-from elanus.base.sorted_search import make_string_reader
+from elanus.base.sorted_search import bisect_strings, view_strings
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.index.file import ALIGNMENT, FOOTER, Section, read_array, read_trailer_as, write_arrays
 from elanus.index.scalars.extract import pack_bits, unpack_bits
@@ -175,7 +174,7 @@ class KeyIndex:
         self._fences = fences
         self._may_be_absent = self._mapped is not None and self._mapped.absent_bytes > 0
         self._positions = range(len(column))
-        self._text_at = None if isinstance(self._keys, np.ndarray) else make_string_reader(self._keys)
+        self._strings = None if isinstance(self._keys, np.ndarray) else view_strings(self._keys)
 
     def filter(self) -> Words:
         """Return the Bloom filter, which is built now unless it is stored."""
@@ -186,19 +185,19 @@ class KeyIndex:
         mapped = self._mapped
         if mapped is None or mapped.is_verified:
             return 0.0
-        bisect_us = 0.0 if self._text_at is None else BISECT_US * key_count
+        bisect_us = 0.0 if self._strings is None else BISECT_US * key_count
         return min(mapped.verify_us(key_count) + bisect_us, mapped.verify_us(len(mapped)))
 
     def find(self, probes: Values) -> tuple[Rows, Rows]:
         """Return all pairs (index in `probes`, row) with equal keys."""
         keys, mapped = self._keys, self._mapped
         if len(probes) == 1:
-            start, stop = self.span_of(probes.item() if self._text_at is None else probes[0].as_py())
+            start, stop = self.span_of(probes.item() if self._strings is None else probes[0].as_py())
             return _NOTHING if start == stop else (np.zeros(stop - start, np.int64), np.arange(start, stop))
         if self._may_be_absent and mapped is not None and not mapped.is_verified:
             if len(probes) <= min(_FENCED_KEYS_MAX, mapped.nbytes // BLOCK_BYTES):
                 return self._find_each(probes)
-        elif self._text_at is not None:
+        elif self._strings is not None:
             is_few = len(probes) <= _BISECTED_KEYS_MAX
             if is_few or (mapped is not None and BISECT_US * len(probes) < mapped.verify_us(len(mapped))):
                 return self._find_each(probes)
@@ -206,7 +205,7 @@ class KeyIndex:
             left, right = keys.searchsorted(probes), keys.searchsorted(probes, "right")
             mapped.verify_rows(np.concatenate([left - 1, left, right - 1, right]).clip(0, len(keys) - 1))
             return pairs_between(left, right)
-        return find_rows(self.column.values, probes)
+        return find_rows(self.column.values, probes, is_distinct=not self.has_duplicates)
 
     def _find_each(self, probes: Values) -> tuple[Rows, Rows]:
         spans = np.array(map_gathering_misses(self.span_of, probes.tolist()), np.int64).reshape(-1, 2)
@@ -218,6 +217,12 @@ class KeyIndex:
         if start == len(self._positions) or self._key_at(start) != key:
             return start, start
         return start, self._position(key, after_equal=True) if self.has_duplicates else start + 1
+
+    def rows_between(self, start: KeyBound | None, stop: KeyBound | None) -> range:
+        """Return the rows whose keys are within these bounds; None is no bound."""
+        first = 0 if start is None else self._position(start.key, after_equal=not start.is_inclusive)
+        end = len(self._positions) if stop is None else self._position(stop.key, after_equal=stop.is_inclusive)
+        return range(first, max(first, end))
 
     def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
         """See `SegmentReader.rows_by_key`."""
@@ -236,8 +241,9 @@ class KeyIndex:
             start, stop = self._find_window(key, after_equal)
             keys = keys[start:stop]
         if isinstance(key, str):
-            bisect = bisect_right if after_equal else bisect_left
-            position = bisect(self._positions, key.encode(), start, stop, key=self._text_at)
+            assert self._strings is not None
+            needle = key.encode() + b"\0" if after_equal else key.encode()  # The least string above the key.
+            position, _ = bisect_strings(*self._strings, needle, start, stop)
         else:
             position = start + int(keys.searchsorted(key, "right" if after_equal else "left"))
         if (mapped := self._mapped) is not None and not self._may_be_absent:  # A window is verified already.
@@ -261,7 +267,10 @@ class KeyIndex:
 
     def _key_at(self, position: int) -> Key:
         """Return a key that has been verified."""
-        return int(self._keys.item(position)) if self._text_at is None else self._text_at(position).decode()
+        if self._strings is None:
+            return int(self._keys.item(position))
+        offsets, text = self._strings
+        return str(text[offsets[position] : offsets[position + 1]], "utf-8")
 
 
 def _string_buffers(keys: pa.Array) -> tuple[Rows, memoryview]:

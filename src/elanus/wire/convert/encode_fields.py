@@ -17,7 +17,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.errors import InvariantError
-from elanus.model.columns import NUMPY_DTYPES, Column, FewStrings, Values
+from elanus.model.columns import NUMPY_DTYPES, Column, FewLists, FewStrings, Values
 from elanus.model.elements import element_vectors, fill_null_elements, non_null_mask, non_null_vector_mask, vector_bytes
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import FieldSchema
@@ -132,6 +132,8 @@ def encode_element_indices(number: int, positions: Column) -> bytes:
 # --- scalars --------------------------------------------------------------------------------------------------------
 def _scalars(field: FieldSchema, column: Column, omits_nulls: bool) -> bytes:
     """Encode the member of a `ScalarField` that holds the values."""
+    if isinstance(column, FewLists):
+        return _few_arrays(column.items, field.element_type)
     kind, values = field.data_type, column.values
     if not isinstance(values, np.ndarray):
         return _arrays(values, field.element_type, omits_nulls) if kind is DataType.ARRAY else _strings(values)
@@ -172,13 +174,17 @@ def _iso_texts(values: npt.NDArray[Any]) -> pa.Array:
     return pa.array(trimmed, pa.large_string())
 
 
+def _few_arrays(lists: list[list[Any]], element_type: DataType) -> bytes:
+    name = ELEMENT_MEMBERS[element_type]
+    rows = [{name: {"data": row}} for row in lists]
+    serialized: bytes = messages().ArrayArray(data=rows, element_type=int(element_type)).SerializeToString()
+    return serialized
+
+
 def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> bytes:
     """Encode an `ArrayArray`: one `ScalarField` per row, with validity flags if any element is null."""
     if len(values) < _ARRAYS_VECTORISED_FROM and not values.values.null_count:
-        name = ELEMENT_MEMBERS[element_type]
-        rows = [{name: {"data": row}} for row in values.to_pylist()]
-        serialized: bytes = messages().ArrayArray(data=rows, element_type=int(element_type)).SerializeToString()
-        return serialized
+        return _few_arrays(values.to_pylist(), element_type)
     found = values.flatten()
     elements, is_non_null = fill_null_elements(found), non_null_mask(found)
     offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8)

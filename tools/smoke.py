@@ -26,6 +26,7 @@ import numpy as np
 import openpyxl
 import pyarrow as pa
 import tiny_models
+import tiny_pdf
 from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, MilvusClient, RRFRanker
 
 import elanus
@@ -247,10 +248,24 @@ def local_models(client: MilvusClient, uri: str) -> None:
     expect(np.allclose(vector, table[tokens].mean(axis=0), atol=1e-5), True, "the ONNX model's vector")
 
 
+def documents(client: MilvusClient, uri: str) -> None:
+    Path("notes").mkdir()
+    Path("notes/kite.md").write_text("# Kite\n\n" + "kite " * 99)
+    Path("notes/bread.html").write_text("<nav>Home</nav><h1>Bread</h1>\n<p>It needs <b>flour</b>.</p>")
+    tiny_pdf.write_pdf(Path("notes/owl.pdf"), [[], ["Owl", "It hunts."]], {"Owl": 1})
+    tiny_models.write_lookup(Path("notes-model"))
+    command("import", "notes", "--to", uri, "--token", TOKEN, "--model", "notes-model", "--yes")
+    expect(count(client, "notes", 'heading == "Kite"') > 3, True, "Markdown")
+    expect(count(client, "notes", r'text == "Bread\n\nIt needs flour." and line == 2'), 1, "HTML")
+    expect(count(client, "notes", 'heading == "Owl" and page == 2'), 1, "PDF")
+    command("search", "notes", "owl", "--from", uri, "--token", TOKEN)
+
+
 @contextlib.contextmanager
 def server() -> Iterator[str]:
     """Run a server with access control, and yield its URI."""
     flags = ["--data", "data", "--port", "0", "--metrics-port", "-1", "--processes", "1", "--log-level", "warning"]
+    flags += ["--set", f"models.allowed={Path('notes-model').absolute()}"]
     with subprocess.Popen(
         [sys.executable, "-m", "elanus", "serve", "--access", *flags],
         env=os.environ | {"ELANUS_ROOT_PASSWORD": PASSWORD},
@@ -281,6 +296,7 @@ def main() -> None:
             backup,
             compiled_kernel,
             local_models,
+            documents,
             external_clients,
         ):
             try:

@@ -66,6 +66,8 @@ def test_help_explains_every_option() -> None:
     assert set(commands.choices) == {
         "milvus",
         *("check", "repair", "explain", "why-not", "tune", "ui", "stop", "fork", "history", "keys", "erase"),
+        "search",
+        "query",
         "balance",
         "drain",
         "serve",

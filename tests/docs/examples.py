@@ -93,6 +93,7 @@ class Reader:
         elif example.mark == "pymilvus 3" and pymilvus.__version__.startswith("2."):
             pytest.skip("the rest of the page needs pymilvus 3")
         elif example.file:
+            Path(example.file).parent.mkdir(exist_ok=True)
             Path(example.file).write_text(example.text, encoding="utf-8")
         elif example.language == "python":
             with redirect_stdout(io.StringIO()) as printed:

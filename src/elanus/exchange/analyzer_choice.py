@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import Any, Final
 
+from elanus.text.characters import marks
+
 STANDARD: Final = "standard"
+UNICODE: Final = "unicode"
+"""Keeps words with combining marks whole. Milvus and Elanus 0.3 lack it."""
 _FUNCTION_WORDS: Final = {
     "english": "the and of to is with for that this are from was it",
     "german": "der die das und ist mit für ein eine nicht von den im auf zu",
@@ -22,6 +27,7 @@ _FUNCTION_WORDS: Final = {
 """Frequent words of the languages that have a stemmer here."""
 ANALYZERS: Final[dict[str, dict[str, Any]]] = {
     STANDARD: {"type": STANDARD},
+    UNICODE: {"type": UNICODE},
     **{
         language: {"tokenizer": STANDARD, "filter": ["lowercase", {"type": "stemmer", "language": language}]}
         for language in _FUNCTION_WORDS
@@ -41,6 +47,7 @@ _UNSPACED_SCRIPTS: Final = (
 )
 """Scripts whose words the standard tokenizer cannot find. Japanese has Chinese characters too, so it comes first."""
 _SCRIPT_SHARE_MIN: Final = 0.05
+_MARKED_WORD_SHARE_MIN: Final = 0.01
 _FUNCTION_WORD_SHARE_MIN: Final = 0.08
 _ASCII_SHARE_MIN: Final = 0.99
 
@@ -50,7 +57,9 @@ def choose_analyzer(texts: Sequence[str]) -> str:
     best = _best_analyzer(texts)
     if best not in ("japanese", "korean", "icu"):
         return best
-    return "icu" if find_spec("icu4py") else "chinese" if best == "japanese" else STANDARD
+    if find_spec("icu4py"):
+        return "icu"
+    return {"japanese": "chinese", "korean": STANDARD, "icu": UNICODE}[best]
 
 
 def describe_choice(field: str, analyzer: str, texts: Sequence[str]) -> str:
@@ -71,6 +80,8 @@ def _best_analyzer(texts: Sequence[str]) -> str:
     for name, script in _UNSPACED_SCRIPTS:
         if len(script.findall(letters)) >= _SCRIPT_SHARE_MIN * len(letters):
             return name
+    if _marked_word_share(texts) >= _MARKED_WORD_SHARE_MIN:
+        return UNICODE
     counts = Counter(words)
     scores = {language: sum(counts[word] for word in common.split()) for language, common in _FUNCTION_WORDS.items()}
     language = max(scores, key=scores.__getitem__)
@@ -78,3 +89,12 @@ def _best_analyzer(texts: Sequence[str]) -> str:
         return language
     # Titles and keywords have few function words.
     return "english" if len(letters.encode("ascii", "ignore")) >= _ASCII_SHARE_MIN * len(letters) else STANDARD
+
+
+def _marked_word_share(texts: Sequence[str]) -> float:
+    """Return the share of words that the standard analyzer would cut at a mark, or not match to their NFC form."""
+    text = " ".join(texts)
+    present = {character for character in set(text) if marks()[ord(character)]}
+    words = text.split()
+    marked = sum(not present.isdisjoint(word) or not unicodedata.is_normalized("NFC", word) for word in words)
+    return marked / len(words)

@@ -18,6 +18,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
+from elanus.exchange.legacy_encodings import guess_encoding
 from elanus.exchange.table_detection import EMPTY_STRING, SAMPLE_ROWS, Block
 
 VALUE_BYTES_MAX: Final = 16 * MIB
@@ -65,8 +66,11 @@ def open_bytes(path: str) -> BinaryIO:
     return cast(BinaryIO, gzip.GzipFile(fileobj=file)) if is_packed else file
 
 
-def find_encoding(path: str) -> str:
-    """Detect the encoding: by the byte order mark, else UTF-8 if the whole file is valid, else heuristically."""
+def find_encoding(path: str, fallback: str = "") -> str:
+    """Detect the encoding: by the byte order mark, else UTF-8 if the whole file is valid, else `fallback` or a guess.
+
+    Raises UnreadableError if only some lines are UTF-8.
+    """
     with open_bytes(path) as file:
         head = file.read(_SAMPLE_BYTES)
         for mark, encoding in _MARKS:
@@ -82,6 +86,8 @@ def find_encoding(path: str) -> str:
             decoder.decode(b"", final=True)
             return "utf-8"
         except UnicodeDecodeError:
+            if fallback:
+                return fallback
             whole_lines = head[: head.rfind(b"\n") + 1] if file.tell() > len(block) else b""
             lines = _NON_ASCII_LINE.findall(whole_lines + block)
     utf8_count = sum(map(_is_utf8, lines))
@@ -90,7 +96,7 @@ def find_encoding(path: str) -> str:
             f"{path}, line {_first_foreign_line(path)}: this line is not UTF-8, but other lines are. "
             "Save the whole file in one encoding, or name its --encoding"
         )
-    return _guess(b"\n".join(lines)[:_SAMPLE_BYTES])
+    return guess_encoding(b"\n".join(lines)[:_SAMPLE_BYTES])
 
 
 def _is_utf8(line: bytes) -> bool:
@@ -104,18 +110,6 @@ def _is_utf8(line: bytes) -> bool:
 def _first_foreign_line(path: str) -> int:
     with open_bytes(path) as raw, TextIOWrapper(raw, "latin-1") as file:
         return next(number for number, line in enumerate(file, 1) if not _is_utf8(line.encode("latin-1")))
-
-
-def _guess(text: bytes) -> str:
-    from charset_normalizer import from_bytes
-
-    found = from_bytes(text)
-    best = found.best()
-    if best is None:
-        return "cp1252"
-    # Western encodings differ only in rare characters; prefer the one that Windows writes.
-    alike = {one.encoding for one in found if one.chaos == best.chaos and str(one) == str(best)}
-    return "cp1252" if "cp1252" in alike else best.encoding
 
 
 def find_dialect(path: str, encoding: str = "", separator: str = "") -> Dialect:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -26,7 +27,7 @@ from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, 
 from elanus.exchange.dimension_columns import join_dimensions
 from elanus.exchange.json_tables import batch_of, rows_of_document
 from elanus.exchange.lancedb_chroma import stored_table
-from elanus.exchange.shards import Shard, find_shards, partition_types
+from elanus.exchange.shards import Shard, find_shards, has_shards, partition_types
 from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
 from elanus.exchange.typed_columns import normalize_batch
 from elanus.exchange.workbooks import read_sheet
@@ -101,6 +102,13 @@ def open_sources(paths: Sequence[str], choices: TextFileOptions) -> list[list[Ta
         sources[0].notes.extend(notes)
         groups.append(sources)
     return groups
+
+
+def is_table_directory(path: str, excluded: Path | None = None) -> bool:
+    """Return whether `open_sources` finds a table's files in a directory, apart from those below `excluded`."""
+    if stored_table(path) is not None:
+        return True
+    return has_shards(path, _SHARDS, excluded)
 
 
 def _list_shards(path: str) -> tuple[list[Shard], list[str]]:

@@ -60,13 +60,26 @@ def find_shards(directory: str, extensions: Sequence[str]) -> tuple[list[Shard],
     return [Shard(str(root / file), _partition(file.parent)) for file in tables], notes
 
 
-def _list_files(root: Path) -> tuple[list[Path], dict[str, list[str]]]:
+def has_shards(directory: str, extensions: Sequence[str], excluded: Path | None) -> bool:
+    """Return whether a file that is not below `excluded` has one of `extensions`.
+
+    Raises UnreadableError for a table format.
+    """
+    files, _ = _list_files(Path(directory), excluded, skips_unreadable=True)
+    return any(_extension(file) in extensions for file in files)
+
+
+def _list_files(
+    root: Path, excluded: Path | None = None, *, skips_unreadable: bool = False
+) -> tuple[list[Path], dict[str, list[str]]]:
     """Return the files below `root`, also through links, and the names of all other entries by why they are skipped."""
     files: list[Path] = []
     skipped: dict[str, list[str]] = {}
-    visited = {root.resolve()}
+    visited = {root.resolve(), excluded or root.resolve()}
     pending = [root]
     for directory in pending:
+        if skips_unreadable and not os.access(directory, os.R_OK | os.X_OK):
+            continue
         refuse_table_format(directory)
         for path in sorted(directory.iterdir(), key=lambda path: (path.is_symlink(), path)):
             if _MARKER.fullmatch(path.name):

@@ -19,6 +19,7 @@ from elanus.text.filters import (
     arabic_normalized,
     chain_filters,
     chinese_alphanumeric,
+    composed,
     decimal_digits,
     lowercase,
     make_filter,
@@ -30,7 +31,7 @@ from elanus.text.grpc_tokenizer import remote_tokenizer
 from elanus.text.languages import language_identifier
 from elanus.text.parameters import Parameters, decode_parameters, words
 from elanus.text.splitting import SHORT_BYTES
-from elanus.text.tokenizers import STANDARD, WHITESPACE, Tokenizer, char_group
+from elanus.text.tokenizers import STANDARD, WHITESPACE, WHOLE_WORDS, Tokenizer, char_group
 from elanus.text.tokens import Tokens, check_expansion
 
 WORD_CACHE_MAX: Final = 1 << 14
@@ -126,6 +127,7 @@ def _cached_analyzer(parameters: str) -> Analyzer:
 _WHOLE: Final[Mapping[str, Callable[[], tuple[Tokenizer, list[TokenFilter]]]]] = {
     "standard": lambda: (STANDARD, [lowercase]),
     "english": lambda: (STANDARD, [lowercase, stemmer("english"), stop_list("english")]),
+    "unicode": lambda: (WHOLE_WORDS, [composed, lowercase]),
     "chinese": lambda: (jieba({}), [chinese_alphanumeric]),
     "arabic": lambda: (
         STANDARD,

@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.limits import TEXT_BYTES_MAX
-from elanus.text.characters import WHITE_SPACE
+from elanus.text.characters import JOINERS, WHITE_SPACE
 from elanus.text.errors import AnalyzerError
 from elanus.text.optional_imports import import_optional
 from elanus.text.parameters import Parameters, words
@@ -130,12 +130,20 @@ def _with_ascii_digits(term: str) -> str:
     return "".join(str(unicodedata.decimal(one)) if one.isdecimal() else one for one in term)
 
 
+def _compose(term: str) -> tuple[str, ...]:
+    """Return the term in NFC and without joiners, or nothing if it had only those, as between two emoji."""
+    term = unicodedata.normalize("NFC", term.translate(_WITHOUT_JOINERS))
+    return (term,) if term else ()
+
+
+_WITHOUT_JOINERS: Final = dict.fromkeys(map(ord, JOINERS))
 _ARABIC_LETTERS: Final = str.maketrans("\u0622\u0623\u0625\u0629\u0649", "\u0627\u0627\u0627\u0647\u064a")
 _ARABIC_MARKS: Final = dict.fromkeys([0x640, *range(0x64B, 0x660)])
 """The tatweel and the vowel marks."""
 
 lowercase: Final = mapping(_lowercase)
 chinese_alphanumeric: Final = _matching(r"[\p{Han}0-9A-Za-z]")
+composed: Final = expansion_filter(_compose)
 decimal_digits: Final = expansion_filter(lambda term: (_with_ascii_digits(term),))
 arabic_normalized: Final = expansion_filter(lambda term: (term.translate(_ARABIC_LETTERS | _ARABIC_MARKS),))
 

@@ -17,6 +17,7 @@ _KNOWN: Final = {
     **dict.fromkeys(
         ("analyzer standard", "analyzer english", "analyzer chinese", "analyzer arabic", "analyzer thai"), "stop_words"
     ),
+    "analyzer unicode": "stop_words",
     **dict.fromkeys(("tokenizer standard", "tokenizer whitespace", "tokenizer icu", "tokenizer thai"), ""),
     "tokenizer char_group": "delimiters",
     "tokenizer jieba": "dict mode hmm extra_dict_file",
@@ -73,6 +74,11 @@ def _sub_analyzers(options: dict[str, Any]) -> Iterator[Component]:
     analyzers = options.get("analyzers")
     for one in analyzers.values() if isinstance(analyzers, dict) else ():
         yield from components(one)
+
+
+def uses_unicode_analyzer(described: object, *, is_multi: bool) -> bool:
+    """Return whether decoded parameters name the analyzer `unicode` at any depth."""
+    return any(component.kind == "analyzer unicode" for component in components(described, is_multi=is_multi))
 
 
 def ignored_options(component: Component) -> list[str]:

@@ -13,7 +13,16 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.model.columns import Mask
-from elanus.text.characters import UNICODE_VERSION, WHITE_SPACE, alphanumeric, letters, of_categories, of_characters
+from elanus.text.characters import (
+    JOINERS,
+    UNICODE_VERSION,
+    WHITE_SPACE,
+    alphanumeric,
+    letters,
+    marks,
+    of_categories,
+    of_characters,
+)
 from elanus.text.errors import AnalyzerError
 from elanus.text.parameters import Parameters, words
 from elanus.text.splitting import short_runs, split
@@ -47,6 +56,15 @@ def _by_characters(inside: Callable[[], Mask], packages: tuple[str, ...] = ()) -
 
 STANDARD: Final = _by_characters(alphanumeric, (f"unicode=={UNICODE_VERSION}",))
 """Tokens are maximal runs of letters and digits."""
+
+
+@cache
+def _word_characters() -> Mask:
+    return alphanumeric() | marks() | of_characters(JOINERS)
+
+
+WHOLE_WORDS: Final = _by_characters(_word_characters, STANDARD.packages)
+"""Like `STANDARD`, but combining marks and joiners do not end a token."""
 _SPACES: Final = "\t\n\x0c\r "
 
 

@@ -1,4 +1,4 @@
-"""The flags of `elanus explain` and `elanus why-not`. The implementation, `explain.py`, is imported on demand."""
+"""The flags of `elanus search`, `query`, `explain` and `why-not`. The implementations are imported on demand."""
 
 from __future__ import annotations
 
@@ -11,15 +11,42 @@ from typing import Any, Final
 from elanus.app.commands.connection_args import add_connection
 from elanus.model.durations import parse_duration_ms
 
+SEARCH: Final = (
+    "Search a collection, and print the hits with their source. Words are searched in every field that an embedding "
+    "or BM25 function fills, and the hits are fused (RRF)."
+)
+QUERY: Final = "Print the rows that match a filter, and how many there are. Long values are cut, except with --json."
+RERANKER: Final = "ms-marco-MiniLM-L6-v2"
 EXPLAIN: Final = (
     "Run a search, hybrid search or query, and print the stages that it ran with their times, and advice. "
     "Without --vector, --text or --like it is a query."
 )
 WHY_NOT: Final = "Run a search, and say why it does not return the row with a primary key."
 _WORK: Final = "elanus.app.commands.explain"
+_SEARCH_WORK: Final = "elanus.app.commands.search"
 
 
 def add(commands: Any) -> None:
+    command = commands.add_parser("search", help="search a collection for words or a vector", description=SEARCH)
+    add_collection(command)
+    # With nargs="?", older versions of argparse would not find the words after an option.
+    command.add_argument("words", metavar="WORDS", help="what to search for, unless an option says it").required = False
+    _add_read(command)
+    command.add_argument(
+        "--rerank", action="store_true", help="order the best hits by a local model: slower and better"
+    )
+    command.add_argument(
+        "--reranker",
+        metavar="NAME",
+        help=f"like --rerank, with this hub name, directory or plug-in (default: {RERANKER})",
+    )
+    command.set_defaults(action=lambda args: import_module(_SEARCH_WORK).run_search(args))
+    command = commands.add_parser("query", help="print or count the rows that match a filter", description=QUERY)
+    add_collection(command)
+    _add_selection(command)
+    command.add_argument("--count", action="store_true", help="print only the number of rows")
+    command.set_defaults(vector=None, text=None, like=None, field=None, params=None)
+    command.set_defaults(action=lambda args: import_module(_SEARCH_WORK).run_query(args))
     command = commands.add_parser("explain", help="show what a search or query runs", description=EXPLAIN)
     add_collection(command)
     _add_read(command)
@@ -53,9 +80,13 @@ def _add_read(command: argparse.ArgumentParser) -> None:
     query.add_argument("--text", help="search for this text, by BM25 or the field's embedding function")
     query.add_argument("--like", metavar="ID", help="search for the vector of the row with this primary key")
     command.add_argument("--field", metavar="NAME", help="the vector field, if there are several")
+    command.add_argument("--params", metavar="JSON", type=json_value, help="search parameters, such as '{\"ef\": 64}'")
+    _add_selection(command)
+
+
+def _add_selection(command: argparse.ArgumentParser) -> None:
     command.add_argument("--filter", help="such as 'year > 1990'")
     command.add_argument("--limit", metavar="N", type=int, help="the number of hits or rows (default: 10)")
-    command.add_argument("--params", metavar="JSON", type=json_value, help="search parameters, such as '{\"ef\": 64}'")
     command.add_argument("--columns", metavar="NAME,…", help="the output fields")
     command.add_argument("--partitions", metavar="NAME,…", help="read only these partitions")
     command.add_argument(

@@ -10,7 +10,9 @@ from elanus.app.commands.connection_args import add_connection, add_source_conne
 from elanus.app.commands.explain_args import add_as_of, add_principal
 
 IMPORT: Final = (
-    "Import tables into a collection: CSV and other delimited text, spreadsheets, JSON, Parquet, Arrow, "
+    "Import documents or tables into a collection. A directory of Markdown, HTML, PDF and text files becomes passages "
+    "with embeddings and BM25, and importing it again writes only what has changed. "
+    "Tables are CSV and other delimited text, spreadsheets, JSON, Parquet, Arrow, "
     "NPY, NPZ, fvecs, HDF5, directories of such files, LanceDB, Chroma. Types, names, primary key and vectors "
     "are inferred from all rows, and nothing is written until you confirm. Whole collections can be copied "
     "from a Milvus server or a store of milvus-lite."
@@ -22,12 +24,15 @@ _WORK: Final = "elanus.app.commands.tables"
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("import", help="import tables into a collection", description=IMPORT)
+    command = commands.add_parser("import", help="import documents or tables into a collection", description=IMPORT)
     command.add_argument(
         "files",
         metavar="FILE",
         nargs="+",
-        help=f"tables with the same columns, local or at {BUCKET}; or a store of Milvus, milvus-lite or Elanus",
+        help=(
+            f"a directory of documents; tables with the same columns, local or at {BUCKET}; "
+            "or a store of Milvus, milvus-lite or Elanus"
+        ),
     )
     command.add_argument("--to", metavar="STORE", required=True, help=TARGET_HELP)
     command.add_argument("--into", metavar="NAME", help="target collection (default: named after the first file)")
@@ -43,20 +48,26 @@ def add(commands: Any) -> None:
         default=0,
         help="when copying a whole store, the shard count of each collection (default: the source's)",
     )
+    command.add_argument(
+        "--documents", action="store_true", help="import the documents, even if there are also files of a table"
+    )
     command.add_argument("--yes", action="store_true", help="don't ask")
     command.add_argument(
-        "--dry-run", action="store_true", help="check the rows and print the schema, in the format of --schema"
+        "--dry-run", action="store_true", help="only print the changes, or a table's schema in the format of --schema"
     )
     command.add_argument("--schema", metavar="FILE", help="use this schema file, as printed by --dry-run")
     command.add_argument("--embed", metavar="COLUMN", help="embed this text column with a local model")
     command.add_argument(
         "--model",
         metavar="NAME",
-        help="model for --embed: a hub name, a directory or a plug-in (default: all-MiniLM-L6-v2)",
+        help="model for documents or --embed: a hub name, a directory or a plug-in (default: all-MiniLM-L6-v2)",
     )
     command.add_argument("--words", metavar="COLUMN", help="index this text column for full-text search (BM25)")
     command.add_argument(
-        "--analyzer", metavar="NAME", default="", help="analyzer for --words, such as english (default: by the text)"
+        "--analyzer",
+        metavar="NAME",
+        default="",
+        help="analyzer for documents or --words, such as english (default: by the text)",
     )
     command.add_argument(
         "--metric", choices=("COSINE", "L2", "IP"), help="metric of the vectors (default: the file's, or COSINE)"

@@ -9,7 +9,7 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
@@ -20,8 +20,11 @@ import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
 from elanus.app.commands.connection import Connection
+from elanus.app.commands.documents import import_documents, note_documents_left_out, wants_documents
 from elanus.app.commands.index_wait import flush_and_index
+from elanus.app.commands.new_collection import create_collection
 from elanus.app.commands.store_copy import StoreCopy
+from elanus.app.commands.terminal import confirm_import, print_note, progress_bar
 from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
@@ -29,7 +32,7 @@ from elanus.base.platform import SYSTEM
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import TableSource, TextFileOptions, open_sources
-from elanus.exchange.importing import BadRowsError, check_rows, fill, fitted_batches, has_later_types, make_collection
+from elanus.exchange.importing import BadRowsError, check_rows, fill, fitted_batches, has_later_types
 from elanus.exchange.proposal import (
     Proposal,
     SurveyResult,
@@ -39,6 +42,7 @@ from elanus.exchange.proposal import (
     examples_of,
     format_proposal,
     has_proved,
+    model_reference,
     notes_on,
     propose,
     read_proposal,
@@ -68,30 +72,6 @@ def _row_security(args: argparse.Namespace) -> dict[str, Any]:
     return {"rls_principal": args.principal, "skip_rls": args.skip_rls}
 
 
-def _print_progress(text: str) -> None:
-    sys.stderr.write(f"{text}\n")
-
-
-@contextmanager
-def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar with row count, rate and remaining time, if standard error is a terminal."""
-    from rich.console import Console
-    from rich.progress import BarColumn, Progress, ProgressColumn, TextColumn, TimeRemainingColumn
-    from rich.text import Text
-
-    class Rate(ProgressColumn):
-        """A progress column with the row count and rows per second."""
-
-        def render(self, task: Any) -> Text:
-            return Text(f"{task.completed:,.0f} rows, {task.speed or 0:,.0f}/s")
-
-    columns = (TextColumn("{task.description}"), BarColumn(), Rate(), TimeRemainingColumn())
-    console = Console(stderr=True)
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
-        task = progress.add_task(doing, total=row_count)
-        yield lambda count: progress.update(task, completed=count)
-
-
 # --- import ---------------------------------------------------------------------------------------------------------
 @_os_errors_reported()
 def run_import(args: argparse.Namespace) -> None:
@@ -99,11 +79,15 @@ def run_import(args: argparse.Namespace) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):  # A redirected proposal is a TOML file, which must be UTF-8.
         sys.stdout.reconfigure(encoding=None if sys.stdout.isatty() else "utf-8", errors="backslashreplace")
     stores = [path for path in args.files if _is_store(path)]
-    if stores:
+    if stores and not getattr(args, "documents", False):
         if len(args.files) > 1:
             raise ElanusError(f"{stores[0]} holds whole collections: import it alone")
         _copy(args, stores[0])
         return
+    if wants_documents(args):
+        import_documents(args)
+        return
+    note_documents_left_out(args)
     if getattr(args, "shards", 0):
         raise ElanusError("--shards is for copying a store; for a table, create the collection first")
     with downloaded(args.files) as locations:
@@ -119,7 +103,7 @@ def run_import(args: argparse.Namespace) -> None:
 def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
     if args.skip_bad and SYSTEM.absolute_path(args.skip_bad) in (SYSTEM.absolute_path(one.path) for one in sources):
         raise ElanusError(f"--skip-bad would overwrite {args.skip_bad}: name a new file for the invalid rows")
-    with _progress("Reading") as progress:
+    with progress_bar("Reading") as progress:
         found = survey(sources, progress)
     if not found.row_count:
         raise BadRowsError(f"there are no rows in {', '.join(args.files)}")
@@ -144,8 +128,7 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         row_count = _review(args, sources, found, proposal, schema)
         if args.dry_run:
             return
-        if not args.yes and not _agrees(f"Write {row_count:,} rows to {args.to}?"):
-            _print_progress("Nothing was written.")
+        if not args.yes and not confirm_import(f"Write {row_count:,} rows to {args.to}?"):
             return
         _import_to(connect_once(), args, sources, proposal, row_count, is_there=schema is not None)
 
@@ -153,9 +136,7 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
 def _with_model(proposal: Proposal, model: str) -> Proposal:
     if not proposal.embed:
         raise ElanusError("--model is for embedding: name its column with --embed")
-    if os.path.isfile(os.path.join(model, "config.json")):
-        model = SYSTEM.absolute_path(model)  # The server has another working directory.
-    return msgspec.structs.replace(proposal, model=model)
+    return msgspec.structs.replace(proposal, model=model_reference(model))
 
 
 def _is_store(path: str) -> bool:
@@ -166,15 +147,13 @@ def _is_store(path: str) -> bool:
 
 
 def _copy(args: argparse.Namespace, location: str) -> None:
-    copy = StoreCopy(args, location, _progress)
+    copy = StoreCopy(args, location, progress_bar)
     sys.stdout.writelines(f"{line}\n" for line in copy.describe_plan())
     sys.stdout.flush()
     if args.dry_run:
         return
-    if not args.yes and not _agrees(f"Copy them to {args.to}?"):
-        _print_progress("Nothing was written.")
-        return
-    copy.run()
+    if args.yes or confirm_import(f"Copy them to {args.to}?"):
+        copy.run()
 
 
 def _adapt(
@@ -205,7 +184,7 @@ def _review(
     sys.stdout.flush()
     if schema is None and not args.schema and has_proved(found, proposal, sources):
         return found.row_count
-    with _progress("Checking", found.row_count) as progress:
+    with progress_bar("Checking", found.row_count) as progress:
         row_count, fault_count, faults = check_rows(sources, proposal, progress)
     if fault_count:
         more = [f"… and {fault_count - len(faults):,} more"] if fault_count > len(faults) else []
@@ -216,7 +195,7 @@ def _review(
             )
             if not args.dry_run:
                 raise BadRowsError(report)
-        _print_progress(report)
+        print_note(report)
     return row_count
 
 
@@ -230,32 +209,20 @@ def _import_to(
     is_there: bool,
 ) -> None:
     if not is_there:
-        make_collection(client, proposal)
+        create_collection(client, args, proposal)
     began_s = time.monotonic()
     has_own_keys = any(field.key and not field.auto for field in proposal.fields.values())
-    with _BadRows(args.skip_bad, proposal) as bad, _progress("Writing", row_count) as progress:
+    with _BadRows(args.skip_bad, proposal) as bad, progress_bar("Writing", row_count) as progress:
         batches = fitted_batches(sources, proposal, bad.take)
         is_handed_over = not is_there and "://" not in args.to and row_count >= BULK_IMPORT_ROWS_MIN
         objects = f"{store_directory(args.to)}/objects" if is_handed_over else ""
         replace = is_there and has_own_keys
         written = fill(client, proposal, batches, progress, replace=replace, objects=objects, **_row_security(args))
     took_s = time.monotonic() - began_s
-    _print_progress(
-        f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s)."
-    )
+    print_note(f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s).")
     if bad.count:
-        _print_progress(f"{bad.count:,} rows are in {args.skip_bad} instead, each with its problem.")
+        print_note(f"{bad.count:,} rows are in {args.skip_bad} instead, each with its problem.")
     flush_and_index(client, proposal.collection, waits=not args.no_wait)
-
-
-def _agrees(question: str) -> bool:
-    if not sys.stdin.isatty():
-        raise ElanusError(
-            "cannot ask for confirmation without a terminal; pass --yes to import or --dry-run to preview"
-        )
-    sys.stderr.write(f"{question} [y/N] ")
-    sys.stderr.flush()
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 class _BadRows:
@@ -293,6 +260,6 @@ def run_export(args: argparse.Namespace) -> None:
         reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of, **_row_security(args))
         is_whole = not (args.filter or as_of or args.principal)
         total = int(client.get_collection_stats(args.collection)["row_count"]) if is_whole else None
-        with uploaded(args.file) as path, _progress("Writing", total) as progress:
+        with uploaded(args.file) as path, progress_bar("Writing", total) as progress:
             count = export(reader, schema, path, progress)
-    _print_progress(f"{count:,} rows are in {shlex.quote(args.file)}.")
+    print_note(f"{count:,} rows are in {shlex.quote(args.file)}.")

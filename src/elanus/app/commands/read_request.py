@@ -1,0 +1,107 @@
+"""Turns the options that `search`, `query`, `explain` and `why-not` share into the body of a REST request."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from elanus.base.errors import ElanusError
+from elanus.exchange.proposal import model_reference
+from elanus.model.schema import CollectionSchema
+from elanus.model.types import FunctionType
+
+Body: TypeAlias = dict[str, Any]
+
+DEFAULT_LIMIT: Final = 10
+FUSED_CANDIDATES: Final = 50
+RERANKED_CANDIDATES: Final = 20
+"""From each search. The model reads every one of them."""
+_SEARCH_MEMBERS: Final = ("filter", "exprParams", "searchParams")
+"""A hybrid search has these in each of its searches."""
+
+
+def build_body(args: argparse.Namespace) -> Body:
+    """Return the request of `--body` with the other options in it. Raises ElanusError if that file is invalid."""
+    query = args.text if args.vector is None else args.vector
+    members = {
+        "collectionName": args.collection,
+        "data": None if query is None else [query],
+        "ids": None if args.like is None else [args.like],
+        "annsField": args.field,
+        "filter": args.filter,
+        "limit": args.limit,
+        "searchParams": args.params,
+        "outputFields": args.columns and args.columns.split(","),
+        "partitionNames": args.partitions and args.partitions.split(","),
+        "consistencyLevel": args.consistency,
+        "rlsPrincipal": args.principal or None,
+        "skipRls": args.skip_rls or None,
+    }
+    base = {"limit": DEFAULT_LIMIT} if args.body is None else _read_body(args.body)
+    body = base | {name: value for name, value in members.items() if value is not None}
+    if "search" in body:
+        if body.keys() & {"data", "ids", "annsField"}:
+            raise ElanusError(f"{args.body} is a hybrid search, which names its own queries and fields")
+        _move_into_searches(body)
+    return body
+
+
+def _read_body(path: str) -> Body:
+    try:
+        body = json.loads(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())
+    except (OSError, ValueError) as error:
+        raise ElanusError(f"cannot read JSON from {path}: {error}") from error
+    if not isinstance(body, dict):
+        raise ElanusError(f"{path} must hold a JSON object, the body of a REST request")
+    searches = body.get("search", [])
+    if not isinstance(searches, list) or not all(isinstance(search, dict) for search in searches):
+        raise ElanusError(f"`search` in {path} must be a list of objects")
+    return body
+
+
+def _move_into_searches(body: Body) -> None:
+    shared = {name: body.pop(name) for name in _SEARCH_MEMBERS if name in body}
+    body["search"] = [search | shared for search in body["search"]]
+
+
+def route_of(body: Body) -> str:
+    """Return the last part of the request's path."""
+    if "search" in body:
+        return "hybrid_search"
+    return "search" if body.keys() & {"data", "ids"} else "query"
+
+
+def plan_text_search(body: Body, schema: CollectionSchema, reranker: str | None) -> Body:
+    """Complete the search for a text: in every field that takes text, unless it names one, and with a reranking model.
+
+    Raises ElanusError if no field takes text.
+    """
+    sources = {
+        function.output_field_names[0]: function.input_field_names[0]
+        for function in schema.functions
+        if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
+    }
+    fields = [body["annsField"]] if body.get("annsField") else list(sources)
+    if not fields or (reranker and fields[0] not in sources):
+        raise ElanusError(
+            f"{schema.name} has no embedding or BM25 function for this search, so it cannot search for words: pass "
+            "--vector or --like, or import it with --embed or --words"
+        )
+    body = dict(body)
+    if reranker:
+        model = {"reranker": "model", "provider": "local", "model_name": model_reference(reranker)}
+        function = {"name": "rerank", "type": "Rerank", "inputFieldNames": [sources[fields[0]]]}
+        body["functionScore"] = {"functions": [function | {"params": model | {"queries": body["data"]}}]}
+    elif len(fields) == 1:
+        return body | {"annsField": fields[0]}
+    else:
+        body["rerank"] = {"strategy": "rrf"}
+    wanted = body.get("limit", DEFAULT_LIMIT) + body.get("offset", 0)
+    search = {"data": body.pop("data"), "limit": max(wanted, RERANKED_CANDIDATES if reranker else FUSED_CANDIDATES)}
+    body.pop("annsField", None)
+    body["search"] = [search | {"annsField": field} for field in fields]
+    _move_into_searches(body)
+    return body

@@ -1,0 +1,164 @@
+"""The implementation of `elanus search` and `elanus query`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+import shutil
+import sys
+import textwrap
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from elanus.app.commands.explain import connected
+from elanus.app.commands.explain_args import RERANKER
+from elanus.app.commands.read_request import Body, build_body, plan_text_search, route_of
+from elanus.app.commands.terminal import count_of, escape_controls, print_note
+from elanus.base.errors import ElanusError
+from elanus.exchange.client import MilvusServer
+from elanus.exchange.documents.sync import TEXT, has_passages
+from elanus.model.schema import CollectionSchema
+
+CELL_CHARACTERS_MAX: Final = 60
+VALUE_CHARACTERS_MAX: Final = 600
+WIDTH_MAX: Final = 120
+_PROSE_LINE_END: Final = re.compile(r"(?m)^(.{59,}[\w,.])\n(?=[^\W\d]+[ ,.])")
+"""A line end within a paragraph. The terminal has another width than the file."""
+_INDENT: Final = "   "
+_PASSAGE_COLUMNS: Final = ("path", "page", "line", TEXT)
+_COUNT: Final = "count(*)"
+_SCORE: Final = "distance"
+
+Row = dict[str, Any]
+
+
+def run_search(args: argparse.Namespace) -> None:
+    """Run `elanus search`. Raises ElanusError if the options name no query."""
+    if args.words is not None:
+        if (args.text, args.vector, args.like) != (None, None, None):
+            raise ElanusError("pass only one of WORDS, --text, --vector and --like")
+        args.text = args.words
+    body = build_body(args)
+    if route_of(body) == "query" or (args.text is not None and not args.text.strip()):
+        raise ElanusError('say what to search for: pass "WORDS", --vector or --like')
+    reranker = args.reranker or (RERANKER if args.rerank else None)
+    if reranker and args.text is None:
+        raise ElanusError("--rerank compares the hits with words, so it needs a search for words")
+    with connected(args) as client:
+        schema, _ = MilvusServer(client).describe(args.collection)
+        if args.text is not None:
+            body = plan_text_search(body, schema, reranker)
+        elif route_of(body) == "search" and len(dense := _dense_fields(schema)) == 1:
+            body.setdefault("annsField", dense[0])
+        shows_passages = has_passages(schema) and "outputFields" not in body
+        hits = _post(client, route_of(body), {"outputFields": _readable_fields(schema)} | body)
+    if args.json:
+        _print_json(hits)
+    elif not hits:
+        print_note("No hits.")
+    else:
+        blocks = [
+            _format_passage(rank, hit) if shows_passages else _format_hit(rank, hit, schema.primary.name)
+            for rank, hit in enumerate(hits, 1)
+        ]
+        sys.stdout.write("\n\n".join("\n".join(block) for block in blocks) + "\n")
+
+
+def run_query(args: argparse.Namespace) -> None:
+    """Run `elanus query`. Raises ElanusError if `--body` is a search."""
+    body = build_body(args)
+    if route_of(body) != "query":
+        raise ElanusError(f"{args.body} is a search; run it with `elanus search`")
+    with connected(args) as client:
+        if args.count:
+            sys.stdout.write(f"{_count_rows(client, body)}\n")
+            return
+        schema, _ = MilvusServer(client).describe(args.collection)
+        is_table_of_passages = has_passages(schema) and not args.json
+        body = {"outputFields": list(_PASSAGE_COLUMNS) if is_table_of_passages else _readable_fields(schema)} | body
+        rows = _post(client, "query", body)
+        if args.json:
+            _print_json(rows)
+            return
+        sys.stdout.writelines(f"{line}\n" for line in _format_table(rows, [schema.primary.name, *body["outputFields"]]))
+        is_aggregate = body.get("groupByFields") or any("(" in name for name in body["outputFields"])
+        if not is_aggregate:
+            total = _count_rows(client, body)
+            shown = f"{len(rows):,} of " if len(rows) < total else ""
+            sys.stdout.write(f"{shown}{count_of(max(total, len(rows)), 'row')}\n")
+
+
+def _post(client: Any, route: str, body: Body) -> list[Row]:
+    return list(client._post(f"/v2/vectordb/entities/{route}", body) or ())
+
+
+def _count_rows(client: Any, body: Body) -> int:
+    selection = {name: body[name] for name in body.keys() - {"limit", "offset", "orderByFields", "groupByFields"}}
+    return int(_post(client, "query", selection | {"outputFields": [_COUNT]})[0][_COUNT])
+
+
+def _dense_fields(schema: CollectionSchema) -> list[str]:
+    return [field.name for field in schema.vector_fields if not field.holds_terms]
+
+
+def _readable_fields(schema: CollectionSchema) -> list[str]:
+    """Return all output fields but the vectors."""
+    return [field.name for field in schema.fields if not field.data_type.is_vector]
+
+
+def _print_json(rows: Sequence[Row]) -> None:
+    # JSON itself escapes only the first 32 control characters.
+    lines = json.dumps(rows, indent=2, ensure_ascii=False).split("\n")
+    sys.stdout.writelines(f"{escape_controls(line)}\n" for line in lines)
+
+
+def _format_passage(rank: int, hit: Row) -> Iterator[str]:
+    """Yield the passage's source, in the form that editors and terminals open, its heading and its text."""
+    source = Path(hit["folder"], hit["path"])
+    if source.is_relative_to(Path.cwd()):
+        source = source.relative_to(Path.cwd())
+    position = f", page {hit['page']}" if hit["page"] else f":{hit['line']}" if hit["line"] else ""
+    parts = (f"{rank}. {source}{position}", hit["heading"], _format_score(hit))
+    yield escape_controls("  ".join(filter(None, parts)))
+    body = hit[TEXT].removeprefix(hit["heading"])
+    for line in (_PROSE_LINE_END.sub(r"\1 ", body) if sys.stdout.isatty() else body).split("\n"):
+        yield from _wrap(line.expandtabs(4))
+
+
+def _format_hit(rank: int, hit: Row, key: str) -> Iterator[str]:
+    yield escape_controls(f"{rank}. {key} {hit.get(key, hit.get('id'))}  {_format_score(hit)}")
+    for name, value in hit.items():
+        if name not in (key, _SCORE) and value is not None:
+            yield from _wrap(f"{name}: {_format_value(value, VALUE_CHARACTERS_MAX)}")
+
+
+def _format_score(hit: Row) -> str:
+    score = hit.get(_SCORE)
+    return f"(score {score:.4g})" if isinstance(score, int | float) else ""
+
+
+def _wrap(line: str) -> list[str]:
+    """Indent a line, and wrap it for a terminal. A pipe gets it whole."""
+    line = escape_controls(line)
+    if not sys.stdout.isatty():
+        return [_INDENT + line] if line else []
+    width = min(shutil.get_terminal_size().columns, WIDTH_MAX)
+    return textwrap.wrap(line, width, initial_indent=_INDENT, subsequent_indent=_INDENT, break_on_hyphens=False)
+
+
+def _format_value(value: Any, characters_max: int) -> str:
+    text = " ".join(value.split()) if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+    return text if len(text) <= characters_max else f"{text[: characters_max - 1]}…"
+
+
+def _format_table(rows: Sequence[Row], first_columns: Sequence[str]) -> Iterator[str]:
+    """Yield a header and a line for each row, in aligned columns."""
+    present = dict.fromkeys(name for row in rows for name in row)
+    names = list(dict.fromkeys([*(name for name in first_columns if name in present), *present]))
+    cells = [[_format_value(row.get(name), CELL_CHARACTERS_MAX) for name in names] for row in rows]
+    lines = [list(map(escape_controls, line)) for line in (names, *cells)] if rows else []
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    for line in lines:
+        yield "  ".join(map(str.ljust, line, widths)).rstrip()

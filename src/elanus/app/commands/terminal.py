@@ -1,0 +1,63 @@
+"""What commands show on a terminal: progress bars, questions, and stored text that must not act on it."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from elanus.base.errors import ElanusError
+
+_CONTROLS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Characters that start an escape sequence, move the cursor, reverse the text, or cannot be encoded."""
+
+
+def escape_controls(text: str) -> str:
+    """Return one line in which control characters are written out, as in a JSON string."""
+    return _CONTROLS.sub(lambda match: "\\n" if match[0] == "\n" else f"\\u{ord(match[0]):04x}", text)
+
+
+def print_note(text: str) -> None:
+    """Write a line to standard error, which keeps it out of a command's result."""
+    sys.stderr.write(f"{text}\n")
+
+
+def count_of(count: int, noun: str) -> str:
+    """Return a count with its noun, such as `1 row` or `1,200 rows`."""
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+@contextmanager
+def progress_bar(title: str, total: int | None = None, unit: str = "rows") -> Iterator[Callable[[int], None]]:
+    """Show a progress bar with count, rate and remaining time, if standard error is a terminal."""
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, ProgressColumn, TextColumn, TimeRemainingColumn
+    from rich.text import Text
+
+    class Rate(ProgressColumn):
+        """A progress column with the count and its rate."""
+
+        def render(self, task: Any) -> Text:
+            return Text(f"{task.completed:,.0f} {unit}, {task.speed or 0:,.0f}/s")
+
+    columns = (TextColumn("{task.description}"), BarColumn(), Rate(), TimeRemainingColumn())
+    console = Console(stderr=True)
+    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
+        task = progress.add_task(title, total=total)
+        yield lambda count: progress.update(task, completed=count)
+
+
+def confirm_import(question: str) -> bool:
+    """Ask the user, and say so if the answer is no. Raises ElanusError without a terminal."""
+    if not sys.stdin.isatty():
+        raise ElanusError(
+            "cannot ask for confirmation without a terminal; pass --yes to import or --dry-run to preview"
+        )
+    sys.stderr.write(f"{question} [y/N] ")
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() in ("y", "yes"):
+        return True
+    print_note("Nothing was written.")
+    return False

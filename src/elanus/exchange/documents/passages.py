@@ -1,0 +1,169 @@
+"""Splits sections into passages that fit the model, at places that an edit elsewhere does not move.
+
+Filling each passage to the limit would shift every later cut when a paragraph is added, and all those passages would
+be embedded again. So a text that is too long is cut at its strongest break, and among equals at the one whose next
+piece has the lowest hash (content-defined chunking).
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Iterator, Sequence
+from enum import IntEnum
+from itertools import islice
+from math import ceil
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from elanus.exchange.documents.extraction import Line, Section
+from elanus.exchange.documents.token_budget import TokenBudget
+
+HEADING_SEPARATOR: Final = " > "
+_HEADING_SHARE_MAX: Final = 1 / 4
+_PASSAGE_SHARE_MIN: Final = 1 / 6
+"""Of the capacity. A cut leaves at least this much on both sides, if it can."""
+_PIECES_PER_CALL: Final = 1024
+_SENTENCE_END: Final = re.compile(r"[.!?。！？।][\"'”’)\]]*$")
+_SENTENCE_GAP: Final = re.compile(r"((?<=[^\s\d.]{2}[.!?।]) +(?=[^\sa-z])|(?<=[。！？])(?=\w))")
+_BLOCK: Final = re.compile(r".{1,16384}(?:\s|\Z)|.{16384}", re.DOTALL)
+"""What the library splits at once. Its time grows with the square of a word's length."""
+_ITEM_START: Final = re.compile(r"\s*([-*+•|]|\d+[.)])\s")
+
+
+class Passage(NamedTuple):
+    """`text` is what the model reads: the `heading`, an empty line and the body. `line` is where the body begins."""
+
+    text: str
+    heading: str
+    page: int | None
+    line: int | None
+
+
+class _Break(IntEnum):
+    """What precedes a piece, from the best place for a cut to the worst."""
+
+    PARAGRAPH = 0
+    LEAD_IN = 1
+    """An empty line after a colon, which announces what follows."""
+    ITEM = 2
+    """A line end after a sentence, or before a list item or a table row."""
+    SENTENCE = 3
+    LINE = 4
+    WORD = 5
+
+
+class _Piece(NamedTuple):
+    """The part of a sentence that is on one line, which is never cut. `gap` is the white space before it."""
+
+    gap: str
+    text: str
+    line: int | None
+    strength: _Break
+
+
+def split_section(section: Section, budget: TokenBudget) -> Iterator[Passage]:
+    """Yield passages that together have all of the section's text, each under its heading."""
+    heading, lines = _fit_heading(section, budget)
+    prefix = f"{heading}\n\n" if heading else ""
+    capacity = budget.capacity - budget.size(prefix)
+    measured = list(_measure_pieces(_split_lines(lines), capacity, budget))
+    pieces = [piece for piece, _ in measured]
+    offsets = np.cumsum([0, *(tokens for _, tokens in measured)])
+    ranks = np.array([piece.strength << 32 | zlib.crc32(piece.text.encode()) for piece in pieces], np.int64)
+    pending = [(0, len(pieces))] if pieces else []
+    while pending:
+        start, stop = pending.pop()
+        if offsets[stop] - offsets[start] <= capacity:
+            text = prefix + pieces[start].text + "".join(piece.gap + piece.text for piece in pieces[start + 1 : stop])
+            # The sum leaves out the gaps, which are tokens for some models.
+            if stop - start == 1 or budget.size(text) <= budget.capacity:
+                yield Passage(text, heading, section.page, pieces[start].line)
+                continue
+        cut = _choose_cut(offsets, ranks, start, stop, _PASSAGE_SHARE_MIN * capacity)
+        pending += [(cut, stop), (start, cut)]
+
+
+def _fit_heading(section: Section, budget: TokenBudget) -> tuple[str, Sequence[Line]]:
+    """Return the innermost headings that leave room for a body, and the lines. An overlong title becomes a line."""
+    tokens_max = max(1, int(_HEADING_SHARE_MAX * budget.capacity))
+    first_line = next((line for line in section.lines if line.text), None)
+    if not section.headings or first_line is None:
+        return "", section.lines
+    for first in range(len(section.headings)):
+        heading = HEADING_SEPARATOR.join(section.headings[first:])
+        if budget.size(heading) <= tokens_max:
+            return heading, section.lines
+    title = section.headings[-1]
+    return next(_split_words(title, tokens_max, budget))[1], [Line(title, first_line.number), *section.lines]
+
+
+def _split_lines(lines: Sequence[Line]) -> Iterator[_Piece]:
+    previous, gap = "", "\n"
+    is_code = False
+    for line in lines:
+        if not line.text:
+            gap = "\n\n"
+            continue
+        strength = _classify_break(previous, gap, line.text)
+        if is_code:
+            yield _Piece(gap, line.text, line.number, _Break.LINE if gap == "\n" else _Break.ITEM)
+        else:
+            first, *rest = _SENTENCE_GAP.split(line.text)
+            yield _Piece(gap, first, line.number, strength)
+            for space, sentence in zip(rest[::2], rest[1::2], strict=True):
+                yield _Piece(space, sentence, line.number, _Break.SENTENCE)
+        if line.text.lstrip().startswith("```") and line.text.count("```") == 1:
+            is_code = not is_code
+        previous, gap = line.text, "\n"
+
+
+def _measure_pieces(pieces: Iterator[_Piece], capacity: int, budget: TokenBudget) -> Iterator[tuple[_Piece, int]]:
+    """Yield each piece with its tokens. One that would nearly fill a passage is divided."""
+    while batch := list(islice(pieces, _PIECES_PER_CALL)):
+        for piece, tokens in zip(batch, budget.measure([piece.text for piece in batch]), strict=True):
+            if tokens < (1 - _PASSAGE_SHARE_MIN) * capacity:
+                yield piece, tokens
+                continue
+            end = 0
+            for offset, text in _split_words(piece.text, max(1, capacity // 2), budget):
+                part = (
+                    _Piece(piece.text[end:offset], text, piece.line, _Break.WORD) if end else piece._replace(text=text)
+                )
+                yield part, budget.size(text)
+                end = offset + len(text)
+
+
+def _classify_break(previous: str, gap: str, text: str) -> _Break:
+    if gap != "\n":
+        return _Break.LEAD_IN if previous.endswith(":") else _Break.PARAGRAPH
+    if _SENTENCE_END.search(previous[-8:]) or _ITEM_START.match(text):
+        return _Break.ITEM
+    return _Break.LINE
+
+
+def _split_words(text: str, tokens_max: int, budget: TokenBudget) -> Iterator[tuple[int, str]]:
+    """Split at Unicode's boundaries of sentences, or else of words or characters. Yield each part with its offset."""
+    from semantic_text_splitter import TextSplitter
+
+    size = budget.size(text)
+    if size <= tokens_max or len(text) == 1:
+        yield 0, text
+        return
+    # The library counts characters here: with a callback, it would tokenize each part dozens of times.
+    characters_max = ceil(len(text) / ceil(size / tokens_max))
+    for block in _BLOCK.finditer(text):
+        for offset, part in TextSplitter(characters_max).chunk_indices(block[0]):
+            for inner_offset, inner_part in _split_words(part, tokens_max, budget):
+                yield block.start() + offset + inner_offset, inner_part
+
+
+def _choose_cut(offsets: np.ndarray, ranks: np.ndarray, start: int, stop: int, tokens_min: float) -> int:
+    """Return the piece before which [start, stop) is cut. `offsets` has the tokens before each piece."""
+    first = max(start + 1, int(np.searchsorted(offsets, offsets[start] + tokens_min)))
+    end = min(stop, int(np.searchsorted(offsets, offsets[stop] - tokens_min, side="right")))
+    if first >= end:
+        first, end = start + 1, stop
+    best = np.flatnonzero(ranks[first:end] == ranks[first:end].min())
+    return first + int(best[len(best) // 2])  # The middle one of repeated lines keeps the recursion shallow.

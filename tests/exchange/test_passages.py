@@ -1,0 +1,202 @@
+"""Documents become passages: nothing is lost, each fits and knows its source, and an edit changes few of them."""
+
+from __future__ import annotations
+
+import random
+import re
+import unicodedata
+from collections import Counter
+from pathlib import Path
+
+import pytest
+from tools.tiny_models import POSITIONS, write_lookup
+from tools.tiny_pdf import write_pdf
+
+from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.documents import extraction
+from elanus.exchange.documents.extraction import read_document
+from elanus.exchange.documents.listing import holds_documents, list_documents
+from elanus.exchange.documents.passages import Passage, split_section
+from elanus.exchange.documents.token_budget import TokenBudget, load_budget
+from elanus.exchange.proposal import MODEL
+from elanus.functions.encoders.model_files import fetch_model
+from elanus.functions.encoders.tokenizer import load_tokenizer
+
+# A line end counts, as it does for byte-pair encodings.
+BUDGET = TokenBudget(120, lambda texts: [len(re.findall(r"[a-z0-9]+|\S|\n", text)) for text in texts])
+
+
+def passages_of(path: Path, content: str | bytes | None = None, budget: TokenBudget = BUDGET) -> list[Passage]:
+    if content is not None:
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
+    return [passage for section in read_document(path).sections for passage in split_section(section, budget)]
+
+
+def body_of(passage: Passage) -> str:
+    return passage.text.removeprefix(passage.heading).strip()
+
+
+def paragraph(rng: random.Random, sentences_max: int = 4) -> str:
+    sentences = (
+        " ".join(f"w{rng.randrange(10**9)}x" for _ in range(rng.randint(3, 14))) + "xx."
+        for _ in range(rng.randint(1, sentences_max))
+    )
+    return " ".join(sentence.capitalize() for sentence in sentences)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_every_word_is_in_one_passage_that_fits_and_has_its_line(tmp_path: Path, seed: int) -> None:
+    rng = random.Random(seed)
+    kinds = (
+        lambda: paragraph(rng),
+        lambda: paragraph(rng, 40),
+        lambda: paragraph(rng, 40).replace(".", ""),
+        lambda: "\n".join(f"| {paragraph(rng, 1)} |" for _ in range(rng.randint(1, 30))),
+        lambda: "```\n" + "\n".join(f"# {paragraph(rng, 1)}" for _ in range(rng.randint(1, 30))) + "\n```",
+        lambda: f"{'#' * rng.randint(1, 4)} title {rng.randrange(99)}",
+        lambda: f"## {paragraph(rng, 1).split()[0]}{' long' * 200}",
+        lambda: f"## a{' long' * 35}",
+        lambda: "水" * rng.randint(1, 900),
+    )
+    text = "\n\n".join(rng.choice(kinds)() for _ in range(40))
+    passages = passages_of(tmp_path / "a.md", text)
+    assert max(BUDGET.size(passage.text) for passage in passages) <= BUDGET.capacity
+    words = re.compile(r"[wW]\d+x|水")
+    assert Counter(words.findall(" ".join(map(body_of, passages)))) == Counter(words.findall(text))
+    lines = text.split("\n")
+    for passage in passages:
+        assert body_of(passage)
+        if "long" not in passage.heading:
+            assert body_of(passage).split("\n")[0] in lines[passage.line - 1]
+
+
+@pytest.mark.parametrize("separator", ["\n\n", "\n", " "])
+def test_new_paragraph_changes_few_passages_of_a_long_text(tmp_path: Path, separator: str) -> None:
+    rng = random.Random(1)
+    paragraphs = [paragraph(rng) for _ in range(100)]
+    before = {passage.text for passage in passages_of(tmp_path / "a.txt", separator.join(paragraphs))}
+    assert len(before) > 20
+    for position in range(0, 100, 10):
+        text = separator.join([*paragraphs[:position], paragraph(rng), *paragraphs[position:]])
+        assert 1 <= len({passage.text for passage in passages_of(tmp_path / "a.txt", text)} - before) <= 5
+
+
+def test_markdown_headings(tmp_path: Path) -> None:
+    text = (
+        "---\ntitle: Manual\n---\n# Kettle\n\n## Care\n\nDescale it.\n\n```sh\n# no heading\n```\n\n## Empty\n\n"
+        "Errors\n------\nE42 is dry. ![x](data:image/png;base64,AAAA+/==)\n"
+    )
+    assert passages_of(tmp_path / "a.md", text) == [
+        Passage(
+            "Manual > Kettle > Care\n\nDescale it.\n\n```sh\n# no heading\n```\n\n## Empty",
+            "Manual > Kettle > Care",
+            None,
+            8,
+        ),
+        Passage("Manual > Kettle > Errors\n\nE42 is dry. ![x]()", "Manual > Kettle > Errors", None, 18),
+    ]
+
+
+def test_html_has_its_text_and_source_lines(tmp_path: Path) -> None:
+    html = """<html><head><title>Returns</title><style>p {}</style>
+<script>const shown = "You can send";</script></head>
+<body><nav><a href="/">Home</a></nav><header><h1>Returns</h1></header>
+<form><p>You can <a href="https://example.org/x">send</a> any &lt;item&gt; <b>back</b>.</p></form>
+<h2>Refunds</h2>
+
+
+<p># 1: they take five days.</p></body></html>"""
+    first, second = passages_of(tmp_path / "a.html", html)
+    assert first == Passage("Returns\n\nYou can send any <item> back.", "Returns", None, 4)
+    assert (second.heading, second.line) == ("Returns > Refunds", 8) and "five days" in second.text
+
+
+def test_pdf_has_pages_and_bookmarks(tmp_path: Path) -> None:
+    pages = [["Manual", "1 Care", "Descale it monthly."], [], ["Rinse it twice.", "2 Errors", "E42 means dry."]]
+    write_pdf(tmp_path / "a.pdf", [*pages[:2], ["Use vinegar for that. " * 4, *pages[2]]], {"Care": 0, "Errors": 2})
+    passages = passages_of(tmp_path / "a.pdf")
+    assert [(passage.heading, passage.page, passage.line) for passage in passages] == [
+        ("1 Care", 1, None),
+        ("1 Care", 3, None),
+        ("2 Errors", 3, None),
+    ]
+    assert passages[2].text == "2 Errors\n\nE42 means dry."
+
+
+@pytest.mark.parametrize(
+    ("encoding", "sentence"),
+    [
+        *((name, "Le café est très bon.") for name in ("utf-8-sig", "utf-16", "utf-16-le", "utf-32", "mac_roman")),
+        *(
+            ("cp1252", sentence)
+            for sentence in ("Le café est très bon.", "A ação não é fácil.", "Blåbær på øen", "£5 – naïve", "25 °C")
+        ),
+        ("cp1250", "Zażółć gęślą jaźń, to jest zwykły tekst."),
+        ("cp1250", "Příliš žluťoučký kůň úpěl ďábelské ódy."),
+        ("cp1254", "Bu çaydanlığı her ay temizleyin, yoksa kireç oluşur."),
+        ("cp1251", "Привет, это обычный русский текст о чайнике и его очистке."),
+        ("shift_jis", "これは日本語の文章です。やかんを毎月洗ってください。"),
+    ],
+)
+def test_other_ways_of_saving_give_the_same_passages(tmp_path: Path, encoding: str, sentence: str) -> None:
+    for name, text in (("a.md", f"# Title\n\n{sentence}\nMore.\n"), ("a.html", f"<h1>Title</h1>\n<p>{sentence}</p>")):
+        expected = passages_of(tmp_path / name, text)
+        assert sentence in expected[0].text
+        assert passages_of(tmp_path / name, unicodedata.normalize("NFD", text)) == expected
+        for line_end in ("\n", "\r\n", "\r"):
+            assert passages_of(tmp_path / name, text.replace("\n", line_end).encode(encoding)) == expected
+
+
+def test_stated_encodings_apply_only_to_what_is_not_unicode(tmp_path: Path) -> None:
+    html = '<meta charset="koi8-r"><p>Чай</p>'
+    for encoding in ("koi8-r", "utf-8"):
+        assert passages_of(tmp_path / "a.html", html.encode(encoding))[0].text == "Чай"
+        (tmp_path / "a.txt").write_text("Чай", encoding)
+        assert read_document(tmp_path / "a.txt", "koi8-r").sections[0].lines[0].text == "Чай"
+
+
+def test_unreadable_files_say_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(extraction, "DOCUMENT_BYTES_MAX", 100)
+    write_pdf(tmp_path / "scan.pdf", [[], []])
+    write_pdf(tmp_path / "locked.pdf", [["secret"]], password="x")
+    write_pdf(tmp_path / "wordy.pdf", [["many words " * 20]])
+    (tmp_path / "cut.pdf").write_bytes((tmp_path / "scan.pdf").read_bytes()[:200])
+    (tmp_path / "binary.txt").write_bytes(b"some bytes\0 of a program")
+    (tmp_path / "large.md").write_text("x" * 101)
+    (tmp_path / "app.html").write_text("<script>render()</script>")
+    reasons = {"scan.pdf": "OCR", "locked.pdf": "password", "wordy.pdf": "larger than", "cut.pdf": "cannot be parsed"}
+    reasons |= {"binary.txt": "not text", "large.md": "larger than", "app.html": "no text", "absent.md": "."}
+    for name, reason in reasons.items():
+        with pytest.raises(UnreadableError, match=reason):
+            read_document(tmp_path / name)
+
+
+def test_listing_leaves_out_hidden_files_and_the_store(tmp_path: Path) -> None:
+    for name in ("a.MD", "sub/_index.md", "sub/b.png", ".hidden.md", ".git/c.txt", "my.db/d.txt", "my.db/e.json"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("x")
+    store = (tmp_path / "my.db").resolve()
+    listing = list_documents(str(tmp_path), store)
+    assert (listing.paths, listing.other_extensions) == (["a.MD", "sub/_index.md"], {".png": 1})
+    assert holds_documents(str(tmp_path), store) and not holds_documents(str(tmp_path), None)
+    assert list_documents(str(tmp_path / "sub/_index.md"), None).paths == ["_index.md"]
+
+
+def test_budget_leaves_room_for_the_prompt_and_special_tokens(tmp_path: Path) -> None:
+    write_lookup(tmp_path)
+    budget = load_budget({"provider": "local", "model_name": str(tmp_path), "ingestion_prompt": "passage: "})
+    assert budget.capacity == POSITIONS - 4
+    assert budget.measure(["kite owl", "owl " * 40]) == [2, 40]
+    assert budget.size("x" * 10_000) > budget.capacity  # one unknown token
+
+
+@pytest.mark.extended
+def test_the_manual_fits_the_default_model() -> None:
+    budget, files = load_budget({"provider": "local", "model_name": MODEL}), fetch_model(MODEL)
+    pages = (Path(__file__).resolve().parents[2] / "docs").rglob("*.md")
+    passages = [passage for page in pages for passage in passages_of(page, budget=budget)]
+    assert sum(len(body_of(passage).split()) <= 5 for passage in passages) < 0.02 * len(passages)
+    # The model's own tokenizer truncates, so a passage that fits ends with its own last token.
+    tokenizer = load_tokenizer(files.paths[files.tokenizer], files.config)
+    for passage, tokens in zip(passages, tokenizer.encode([passage.text for passage in passages]), strict=True):
+        assert len(tokens.ids) == budget.size(passage.text) + 2 or len(tokens.ids) < files.config.tokens_max

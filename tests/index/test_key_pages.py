@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.expr import evaluate, parse_filter
-from elanus.index.registry import build_scalar, resolve
-from elanus.index.scalar_types import has_key_pages, open_key_pages
+from elanus.index.registry import build_scalar, find_index_type, resolve
+from elanus.index.scalar_types import PagedType, open_key_pages
 from elanus.index.scalars import json_index, key_pages
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scalars.default_indexes import build_default_index
@@ -31,7 +31,7 @@ build_whole = test_indexed.built
 def build_absent(definition: IndexDefinition, source: Any) -> ScalarIndex:
     field = LEAF_SCHEMA.field_by_id(definition.field_id)
     assert field is not None
-    if not has_key_pages(resolve(definition.params, field).index_type):
+    if not isinstance(find_index_type(resolve(definition.params, field).index_type), PagedType):
         return build_whole(definition, source)
     file = AbsentBytes(build_scalar(definition, field, source.column(definition.field_id)))
     return open_key_pages(file.data, file)

@@ -17,7 +17,7 @@ import pytest
 
 from elanus.base.errors import CorruptedError
 from elanus.index.contract import ResolvedIndex
-from elanus.index.registry import build, load, load_unverified
+from elanus.index.registry import build, load, open_vector_blocks
 from elanus.model.columns import BINARY, STRING, Batch, Column, to_arrow
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef
@@ -196,7 +196,7 @@ def test_ivf_lists(kind: str, params: dict[str, Any], monkeypatch: pytest.Monkey
         return [part.tolist() for part in index.search(vectors[:2], 5, None, {"nprobe": 2})]
 
     expected = search(load(memoryview(file[0])))
-    check_damage(file, lambda view, verifier: search(load_unverified(view, verifier.verify)), expected, 0.3)
+    check_damage(file, lambda view, verifier: search(open_vector_blocks(view, verifier)), expected, 0.3)
 
 
 @pytest.mark.parametrize("strings", [False, True])

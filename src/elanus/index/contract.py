@@ -19,6 +19,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.parameters import Parameter, Setting
@@ -312,6 +313,33 @@ class DiskIndexType(FileIndexType, Protocol):
 
         With `in_memory`, the remaining parts are copied to the heap.
         """
+        ...
+
+
+@runtime_checkable
+class BlockIndexType(Protocol):
+    """An index type whose searches read only parts of its file. Its large files are stored with block checksums."""
+
+    def open_blocks(self, data: memoryview, blocks: FileBlocks) -> Any:
+        """Open an index like `load`, from a file of which only the trailer is verified, or even present.
+
+        This call and the index must pass every other range of `data` to `blocks.verify` before they read it, and let
+        its errors pass. They are repeated once the missing blocks have been fetched.
+        """
+        ...
+
+
+@runtime_checkable
+class ColdForm(Protocol):
+    """A partly verified index file that is searched by codes of its own until all of it is verified."""
+
+    @property
+    def graph(self) -> VectorIndex | None:
+        """The index itself, once the whole file is verified. The first use opens it."""
+        ...
+
+    def detach_codes(self) -> Any:
+        """Return a copy of the codes for an interim index, which outlives the file. Raises CacheMissError."""
         ...
 
 

@@ -19,7 +19,9 @@ from elanus.index.columns.binary import BINARY_METRICS, BinFlat
 from elanus.index.columns.minhash import check_signatures
 from elanus.index.columns.vector_arrays import BINARY_LIST_METRICS, LIST_METRICS, MULTI_METRICS, MultiVectors
 from elanus.index.contract import (
+    BlockIndexType,
     Bools,
+    ColdForm,
     DiskIndexType,
     Effort,
     FileIndexType,
@@ -34,13 +36,13 @@ from elanus.index.extensions import find_extension
 from elanus.index.faiss_factory import FaissFactoryIndex
 from elanus.index.file import read_trailer, split_nested, verify_trailer
 from elanus.index.framing import FramedIndexType, strip_frame
+from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.graphs.diskann import DiskAnn
-from elanus.index.graphs.hnsw import Hnsw
+from elanus.index.graphs.hnsw import Hnsw, HnswIndex
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
-from elanus.index.inverted_file.ivf import IvfIndex, IvfType
+from elanus.index.inverted_file.ivf import IvfType
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
 from elanus.index.inverted_file.ivf_types import IvfFlat, IvfPq, IvfRabitq, IvfSq8
-from elanus.index.inverted_file.list_ranges import UnverifiedLists, Verify
 from elanus.index.inverted_file.scann import Scann
 from elanus.index.inverted_index.minhash_lsh import MinHashLsh
 from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
@@ -94,6 +96,7 @@ INDEX_TYPES: Final[Mapping[str, IndexType]] = {one.name.upper(): one for one in 
 _ALIASES: Final = {"MARISA-TRIE": "TRIE", "": "AUTOINDEX"}
 _BY_FILE: Final = {one.name: one for one in _FILE_TYPES}
 _SCALARS: Final = {one.name: one for one in SCALAR_TYPES}
+_POSTINGS_TYPES: Final = (SparseInverted.name, SparseWand.name, WORDS)
 
 UNSUPPORTED_INDEX_TYPES: Final[Mapping[str, frozenset[DataType]]] = {"AISAQ": FLOAT_TYPES}
 """Unsupported index types, with the field types that each would accept."""
@@ -280,7 +283,7 @@ def is_readable(file: IndexFile) -> bool:
 
 def has_compressed_postings(file: IndexFile) -> bool:
     """Return whether this is a file of `inverted_index.text_format`."""
-    return file.version == COMPRESSED_VERSION and file.resolved_type in (SparseInverted.name, SparseWand.name, WORDS)
+    return file.version == COMPRESSED_VERSION and file.resolved_type in _POSTINGS_TYPES
 
 
 def resident_bytes(index_type: str, file_bytes: int, params: Mapping[str, str]) -> int:
@@ -342,31 +345,51 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
     return NullableIndex(data, open_one) if is_nullable_index(trailer) else open_one(data)
 
 
-def has_plain_lists(index_type: str) -> bool:
-    """Return whether `load_unverified` can leave most of such an index's file to the searches that read it."""
-    return isinstance(_BY_FILE.get(index_type), IvfFlat | IvfSq8 | IvfPq)
+def has_blocks(index: IndexFile) -> bool:
+    """Return whether `open_blocks` can leave most of this index's file to the searches that read it."""
+    if index.code_bytes:
+        return True
+    if index.resolved_type in _POSTINGS_TYPES:
+        return has_compressed_postings(index)
+    return isinstance(_SCALARS.get(index.resolved_type) or _file_type(index.resolved_type), BlockIndexType)
 
 
-def load_unverified(data: memoryview, verify: Verify, blocks: FileBlocks | None = None) -> VectorIndex:
-    """Like `load`, for a file of which only the trailer is verified. Raises CorruptedError, and so may its searches.
+def open_blocks(index: IndexFile, data: memoryview, blocks: FileBlocks) -> VectorIndex | ScalarIndex | ColdForm:
+    """Open an index that `has_blocks`, from a file of which only the trailer is verified.
 
-    With the `blocks` that `verify` belongs to, the planner prices the lists that are absent.
+    Raises CorruptedError and CacheMissError, and so may its searches.
     """
+    if index.code_bytes:
+        return ColdGraph(data, blocks, load)
+    if is_scalar(index.resolved_type) or has_compressed_postings(index):
+        kind = _SCALARS.get(index.resolved_type) or _file_type(index.resolved_type)
+        assert isinstance(kind, BlockIndexType)
+        opened: VectorIndex | ScalarIndex = kind.open_blocks(data, blocks)
+        return opened
+    return open_vector_blocks(data, blocks)
+
+
+def open_vector_blocks(data: memoryview, blocks: FileBlocks) -> VectorIndex:
+    """Like `load`, for a file of which only the trailer is verified. Raises like `open_blocks`."""
     trailer = read_trailer(data)
     if is_nullable_index(trailer):
         inner, _ = split_nested(data, trailer)
-        verify(len(inner), len(data))
-        verify_trailer(inner, verify)
-        return NullableIndex(data, lambda inner: load_unverified(inner, verify, blocks))
-    unverified = UnverifiedLists.find(data, verify)
-    if unverified is not None:
-        unverified.blocks = blocks
-    index = load(data)
-    if isinstance(index, IvfIndex):
-        index.unverified = unverified
-    else:
-        verify(0, len(data))
+        blocks.verify(len(inner), len(data))
+        verify_trailer(inner, blocks.verify)
+        return NullableIndex(data, lambda inner: open_vector_blocks(inner, blocks))
+    kind = _file_type(trailer.index_type)
+    if SCAN_ONLY in trailer.params or is_vector_array_index(trailer) or not isinstance(kind, BlockIndexType):
+        blocks.verify(0, len(data))
+        return load(data)
+    index: VectorIndex = kind.open_blocks(strip_frame(data), blocks)
     return index
+
+
+def reads_whole_column(index: VectorIndex | ScalarIndex | ColdForm) -> bool:
+    """Return whether the index is fastest once all of its field's vectors are verified, since it then may read any."""
+    if isinstance(index, ColdGraph):
+        return True
+    return isinstance(index, HnswIndex) and index.kernel_graph is not None and not index.scores_exactly
 
 
 def is_disk_index(index_type: str) -> bool:

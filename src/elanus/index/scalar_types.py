@@ -54,7 +54,15 @@ class ScalarType(Declaration):
         return KeyedIndex(data)
 
 
-class Inverted(ScalarType):
+class PagedType(ScalarType):
+    """The base class of the types whose keys are stored in pages."""
+
+    def open_blocks(self, data: memoryview, blocks: FileBlocks) -> ScalarIndex:
+        """Implement `contract.BlockIndexType`."""
+        return open_key_pages(data, blocks)
+
+
+class Inverted(PagedType):
     """INVERTED: values and array elements, or a JSON path with a cast."""
 
     name = "INVERTED"
@@ -84,7 +92,7 @@ class Inverted(ScalarType):
         return DocumentIndex(data) if is_of_documents(data) else KeyedIndex(data)
 
 
-class Bitmap(ScalarType):
+class Bitmap(PagedType):
     """BITMAP: for low-cardinality fields other than the primary key."""
 
     name = "BITMAP"
@@ -102,7 +110,7 @@ class Bitmap(ScalarType):
         return keyed_file(self.name, indexed_values(definition, field, column), has_bitmaps=True)
 
 
-class Sorted(ScalarType):
+class Sorted(PagedType):
     """STL_SORT: sorted values, for numeric, string and timestamp fields."""
 
     name = "STL_SORT"
@@ -116,7 +124,7 @@ class Sorted(ScalarType):
             )
 
 
-class Trie(ScalarType):
+class Trie(PagedType):
     """Trie: for string fields."""
 
     name = "Trie"
@@ -215,14 +223,13 @@ class TextMatchIndexType(ScalarType):
     def load(self, data: memoryview) -> ScalarIndex:
         return TextPostings(data) if is_compressed(data) else TextMatchIndex(data)
 
+    def open_blocks(self, data: memoryview, blocks: FileBlocks) -> ScalarIndex:
+        """Implement `contract.BlockIndexType`, for compressed postings."""
+        return TextPostings(data, blocks)
+
 
 SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), FmIndex(), RTree(), TextMatchIndexType())
 _BY_NAME: Final = {one.name: one for one in SCALAR_TYPES}
-
-
-def has_key_pages(index_type: str) -> bool:
-    """Return whether `open_key_pages` can open the files of this type."""
-    return isinstance(_BY_NAME.get(index_type), Inverted | Bitmap | Sorted | Trie)
 
 
 def open_key_pages(data: memoryview, verifier: FileBlocks) -> ScalarIndex:

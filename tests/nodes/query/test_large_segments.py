@@ -81,7 +81,9 @@ def test_planning_a_graph_search_verifies_no_vectors(monkeypatch: pytest.MonkeyP
         await client.wait_indexed()
         await world.restart()
         monkeypatch.setattr(KernelGraph, "scored_by", observe)
-        assert await client.search(vectors[7], 1, filter="id < 100") == [(7, 0.0)]
+        for _ in range(2):  # The background verifies them after the first.
+            assert await client.search(vectors[7], 1, filter="id < 100") == [(7, 0.0)]
+            await world.sleep(5)
 
     play(scenario, Options(growing_bytes_max=1 << 26, segment_bytes_max=1 << 26))
     assert were_verified and all(were_verified)

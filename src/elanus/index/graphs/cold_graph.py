@@ -1,7 +1,8 @@
-"""The cold form of HNSW: two-bit codes in the graph's file, which are scanned until the rest has arrived.
+"""The cold form of HNSW: two-bit codes in the graph's file, which are scanned until the rest is verified.
 
-A walk would need a round trip to the object store for each hop. The codes come in one, and take a sixteenth of the
-bytes of float32 vectors. They are further sections of the file, which a reader of the graph ignores.
+A walk may read any part of the graph, and would need a round trip to the object store for each hop. The codes come in
+one, and take a sixteenth of the bytes of float32 vectors. They are further sections of the file, which a reader of the
+graph ignores.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def stored_code_bytes(index_type: str, file: Sequence[memoryview]) -> int:
 
 
 class ColdGraph:
-    """A partly cached file from `append_codes`. `load` opens it once it is complete."""
+    """Implements `contract.ColdForm` for a file from `append_codes`. `load` opens it once it is verified."""
 
     def __init__(self, data: memoryview, blocks: FileBlocks, load: Callable[[memoryview], VectorIndex]) -> None:
         library()  # The caller is on a thread, whereas `graph` may be used on the event loop.
@@ -65,11 +66,14 @@ class ColdGraph:
 
     @property
     def graph(self) -> VectorIndex | None:
-        """The graph, if it has arrived."""
+        """The graph, if all of it is verified."""
         if self._graph is None and self._blocks.is_verified(0, len(self._data)):
             self._graph = self._load(self._data)
             self.codes.forget_decoded()
         return self._graph
+
+    def detach_codes(self) -> TwoBitCodes:
+        return self.codes.detach()
 
     def index_of_codes(self, vectors: Vectors) -> VectorIndex:
         """Return the index that serves until then."""

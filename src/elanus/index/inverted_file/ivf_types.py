@@ -19,10 +19,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from elanus.index.contract import ResolvedIndex, SearchParams
+from elanus.base.cache_miss import FileBlocks
+from elanus.index.contract import ResolvedIndex, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_TYPES, LIST_TYPES
 from elanus.index.errors import IndexParameterError
-from elanus.index.inverted_file.ivf import NLIST, NPROBE, TRAIN_SEED, IvfSpec, IvfType
+from elanus.index.inverted_file.ivf import NLIST, NPROBE, TRAIN_SEED, IvfIndex, IvfSpec, IvfType
+from elanus.index.inverted_file.list_ranges import UnverifiedLists
 from elanus.index.parameters import IntegerParameter, Setting
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.scan.refine import (
@@ -42,7 +44,22 @@ FLOAT_NS: Final = 0.15
 FLAT_CODE_NS: Final = 0.13
 
 
-class IvfFlat(IvfType):
+class PlainListsType(IvfType):
+    """The base class of the types whose lists are consecutive in the file, so that a search verifies only its own."""
+
+    def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
+        """Implement `contract.BlockIndexType`. The planner prices the lists that are absent."""
+        unverified = UnverifiedLists.find(data, blocks.verify)
+        index = self.load(data)
+        if unverified is not None and isinstance(index, IvfIndex):
+            unverified.blocks = blocks
+            index.unverified = unverified
+        else:
+            blocks.verify(0, len(data))
+        return index
+
+
+class IvfFlat(PlainListsType):
     """The IVF_FLAT index type."""
 
     name = "IVF_FLAT"
@@ -71,7 +88,7 @@ class IvfFlat(IvfType):
 SQ8_CODE_NS: Final = 0.15
 
 
-class IvfSq8(IvfType):
+class IvfSq8(PlainListsType):
     """The IVF_SQ8 index type."""
 
     name = "IVF_SQ8"
@@ -95,7 +112,7 @@ LIST_SHARE_NS: Final = 2.0
 """Cost of a row: per subvector, plus its share of the per-list work."""
 
 
-class IvfPq(IvfType):
+class IvfPq(PlainListsType):
     """The IVF_PQ index type."""
 
     name = "IVF_PQ"

@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
 from elanus.index.columns.sparse import Dimensions, SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -353,6 +354,10 @@ class SparseInverted(Declaration):
 
     def load(self, data: memoryview) -> VectorIndex:
         return TextPostings(data) if is_compressed(data) else PostingsIndex(data)
+
+    def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
+        """Implement `contract.BlockIndexType`, for compressed postings."""
+        return TextPostings(data, blocks)
 
 
 class SparseWand(SparseInverted):

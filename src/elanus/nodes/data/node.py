@@ -39,13 +39,12 @@ from elanus.index.registry import (
     build,
     build_scalar,
     file_version,
-    has_plain_lists,
+    has_blocks,
     is_readable,
     read_reusable_efforts,
     resolve,
     starts_from_base,
 )
-from elanus.index.scalar_types import has_key_pages
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Values
@@ -145,22 +144,21 @@ class DataNode:
                 parts = await self._scalar_parts(task, field, partial(build_scalar, task.definition, field))
             directory = paths.directory_of(task.entry.scalars.key)
             key = paths.index(directory, task.definition.index_id, task.token, resolved.index_type)
-            is_read_by_block = has_plain_lists(resolved.index_type) or has_key_pages(resolved.index_type)
-            code_bytes = stored_code_bytes(resolved.index_type, parts)
-            write = write_mappable if is_read_by_block or code_bytes else write_file
+            index = IndexFile(
+                index_id=task.definition.index_id,
+                field_id=field.field_id,
+                resolved_type=resolved.index_type,
+                metric_type=task.definition.metric_type,
+                file=FileRef(key, 0, 0),
+                params={name: str(value) for name, value in resolved.params.items()},
+                version=file_version(resolved.index_type, has_nulls=has_nulls),
+                code_bytes=stored_code_bytes(resolved.index_type, parts),
+            )
+            write = write_mappable if has_blocks(index) else write_file
             ref = await write(self._runtime, self._objects, key, list(parts))
             del parts
             await self._runtime.compute.run_io(release_memory)
-        return IndexFile(
-            index_id=task.definition.index_id,
-            field_id=field.field_id,
-            resolved_type=resolved.index_type,
-            metric_type=task.definition.metric_type,
-            file=ref,
-            params={name: str(value) for name, value in resolved.params.items()},
-            version=file_version(resolved.index_type, has_nulls=has_nulls),
-            code_bytes=code_bytes,
-        )
+        return replace(index, file=ref)
 
     async def _build_postings(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> IndexFile:
         """Build the compressed postings of a BM25 index, of a match index, or of both."""

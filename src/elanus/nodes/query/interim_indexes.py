@@ -11,7 +11,7 @@ from elanus.base.errors import CorruptedError, UnforeseenError, suppress_transie
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.index.graphs.cold_graph import ColdGraph
+from elanus.index.contract import ColdForm
 from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
 from elanus.model.types import DataType, Metric
@@ -92,8 +92,8 @@ class InterimIndexes:
     async def _retain_codes(self, segment: SealedSegment, field_id: int, index_file: CachedFile[Any]) -> None:
         """Keep a graph's stored codes in memory, because its file is evicted again and again."""
         index = index_file.get()
-        if isinstance(index, ColdGraph):
-            segment.interim.end(field_id, await self._runtime.compute.run_io(index.codes.detach))
+        if isinstance(index, ColdForm):
+            segment.interim.end(field_id, await self._runtime.compute.run_io(index.detach_codes))
 
     async def _improve(self) -> None:
         """Quantize fields with repeated cache misses, and make the most requested files resident."""
@@ -136,9 +136,9 @@ def _optional_files(segment: SealedSegment, field_id: int, index_file: CachedFil
     """
     index = index_file.value
     if index_file.absent_bytes:
-        has_stand_in = isinstance(index, ColdGraph) or segment.can_search_without_index(field_id)
+        has_stand_in = isinstance(index, ColdForm) or segment.can_search_without_index(field_id)
         return [index_file] if has_stand_in else []
-    if isinstance(index, ColdGraph):
+    if isinstance(index, ColdForm):
         index = index.graph
     if index is None or index.scores_exactly:
         return []

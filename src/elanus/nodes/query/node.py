@@ -7,7 +7,7 @@ store and the delegators.
 Invariants:
 
 - A segment is listed only once its keys can be searched and it has the deletes of the manifest it was loaded with.
-- Bytes are verified before they are used: a large data file or IVF index by block, and other files when they are
+- Bytes are verified before they are used: a large file with block checksums by block, and others when they are
   opened. Until a collection is first read, its large indexes are opened only by the reads that need them.
 - A range of deletes is applied only if it starts at or below the segment's position; a later one would leave a gap.
 - A read is served only if every segment it names is listed and has reached the read's position.
@@ -17,59 +17,41 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Final
 from weakref import WeakValueDictionary
 
 import numpy as np
 
-from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.errors import CorruptedError, UnavailableError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.expr import Filter
-from elanus.index.contract import VectorIndex
-from elanus.index.graphs.cold_graph import ColdGraph
-from elanus.index.inverted_index.text_postings import TextPostings
-from elanus.index.native.graph import KernelSearchable
 from elanus.index.registry import (
-    has_compressed_postings,
-    has_plain_lists,
-    is_disk_index,
     is_readable,
     is_scalar,
-    load_scalar,
-    load_unverified,
 )
-from elanus.index.registry import load as load_index
-from elanus.index.scalar_types import has_key_pages, open_key_pages
-from elanus.index.scalars.contract import ScalarIndex
-from elanus.model.columns import Column
 from elanus.model.errors import SegmentNotFoundError
 from elanus.model.reads import Hits, QueryResult
-from elanus.model.segment import IndexFile, Manifest, SegmentEntry
+from elanus.model.segment import Manifest, SegmentEntry
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.local_segments import LocalSegments
 from elanus.nodes.protocols.reads import DECLINED, ReadOutcome, SegmentReads, run_reads_singly
+from elanus.nodes.query.index_files import IndexFiles
 from elanus.nodes.query.interim_indexes import InterimIndexes
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.query.sealed_reader import SealedReader
 from elanus.nodes.query.warmup import Outage, Warmer
-from elanus.objects.block_checksums import BlockVerifier
-from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import StartedRead
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.cache.file_cache import CachedSegmentFiles
 from elanus.segment.deletes import Deletes
-from elanus.segment.formats.mapped_column import MappedColumn
-from elanus.segment.formats.open_files import VectorFile
 from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
 from elanus.segment.memory_estimate import footprint
 from elanus.segment.reader import Visibility
@@ -82,8 +64,6 @@ FAILOVER_LOADS_AT_ONCE: Final = 32
 LOADING_COLLECTIONS_MAX: Final = 256
 LOADING_PAUSE_S_MAX: Final = 5.0
 """A collection counts as loading for this long after a segment was added, while the next call may be on its way."""
-
-_OpenedIndex: TypeAlias = VectorIndex | ScalarIndex | ColdGraph
 
 
 class QueryNode(LocalSegments):
@@ -110,7 +90,8 @@ class QueryNode(LocalSegments):
         self._objects = objects
         self._loaded = LoadedSegments(runtime, objects, execution, process_bytes_max)
         self._interim_indexes = InterimIndexes(runtime, self._loaded, enabled=interim_indexes)
-        self._warmer = Warmer(runtime, self._loaded, self._interim_indexes)
+        self._index_files = IndexFiles(runtime, objects, self._loaded)
+        self._warmer = Warmer(runtime, self._loaded, self._interim_indexes, self._index_files)
         self._reader = SealedReader(runtime, execution, self._loaded, self._interim_indexes.improve_soon)
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """Per-segment locks, which exist only while a load holds or awaits them."""
@@ -205,7 +186,7 @@ class QueryNode(LocalSegments):
         readable = [one for one in entry.indexes if is_readable(one)]
         # Fields with an unreadable index are scanned until the coordinator has it rebuilt.
         opened = [
-            (one, known.get(one.file) or self._index_file(segment, files, one, one.index_id in load.in_memory))
+            (one, known.get(one.file) or self._index_files.add(segment, files, one, one.index_id in load.in_memory))
             for one in readable
         ]
         await self._warmer.warm(files, entry, load, outage)
@@ -217,58 +198,6 @@ class QueryNode(LocalSegments):
         self._loaded.adopt_files(segment, entry)
         needed = {*entry.data_files, *(one.file for one in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in needed])
-
-    def _index_file(
-        self, segment: SealedSegment, files: CachedSegmentFiles, index: IndexFile, in_memory: bool
-    ) -> CachedFile[Any]:
-        """Register an index file.
-
-        `in_memory` copies it into process memory, except the parts read from disk on demand.
-        """
-        kind, run_io = index.resolved_type, self._runtime.compute.run_io
-        is_on_disk = not is_scalar(kind) and is_disk_index(kind)
-        in_memory = in_memory and (is_on_disk or self._loaded.has_memory(index.file))
-        vector_ref = None if self._loaded.file_cache.is_limited else segment.entry.vectors.get(index.field_id)
-        vector_file = next((file for file in files.all if file.ref == vector_ref), None)
-
-        async def opened(data: memoryview) -> _OpenedIndex:
-            # Off the event loop, because the first call imports a library.
-            if is_on_disk:
-                local = await open_local(self._runtime, self._objects, index.file)
-                return await run_io(load_index, data, local, in_memory)
-            data = await run_io(copy_to_heap, data) if in_memory else data
-            if is_scalar(kind):
-                return await run_io(load_scalar, kind, data)
-            loaded = await run_io(load_index, data)
-            if isinstance(loaded, KernelSearchable) and not loaded.scores_exactly and vector_file is not None:
-                await self._verify_vectors(vector_file)
-            return loaded
-
-        def opened_lazily(data: memoryview, verifier: BlockVerifier) -> Awaitable[_OpenedIndex]:
-            if index.code_bytes:
-                return run_io(ColdGraph, data, verifier, load_index)
-            if has_compressed_postings(index):
-                return run_io(TextPostings, data, verifier)
-            if has_key_pages(kind):
-                return run_io(open_key_pages, data, verifier)
-            return run_io(load_unverified, data, verifier.verify, verifier)
-
-        is_read_by_block = has_plain_lists(kind) or has_key_pages(kind) or has_compressed_postings(index)
-        is_read_by_block |= index.code_bytes > 0 and self._loaded.file_cache.is_limited
-        lazily = opened_lazily if is_read_by_block and not in_memory else None
-        return files.add(index.file, opened, stays=in_memory and not is_on_disk, open_lazily=lazily)
-
-    async def _verify_vectors(self, file: CachedFile[VectorFile]) -> None:
-        """Verify a local file of which the graph kernel may read any vector, so that no search does so on the loop."""
-
-        async def open_column() -> Column:
-            return file.get().column
-
-        column = await file.files.read(open_column)
-        if isinstance(column, MappedColumn) and not column.is_verified:
-            # Reading the file keeps its pages out of the process's memory.
-            await verify_file(self._runtime, self._objects, file.ref)
-            column.verifier.mark_verified()
 
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
         files = self._loaded.files.get(segment_id)

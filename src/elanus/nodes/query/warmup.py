@@ -21,6 +21,7 @@ from elanus.model.index import Warmup
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.model.types import Metric
 from elanus.nodes.protocols.contracts import SegmentLoad
+from elanus.nodes.query.index_files import IndexFiles
 from elanus.nodes.query.interim_indexes import InterimIndexes, try_prefetch
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
@@ -40,10 +41,17 @@ Outage: TypeAlias = "asyncio.Future[None]"
 class Warmer:
     """Warms up the segments of one query node."""
 
-    def __init__(self, runtime: Runtime, loaded: LoadedSegments, interim_indexes: InterimIndexes) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        loaded: LoadedSegments,
+        interim_indexes: InterimIndexes,
+        index_files: IndexFiles | None = None,
+    ) -> None:
         self._runtime = runtime
         self._loaded = loaded
         self._interim_indexes = interim_indexes
+        self._index_files = index_files
         self._outages: WeakValueDictionary[int, Outage] = WeakValueDictionary()
         """By collection id, while one of its loads is in flight."""
         self._background_slots = asyncio.Semaphore(BACKGROUND_SEGMENTS_MAX)
@@ -147,6 +155,8 @@ class Warmer:
         await files.open_sparse([file for file in files.all if file.ref in indexes])
         due = self._due(files, entry, load, Warmup.SYNC)
         await files.warm(sorted(due, key=lambda file: file.ref not in indexes))  # Indexes get the free space first.
+        if self._index_files is not None:
+            await self._index_files.verify(due)
 
     async def _build_interims(self, segment: SealedSegment, files: CachedSegmentFiles, load: SegmentLoad) -> None:
         """Build the interim indexes, except where that would fetch vectors for an index without warmup."""

@@ -1,0 +1,150 @@
+"""Opens the index files of loaded segments, and verifies in the background what a graph's walk may read.
+
+A search verifies only the blocks that it reads. A walk may read any part of its graph and any vector, so until both
+files are verified, searches use the graph's cold form, or rescore its candidates one by one. A load verifies the files
+that it opens. Those that a search opens, as after a restart, are verified just after it. With a disk cache, fetching
+a block verifies it, so none of this is needed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeAlias
+
+from elanus.base.chunked_numpy import copy_to_heap
+from elanus.base.errors import CorruptedError, ElanusError
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.index.contract import ColdForm, VectorIndex
+from elanus.index.registry import (
+    has_blocks,
+    is_disk_index,
+    is_scalar,
+    load,
+    load_scalar,
+    open_blocks,
+    reads_whole_column,
+)
+from elanus.index.scalars.contract import ScalarIndex
+from elanus.model.columns import Column
+from elanus.model.segment import FileRef, IndexFile
+from elanus.nodes.query.loaded_segments import LoadedSegments
+from elanus.objects.block_checksums import BlockVerifier
+from elanus.objects.checksums import open_local, verify_file
+from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.formats.mapped_column import MappedColumn
+from elanus.segment.formats.open_files import VectorFile
+from elanus.segment.sealed import SealedSegment
+
+VERIFY_DELAY_S: Final = 0.25
+"""The head start of the search that opened a file, which has blocks of its own to read."""
+VERIFICATIONS_MAX: Final = 2
+"""Graphs that are verified concurrently while no load waits for them."""
+
+OpenedIndex: TypeAlias = VectorIndex | ScalarIndex | ColdForm
+
+
+@dataclass(slots=True)
+class _UnverifiedGraph:
+    """An open graph. `blocks` guard its own file, or are None if that is verified."""
+
+    segment: SealedSegment
+    index: OpenedIndex
+    blocks: BlockVerifier | None
+    vector_file: CachedFile[VectorFile] | None
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+class IndexFiles:
+    """The index files of one query node."""
+
+    def __init__(self, runtime: Runtime, objects: ObjectStore, loaded: LoadedSegments) -> None:
+        self._runtime = runtime
+        self._objects = objects
+        self._loaded = loaded
+        self._unverified: dict[CachedFile[Any], _UnverifiedGraph] = {}
+        """By index file, for as long as its background task runs."""
+        self._slots = asyncio.Semaphore(VERIFICATIONS_MAX)
+
+    def add(
+        self, segment: SealedSegment, files: CachedSegmentFiles, index: IndexFile, in_memory: bool
+    ) -> CachedFile[Any]:
+        """Register an index file.
+
+        `in_memory` copies it into process memory, except the parts read from disk on demand.
+        """
+        kind, run_io = index.resolved_type, self._runtime.compute.run_io
+        is_on_disk = not is_scalar(kind) and is_disk_index(kind)
+        in_memory = in_memory and (is_on_disk or self._loaded.has_memory(index.file))
+        vector_file = next((one for one in files.all if one.ref == segment.entry.vectors.get(index.field_id)), None)
+        damage: list[ElanusError] = []
+
+        async def open_index(data: memoryview, blocks: BlockVerifier | None = None) -> OpenedIndex:
+            if damage:  # The read reports it to the coordinator.
+                raise damage.pop()
+            # Off the event loop, because the first call imports a library.
+            opened: OpenedIndex
+            if blocks is not None:
+                opened = await run_io(open_blocks, index, data, blocks)
+            elif is_on_disk:
+                opened = await run_io(load, data, await open_local(self._runtime, self._objects, index.file), in_memory)
+            else:
+                data = await run_io(copy_to_heap, data) if in_memory else data
+                opened = await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load, data))
+            if reads_whole_column(opened) and not self._loaded.file_cache.is_limited:
+                graph = self._unverified[file] = _UnverifiedGraph(segment, opened, blocks, vector_file)
+                self._runtime.tasks.spawn(self._verify_soon(file, graph, damage), name=f"verify {index.file.key}")
+            return opened
+
+        open_lazily = open_index if has_blocks(index) and not in_memory else None
+        file = files.add(index.file, open_index, stays=in_memory and not is_on_disk, open_lazily=open_lazily)
+        return file
+
+    async def verify(self, files: Iterable[CachedFile[Any]]) -> None:
+        """Verify the open graphs among these files now. Raises CorruptedError and the object store's errors."""
+        for file in files:
+            if (graph := self._unverified.get(file)) is not None:
+                await self._verify(file, graph)
+
+    async def _verify_soon(self, file: CachedFile[Any], graph: _UnverifiedGraph, damage: list[ElanusError]) -> None:
+        """Verify a graph. After a failure, the next search opens it again, and gets the `damage` if there was any."""
+        try:
+            await self._runtime.clock.sleep(VERIFY_DELAY_S)
+            async with self._slots:
+                if file in file.files.all:
+                    with isolate_errors(self._runtime.tasks, f"verification of {file.ref.key}"):
+                        await self._verify(file, graph)
+        except ElanusError as error:
+            if isinstance(error, CorruptedError | ObjectNotFoundError):
+                damage.append(error)
+            file.close()
+            self._loaded.forget_plans(graph.segment)
+        finally:
+            del self._unverified[file]
+
+    async def _verify(self, file: CachedFile[Any], graph: _UnverifiedGraph) -> None:
+        async with graph.lock:
+            pending = [] if graph.vector_file is None else await _unverified_vectors(graph.vector_file)
+            if graph.blocks is not None and not graph.blocks.is_verified(0, file.size_bytes):
+                pending.append((file.ref, graph.blocks))
+            for ref, blocks in pending:
+                # Reading the file keeps its pages out of the process's memory.
+                await verify_file(self._runtime, self._objects, ref)
+                blocks.mark_verified()
+            if pending:
+                if isinstance(cold := graph.index, ColdForm):
+                    await self._runtime.compute.run_io(lambda: cold.graph)
+                self._loaded.forget_plans(graph.segment)
+
+
+async def _unverified_vectors(file: CachedFile[VectorFile]) -> list[tuple[FileRef, BlockVerifier]]:
+    """Open a vector file, and return it with its verifier if some of its rows are not verified."""
+
+    async def open_column() -> Column:
+        return file.get().column
+
+    column = await file.files.read(open_column)
+    return [(file.ref, column.verifier)] if isinstance(column, MappedColumn) and not column.is_verified else []

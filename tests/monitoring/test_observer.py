@@ -14,6 +14,7 @@ from elanus.model.status import SlowQuery
 from elanus.testing.harness.standalone import World, play
 from elanus.wire.telemetry.collection_counts import IDLE_S, OTHER, CollectionCounts
 from elanus.wire.telemetry.observer import (
+    FIRST_PROFILED_READS,
     PROFILE_STAGES_MAX,
     PROFILED_PER_S_MAX,
     PROFILED_READS,
@@ -73,17 +74,23 @@ def test_slow_read_turns_profiling_on_for_its_collection_for_a_while() -> None:
         retained: list[SlowQuery] = []
         query = observed(world, retained)
         assert [await query("a", 0.1), await query("a", 2.0), await query("b", 0.1)] == [False] * 3
-        assert await query("a", 3.0) and await query("a", 4.0, PROFILE_STAGES_MAX)
+        assert await query("a", 3.0), "it overlapped the first, so the same stall may have delayed both"
+        assert sum([await query("a", 0.1) for _ in range(3 * FIRST_PROFILED_READS)]) == FIRST_PROFILED_READS
+        await world.sleep(10)
+        assert not await query("a", 2.5)
+        assert await query("a", 4.0, PROFILE_STAGES_MAX)
         by_second = []
         for _ in range(PROFILED_READS // PROFILED_PER_S_MAX + 2):
             await world.sleep(1)
             by_second.append(sum([await query("a", 0.1) for _ in range(PROFILED_PER_S_MAX + 5)]))
-        assert (max(by_second), sum(by_second)) == (PROFILED_PER_S_MAX, PROFILED_READS)
+        assert (max(by_second), sum(by_second)) == (PROFILED_PER_S_MAX, PROFILED_READS - 1)
         profiles = [msgspec.msgpack.decode(one.profile, type=Stage) for one in retained if one.profile]
         assert [[part.name for part in one.walk()] for one in profiles] == [
             ["query", "shard", "segment"],
             ["query", "shard"],
         ]
-        assert [(one.seconds, one.shape["filter"]) for one in retained] == [(2, "a > ?"), (3, "a > ?"), (4, "a > ?")]
+        assert [(one.seconds, one.shape["filter"]) for one in retained] == [
+            (seconds, "a > ?") for seconds in (2, 3, 2.5, 4)
+        ]
 
     play(scenario)

@@ -34,8 +34,11 @@ T = TypeVar("T")
 
 READ_STAGES: Final = {"Search": "search", "HybridSearch": "hybrid_search", "Query": "query"}
 """The read methods, and the name of their profile's root."""
+FIRST_PROFILED_READS: Final = 10
+"""After a slow read, this many reads of the same method and collection are profiled. Most slow reads stay alone."""
 PROFILED_READS: Final = 1000
-"""After a slow read, this many reads of the same method and collection are profiled."""
+RECURRING_S_MAX: Final = 600.0
+"""`PROFILED_READS` follow a slow read that began after another had ended, but within this time."""
 PROFILED_PER_S_MAX: Final = 50
 """Limits their rate, so that profiling adds little load to a server that is slow because it is overloaded."""
 PROFILED_COLLECTIONS_MAX: Final = 64
@@ -115,6 +118,8 @@ class RequestObserver:
         self._is_always_alert = self.is_alert = self._profiles_all or options.tracer is not None
         self._profiled: LruCache[tuple[str, str, str], int] = LruCache(PROFILED_COLLECTIONS_MAX)
         """The reads still to profile, by method, database and collection."""
+        self._slow_ended_s: LruCache[tuple[str, str, str], float] = LruCache(PROFILED_COLLECTIONS_MAX)
+        """When the last slow read ended, by the same key."""
         self._second, self._profiled_in_second = 0, 0
         self._resolving = 0
 
@@ -197,10 +202,18 @@ class RequestObserver:
             if ended.code != CallerError.code:
                 self._keep_slow(ended, profile, trace_id)
 
+    def _profile_next_reads(self, key: tuple[str, str, str], slow_s: float) -> None:
+        """Turn profiling on after a read that took `slow_s`. The reads that one stall delayed count as one."""
+        now_s, before_s = self._runtime.clock.monotonic_s(), self._slow_ended_s.peek(key)
+        is_recurring = before_s is not None and 0 <= now_s - slow_s - before_s <= RECURRING_S_MAX
+        count = PROFILED_READS if is_recurring else FIRST_PROFILED_READS
+        self._slow_ended_s.put(key, now_s)
+        self._profiled.put(key, max(count, self._profiled.peek(key) or 0))
+        self.is_alert = True
+
     def _keep_slow(self, ended: EndedRequest, profile: Stage | None, trace_id: str) -> None:
         request, at_ms, shape = ended.request, self._runtime.clock.now_ms(), _shape(ended)
-        self._profiled.put((ended.method, request.database, request.collection), PROFILED_READS)
-        self.is_alert = True
+        self._profile_next_reads((ended.method, request.database, request.collection), ended.seconds)
         named, ended = request.about_same(CollectionRequest), ended._replace(request=None)
 
         async def keep() -> None:

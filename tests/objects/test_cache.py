@@ -79,15 +79,15 @@ def test_concurrent_reads_fetch_an_object_once(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         data = bytes(range(256)) * 300
-        await remote.put("a/b", data)
+        await remote.put("collection/a/b", data)
         store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
-        found = await asyncio.gather(*(store.map("a/b") for _ in range(10)))
+        found = await asyncio.gather(*(store.map("collection/a/b") for _ in range(10)))
         assert all(one == data for one in found) and remote.reads == 1
         remote.down = True
-        assert await store.get("a/b") == data and await store.get_range("a/b", 5, 7) == data[5:12]
-        ref = FileRef("a/b", len(data), checksum(data))
+        assert await store.get("collection/a/b") == data and await store.get_range("collection/a/b", 5, 7) == data[5:12]
+        ref = FileRef("collection/a/b", len(data), checksum(data))
         assert await map_verified(runtime, store, ref) == data
-        path = store.local_path("a/b")
+        path = store.local_path("collection/a/b")
         assert path is not None and runtime.files.read(path) == data
 
     play(tmp_path, scenario)
@@ -97,20 +97,20 @@ def test_disk_limit_evicts_least_recently_used(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         for number in range(20):
-            await remote.put(f"o{number}", bytes([number]) * 10_000)
+            await remote.put(f"collection/o{number}", bytes([number]) * 10_000)
         store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
-        held = await store.map("o0")
+        held = await store.map("collection/o0")
         for number in range(20):
-            await store.map(f"o{number}")
-            await store.map("o1") if number else None
+            await store.map(f"collection/o{number}")
+            await store.map("collection/o1") if number else None
             assert sum(path.stat().st_size for path in copies(tmp_path)) <= 100_000
             assert store.disk_bytes <= 100_000
         before = remote.reads
-        assert await store.map("o1") == bytes([1]) * 10_000 and remote.reads == before, "used all the time"
-        assert await store.map("o2") == bytes([2]) * 10_000 and remote.reads > before, "went long ago"
+        assert await store.map("collection/o1") == bytes([1]) * 10_000 and remote.reads == before, "used all the time"
+        assert await store.map("collection/o2") == bytes([2]) * 10_000 and remote.reads > before, "went long ago"
         assert held == bytes(10_000), "a mapping outlives its copy"
-        await remote.put("huge", bytes(200_000))
-        assert await store.map("huge") == bytes(200_000) and store.disk_bytes <= 100_000
+        await remote.put("collection/huge", bytes(200_000))
+        assert await store.map("collection/huge") == bytes(200_000) and store.disk_bytes <= 100_000
 
     play(tmp_path, scenario)
 
@@ -119,14 +119,14 @@ def test_memory_tier_is_bounded(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         for number in range(10):
-            await remote.put(f"s{number}", bytes([number]) * 5_000)
+            await remote.put(f"collection/s{number}", bytes([number]) * 5_000)
         store = await open_cache(runtime, remote, str(tmp_path / "cache"), SMALL)
         for number in range(10):
-            assert await store.get(f"s{number}") == bytes([number]) * 5_000
+            assert await store.get(f"collection/s{number}") == bytes([number]) * 5_000
         assert copies(tmp_path) == [], "small objects stay in memory"
         before = remote.reads
-        assert await store.get("s9") and remote.reads == before
-        assert await store.get("s0") and remote.reads == before + 1
+        assert await store.get("collection/s9") and remote.reads == before
+        assert await store.get("collection/s0") and remote.reads == before + 1
 
     play(tmp_path, scenario)
 
@@ -140,7 +140,7 @@ def reopened(tmp_path: Path, spoil: Callable[[], None]) -> tuple[int, CachedObje
 
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
-        contents = {f"o{number}": bytes([number]) * 10_000 for number in range(5)}
+        contents = {f"collection/o{number}": bytes([number]) * 10_000 for number in range(5)}
         for key, data in contents.items():
             await remote.put(key, data)
         first = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
@@ -179,14 +179,14 @@ def test_damaged_truncated_and_foreign_files_are_refetched(tmp_path: Path) -> No
 def test_directory_wiped_while_in_use_is_refilled(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
-        await remote.put("a", b"x" * 9_000)
+        await remote.put("collection/a", b"x" * 9_000)
         store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         for _ in range(3):
-            assert await store.map("a") == b"x" * 9_000
+            assert await store.map("collection/a") == b"x" * 9_000
             for path in copies(tmp_path):
                 path.unlink()
             (tmp_path / "cache").rmdir()
-        assert await store.get_range("a", 0, 5) == b"xxxxx"
+        assert await store.get_range("collection/a", 0, 5) == b"xxxxx"
 
     play(tmp_path, scenario)
 
@@ -194,16 +194,16 @@ def test_directory_wiped_while_in_use_is_refilled(tmp_path: Path) -> None:
 def test_a_failed_fetch_leaves_nothing_behind(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
-        await remote.put("a", b"x" * 9_000)
+        await remote.put("collection/a", b"x" * 9_000)
         store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         remote.down = True
         with pytest.raises(StorageError):
-            await store.map("a")
+            await store.map("collection/a")
         assert copies(tmp_path) == [] and store.disk_bytes == 0
         remote.down = False
-        caller = asyncio.ensure_future(store.map("a"))
+        caller = asyncio.ensure_future(store.map("collection/a"))
         await asyncio.sleep(0)
-        waiting = asyncio.ensure_future(store.map("a"))
+        waiting = asyncio.ensure_future(store.map("collection/a"))
         await asyncio.sleep(0)
         caller.cancel()
         assert await waiting == b"x" * 9_000
@@ -214,10 +214,10 @@ def test_a_failed_fetch_leaves_nothing_behind(tmp_path: Path) -> None:
 def test_objects_are_served_uncached_when_disk_is_full() -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
-        await remote.put("a", b"x" * 9_000)
+        await remote.put("collection/a", b"x" * 9_000)
         store = await open_cache(runtime, remote, "/cache", NO_MEMORY)
         runtime.files.capacity_bytes = 10  # type: ignore[attr-defined]
-        assert await store.map("a") == b"x" * 9_000
+        assert await store.map("collection/a") == b"x" * 9_000
 
     virtual_time.run(scenario)
 
@@ -228,8 +228,8 @@ def test_pinned_files_are_not_evicted(tmp_path: Path) -> None:
         refs = []
         for number in range(15):
             data = bytes([number]) * 10_000
-            await remote.put(f"o{number}", data)
-            refs.append(FileRef(f"o{number}", len(data), checksum(data)))
+            await remote.put(f"collection/o{number}", data)
+            refs.append(FileRef(f"collection/o{number}", len(data), checksum(data)))
         store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         assert store.lent_bytes_max <= 100_000
         lent = [await store.lend(ref) for ref in refs[:9]]
@@ -244,7 +244,7 @@ def test_pinned_files_are_not_evicted(tmp_path: Path) -> None:
             await store.map(ref.key)
         assert [store.local_path(ref.key) is None for ref in refs[:9]] == [number == 4 for number in range(9)]
         with pytest.raises(CorruptedError, match="o12 is damaged"):
-            await store.lend(FileRef("o12", 10_000, 1))
+            await store.lend(FileRef("collection/o12", 10_000, 1))
 
     play(tmp_path, scenario)
 
@@ -253,12 +253,12 @@ def test_memory_budget_counts_and_evicts_small_objects(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         budget, remote = MemoryBudget(5_000), Counting()
         cache = await open_cache(replace(runtime, memory=budget), remote, str(tmp_path), SMALL)
-        await remote.put("small", bytes(4_000))
-        await cache.get("small")
+        await remote.put("collection/small", bytes(4_000))
+        await cache.get("collection/small")
         assert budget.held_bytes(Consumer.CACHES) == 4_000
         budget.start_reclaim()
         assert budget.held_bytes(Consumer.CACHES) == 0
-        assert await cache.get("small") == bytes(4_000)
+        assert await cache.get("collection/small") == bytes(4_000)
         assert remote.reads == 2
 
     play(tmp_path, scenario)
@@ -275,9 +275,25 @@ def test_limit_follows_the_free_space(tmp_path: Path, monkeypatch: pytest.Monkey
         cache = await open_cache(runtime, remote, str(tmp_path), CacheLimits(), events)
         for number in range(30):
             volume_bytes = 400_000 if number < 10 else 900_000
-            await remote.put(f"k{number}", bytes(100_000))
-            await cache.map(f"k{number}")
-            assert cache.local_path(f"k{number}") and stored_bytes() < volume_bytes
+            await remote.put(f"collection/k{number}", bytes(100_000))
+            await cache.map(f"collection/k{number}")
+            assert cache.local_path(f"collection/k{number}") and stored_bytes() < volume_bytes
         assert stored_bytes() == 700_000 and len(events.recent("cache.volume_small")) == 1
+
+    play(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("size_bytes", [10, 50_000, 4_000_000])
+def test_a_users_file_is_read_anew_each_time(tmp_path: Path, size_bytes: int) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        remote, key = MemoryObjectStore(), "import/daily.parquet"
+        store = await open_cache(runtime, remote, str(tmp_path / "cache"), SMALL)
+        for content in (b"a" * size_bytes, b"b" * size_bytes):
+            await remote.delete(key)
+            await remote.put(key, content)
+            assert await store.map(key) == content
+            assert await store.get(key) == content
+            assert await store.get_range(key, 0, 5) == content[:5]
+            assert (store.disk_bytes, store.local_path(key)) == (0, None)
 
     play(tmp_path, scenario)

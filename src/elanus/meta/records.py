@@ -33,6 +33,7 @@ from elanus.model.segment import COMMIT_TIMESTAMP_FORMAT, FileRef, Manifest
 from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.model.types import ConsistencyLevel
 from elanus.model.write_ids import SavedWriteIds
+from elanus.objects.store import FileVersion
 
 R = TypeVar("R", bound=msgspec.Struct)
 
@@ -447,6 +448,8 @@ class DroppedCollection(CatalogRecord, frozen=True, kw_only=True):
     name: str = ""
     """The name by which it can still be erased."""
     origin_id: int = 0
+    past_names: tuple[tuple[str, str], ...] = ()
+    """The database and name before each rename."""
 
     @property
     def key(self) -> str:
@@ -512,6 +515,8 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
     """See `ImportTask.policy`."""
     prepared_ms: int = 0
     """When the job began to wait for its commit."""
+    file_versions: tuple[tuple[FileVersion, ...], ...] = ()
+    """For each group, its files as they were when the job started; empty until they are recorded."""
 
     @property
     def key(self) -> str:

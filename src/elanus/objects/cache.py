@@ -1,6 +1,7 @@
 """A size-limited local disk cache in front of a remote object store.
 
-Objects are immutable, so a cached copy is either correct or damaged, and nothing needs invalidation. An object that is
+Only the objects that Elanus writes once are cached (`_CACHED_PREFIXES`), so a copy is either correct or damaged, and
+nothing needs invalidation. Any other key, such as that of a user's file, is fetched for each read. An object that is
 read or mapped whole is downloaded once, concurrent readers wait for the same download, and the file is then mapped, so
 all readers share one copy in the OS page cache. The least recently used files are evicted when a new one would exceed
 the limit, which is lowered to what the volume has space for before each download.
@@ -55,11 +56,13 @@ from elanus.objects.sparse_copy import BlockSource, SparseCopy, fetch_tail
 from elanus.objects.store import (
     Content,
     CopyingStore,
+    FileVersion,
     ObjectInfo,
     ObjectNotFoundError,
     ObjectStore,
     check_key,
     check_readable_key,
+    read_version,
 )
 from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
 
@@ -67,6 +70,7 @@ _Keys = list[str]
 """Alias needed because the method `list` shadows the builtin inside the class."""
 
 _COPY: Final = re.compile(r"([0-9a-f]{40})-(\d+)-([0-9a-f]{8})\.copy")
+_CACHED_PREFIXES: Final = (paths.COLLECTIONS_PREFIX, paths.CATALOG_PREFIX, paths.SPILL_PREFIX)
 _TEMPORARY: Final = ".part"
 _FETCH_BYTES: Final = 4 * MIB
 _FETCHES_AT_ONCE: Final = 8
@@ -184,6 +188,9 @@ class CachedObjectStore:
     async def stat(self, key: str) -> ObjectInfo | None:
         return await self._remote.stat(key)
 
+    async def read_version(self, key: str) -> FileVersion | None:
+        return await read_version(self._remote, key)
+
     # --- cached operations ------------------------------------------------------------------------------------------
     async def get(self, key: str) -> bytes:
         return await self._get(key, None)
@@ -193,6 +200,8 @@ class CachedObjectStore:
 
     async def _get(self, key: str, size_bytes: int | None) -> bytes:
         check_readable_key(key)
+        if not key.startswith(_CACHED_PREFIXES):
+            return await self._remote.get(key)
         cached = self._small.get(key)
         if cached is not None:
             self.hits += 1
@@ -208,7 +217,7 @@ class CachedObjectStore:
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
         """Read a range from the cached copy. On a miss, fetch only that range and do not cache it."""
         check_readable_key(key)
-        mapped = await self._map_copy(_name(key))
+        mapped = await self._map_copy(_name(key)) if key.startswith(_CACHED_PREFIXES) else None
         if mapped is not None:
             return bytes(mapped[offset : offset + length])
         return await self._remote.get_range(key, offset, length)
@@ -219,6 +228,8 @@ class CachedObjectStore:
 
     async def _map(self, key: str, size_bytes: int | None) -> memoryview:
         check_readable_key(key)
+        if not key.startswith(_CACHED_PREFIXES):
+            return await self._map_once(key)
         name = _name(key)
         mapped = await self._map_copy(name)
         if mapped is not None:
@@ -233,6 +244,13 @@ class CachedObjectStore:
             fetching = self._fetching[name] = create_detached_future()
             self._runtime.tasks.spawn(self._fetch_into(fetching, key, name, size_bytes), name=f"fetch {key}")
         return await asyncio.shield(fetching)
+
+    async def _map_once(self, key: str) -> memoryview:
+        """Download an object into a file that no other read finds, and that goes with its mapping."""
+        name = _name(self._runtime.random.token())
+        mapped = await self._fetch(key, name, await self._stat_size(key))
+        await self._drop(name)
+        return mapped
 
     def local_path(self, key: str) -> str | None:
         """Return the path of the cached copy, if there is one. It may be evicted at any time."""

@@ -32,11 +32,12 @@ from typing import Final, TypeVar
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import KIB, MIB
 from elanus.base.lru import LruCache
-from elanus.base.runtime.interfaces import Runtime, is_absolute
+from elanus.base.runtime.interfaces import Runtime, is_absolute, modified_ns
 from elanus.model.segment import FileRef
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
     Content,
+    FileVersion,
     ObjectExistsError,
     ObjectInfo,
     ObjectNotFoundError,
@@ -160,6 +161,9 @@ class PosixObjectStore:
 
     async def stat(self, key: str) -> ObjectInfo | None:
         return await self._runtime.compute.run_io(self._stat, key)
+
+    async def read_version(self, key: str) -> FileVersion | None:
+        return await self._runtime.compute.run_io(self._read_version, key)
 
     async def map(self, key: str) -> memoryview:
         return await self._runtime.compute.run_io(self._map, key)
@@ -318,6 +322,13 @@ class PosixObjectStore:
     def _stat(self, key: str) -> ObjectInfo | None:
         try:
             return ObjectInfo(key, self._files.size(self._path(key)))
+        except FileNotFoundError:
+            return None
+
+    def _read_version(self, key: str) -> FileVersion | None:
+        path = self._path(key)
+        try:
+            return FileVersion(self._files.size(path), str(modified_ns(self._files, path)))
         except FileNotFoundError:
             return None
 

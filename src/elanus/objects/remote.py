@@ -42,6 +42,7 @@ from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE
 from elanus.objects.remote_errors import MISSING_CODES, ErrorReply, parse_error_reply
 from elanus.objects.store import (
     Content,
+    FileVersion,
     ObjectExistsError,
     ObjectInfo,
     ObjectNotFoundError,
@@ -192,7 +193,7 @@ class RemoteObjectStore:
         for _ in range(LEARNING_ROUNDS):
             for _ in range(2):
                 try:
-                    await self._call(absent_key, partial(self._read_size, absent_key))
+                    await self._call(absent_key, partial(self._request_version, absent_key))
                 except ObjectNotFoundError:
                     return  # It has a standard code.
                 except _UnexplainedNotFound as failure:
@@ -376,22 +377,26 @@ class RemoteObjectStore:
         return True
 
     async def stat(self, key: str) -> ObjectInfo | None:
+        version = await self.read_version(key)
+        return None if version is None else ObjectInfo(key, version.size_bytes)
+
+    async def read_version(self, key: str) -> FileVersion | None:
         check_readable_key(key)
         try:
-            return ObjectInfo(key, await self._retry(key, partial(self._read_size, key)))
+            return await self._retry(key, partial(self._request_version, key))
         except ObjectNotFoundError:
             return None
 
-    async def _read_size(self, key: str) -> int:
+    async def _request_version(self, key: str) -> FileVersion:
         try:
             response = await self._in_time(key, self._library.get_async(self._store, key, options={"range": (0, 1)}))
-            size: int = response.meta["size"]
+            meta = response.meta
             await self._in_time(key, _next(response.stream()))  # This frees the connection for the next request.
         except self._library.exceptions.BaseError as error:
             if not parse_error_reply(error).may_lack_first_byte:
                 raise
-            size = (await self._in_time(key, self._library.head_async(self._store, key)))["size"]
-        return size
+            meta = await self._in_time(key, self._library.head_async(self._store, key))
+        return FileVersion(meta["size"], meta["e_tag"] or str(meta["last_modified"]))
 
     async def map(self, key: str) -> memoryview:
         """Download the object into memory. `objects.cache` provides mapped files."""

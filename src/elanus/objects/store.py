@@ -205,6 +205,30 @@ async def stat_sizes(store: ObjectStore, keys: Sequence[str]) -> dict[str, int]:
     return sizes
 
 
+class FileVersion(msgspec.Struct, frozen=True, array_like=True):
+    """Identifies the content of a file that a user may overwrite. `tag` is its ETag or time of change, if known."""
+
+    size_bytes: int
+    tag: str = ""
+
+
+@runtime_checkable
+class VersioningStore(Protocol):
+    """An `ObjectStore` that can tell two contents of the same size apart."""
+
+    async def read_version(self, key: str) -> FileVersion | None:
+        """Return the object's present version, or None if it does not exist."""
+        ...
+
+
+async def read_version(store: ObjectStore, key: str) -> FileVersion | None:
+    """Return the present version of a user's file, or None if it does not exist."""
+    if isinstance(store, VersioningStore):
+        return await store.read_version(key)
+    info = await store.stat(key)
+    return None if info is None else FileVersion(info.size_bytes)
+
+
 @runtime_checkable
 class CopyingStore(Protocol):
     """An `ObjectStore` that may copy an object without moving its bytes through this process."""

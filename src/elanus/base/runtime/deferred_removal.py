@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from elanus.base.errors import DiskFullError, FileBusyError, StorageError
-from elanus.base.runtime.interfaces import AppendFile, Files, ReadFile, Runtime
+from elanus.base.runtime.interfaces import AppendFile, Files, ReadFile, Runtime, modified_ns
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 
 T = TypeVar("T")
@@ -159,6 +159,9 @@ class DeferredRemovalFiles:
 
     def size(self, path: str) -> int:
         return self._when_free(lambda: self._files.size(self._visible(path)))
+
+    def modified_ns(self, path: str) -> int:
+        return self._when_free(lambda: modified_ns(self._files, self._visible(path)))
 
     def exists(self, path: str) -> bool:
         return path not in self._hidden and self._files.exists(path)

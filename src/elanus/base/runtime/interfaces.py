@@ -182,6 +182,20 @@ class SparseFiles(Protocol):
         ...
 
 
+@runtime_checkable
+class DatedFiles(Protocol):
+    """`Files` that know when a file was last written."""
+
+    def modified_ns(self, path: str) -> int:
+        """Return a value that changes with every write. Raises FileNotFoundError."""
+        ...
+
+
+def modified_ns(files: Files, path: str) -> int:
+    """Return when a file was last written, or 0 if these files do not record that."""
+    return files.modified_ns(path) if isinstance(files, DatedFiles) else 0
+
+
 def is_absolute(path: str) -> bool:
     """Return whether `Files` takes this path: `/data`, `//server/share/data` or `C:/data`."""
     return path.startswith("/") or path[1:3] == ":/"

@@ -266,6 +266,10 @@ class SystemFiles:
         return os.stat(SYSTEM.native_path(path)).st_size
 
     @_translate_errors
+    def modified_ns(self, path: str) -> int:
+        return os.stat(SYSTEM.native_path(path)).st_mtime_ns
+
+    @_translate_errors
     def exists(self, path: str) -> bool:
         return os.path.lexists(SYSTEM.native_path(path))
 

@@ -17,6 +17,7 @@ import numpy as np
 
 from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.limits import MIB
+from elanus.base.lru import LruCache
 from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
@@ -54,6 +55,7 @@ COMPRESSION_RATIO: Final = 8
 """Assumed for the strings, JSON values and arrays of a file."""
 CHUNKS_BYTES: Final = 128 * MIB
 """Memory that each reader thread needs to read and validate chunks."""
+SURVEYED_GROUPS_MAX: Final = 8
 ShardPartition = tuple[int, int]
 """(shard number, partition id)."""
 
@@ -76,11 +78,15 @@ class Importer:
         self._buffer_bytes = min(BUFFER_BYTES_MAX, runtime.memory.limit_bytes // MEMORY_PARTS or BUFFER_BYTES_MAX)
         # Together the readers use no more memory than the row buffer.
         self._readers = max(1, min(threads, READERS_MAX, self._buffer_bytes // CHUNKS_BYTES))
+        self._surveyed: LruCache[tuple[str, ...], Mapping[str, memoryview]] = LruCache(SURVEYED_GROUPS_MAX)
+        """The files that a survey has fetched, for the task that follows it."""
 
     async def survey(self, files: Sequence[str]) -> ImportSurvey:
         """Return the files' size and maximum row count. Raises ImportFailedError if one is missing or malformed."""
+        self._surveyed.pop(tuple(files))
         mapped = await self._map(files)
         rows = await self._runtime.compute.run_io(row_count_max, mapped)
+        self._surveyed.put(tuple(files), mapped)
         return ImportSurvey(sum(map(len, mapped.values())), rows)
 
     async def _map(self, files: Sequence[str]) -> Mapping[str, memoryview]:
@@ -102,7 +108,7 @@ class Importer:
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         """Import the task's files and return their segments. Raises ImportFailedError for an invalid row."""
         buffer_bytes = min(task.segment_bytes_max, self._buffer_bytes)
-        files = await self._map(task.files)
+        files = self._surveyed.pop(task.files) or await self._map(task.files)
         decoded_bytes = await self._runtime.compute.run_io(_estimate_decoded_bytes, files, task)
         rows_bytes = COPIES * min(buffer_bytes, decoded_bytes)
         chunks_bytes = min(self._readers * CHUNKS_BYTES, COPIES * decoded_bytes)

@@ -3,7 +3,8 @@
 A job's record holds the request. Its progress is stored in the manifests of the collection's shards (`import_edits`),
 so it resumes from there after any crash:
 
-1. Each shard's owner appends an empty write to the WAL. That is the job's start: later deletes and upserts by key
+1. The job records the version of each file (`import_files`), and fails if one changes before it has been read.
+   Each shard's owner appends an empty write to the WAL. That is the job's start: later deletes and upserts by key
    apply to its rows, and earlier ones do not. Only then does the request return.
 2. Data nodes turn the files into segments, one file group per slot. One commit records a group's segments in all
    manifests; without it the group is redone.
@@ -27,11 +28,20 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, OutcomeUnknownError, TooLargeError
+from elanus.base.errors import (
+    TRANSIENT_ACTIONS,
+    Action,
+    CorruptedError,
+    ElanusError,
+    OutcomeUnknownError,
+    StorageError,
+    TooLargeError,
+)
 from elanus.base.limits import GIB, REASON_LENGTH_MAX
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job
@@ -65,6 +75,7 @@ from elanus.nodes.coordinator.jobs import import_edits
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.compaction_policy import CompactionPolicy, plan_builds, plan_compactions
 from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
+from elanus.nodes.coordinator.jobs.import_files import check_unchanged, read_versions
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
@@ -322,6 +333,8 @@ class ImportJobRunner:
     async def _advance(self, job_id: int) -> None:
         job = self._jobs[job_id].record
         collection = self._existing(job)
+        if not job.file_versions and job.state is not ImportState.UNCOMMITTED:
+            job = await self._update(job, file_versions=await read_versions(self._context.objects, job.groups))
         await self._mark(collection, job_id)
         self._notify_marked(job_id)
         opens = await self._opens(collection, job_id)
@@ -382,6 +395,8 @@ class ImportJobRunner:
     # --- files ------------------------------------------------------------------------------------------------------
     async def _import_group(self, job: ImportJob, group: int) -> None:
         """Import one file group on a data node and commit its segments."""
+        files = job.groups[group]
+        check_files = partial(check_unchanged, self._context.objects, files, job.file_versions[group])
 
         async def begin(node: Data, token: str) -> tuple[ImportedSegment, ...]:
             collection = self._existing(job)
@@ -389,7 +404,6 @@ class ImportJobRunner:
                 ImportShard(vchannel, one.timestamp, one.after)
                 for vchannel, one in (await self._opens(collection, job.job_id)).items()
             )
-            files = job.groups[group]
             survey = await node.survey_files(files)
             if survey.size_bytes > FILE_BYTES_MAX * len(files):
                 raise ImportFailedError(f"{', '.join(files)}: a file may have at most {FILE_BYTES_MAX // GIB} GB")
@@ -413,8 +427,13 @@ class ImportJobRunner:
             )
 
         vchannels = self._existing(job).vchannels
-        made = await self._run_abortable(job, self._workers.run(vchannels[0], GROUP_S, begin, vchannels[1:]))
         try:
+            made = await self._run_abortable(job, self._workers.run(vchannels[0], GROUP_S, begin, vchannels[1:]))
+        except (ImportFailedError, CorruptedError, StorageError):
+            await check_files()  # A change would be the real cause.
+            raise
+        try:
+            await check_files()
             await self._commit(import_edits.add_group_edits(job.job_id, group, vchannels, made))
         except ImportFailedError:
             for one in made:
@@ -501,9 +520,13 @@ class ImportJobRunner:
     # --- completion -------------------------------------------------------------------------------------------------
     async def _prepare(self, job: ImportJob) -> None:
         """Store that only the client's commit is missing."""
-        prepared = msgspec.structs.replace(job, state=ImportState.UNCOMMITTED, prepared_ms=self._runtime.clock.now_ms())
-        await self._commit([], replace(self._jobs[job.job_id], prepared))
+        await self._update(job, state=ImportState.UNCOMMITTED, prepared_ms=self._runtime.clock.now_ms())
+
+    async def _update(self, job: ImportJob, **changes: object) -> ImportJob:
+        """Store the job with these fields changed, and return it."""
+        await self._commit([], replace(self._jobs[job.job_id], msgspec.structs.replace(job, **changes)))
         await self._refresh(job.job_id)
+        return self._jobs[job.job_id].record
 
     async def _wait_for_commit(self, job: ImportJob) -> None:
         """Wait until a client commits the job. Raises ImportFailedError if it is aborted or expires first."""

@@ -99,7 +99,6 @@ class FileResources:
             files[name] = await self._content(resource, FILE_BYTES_MAX - sum(map(len, files.values())))
         return await self._runtime.compute.run(compress_files, files) if files else ""
 
-    # Both reads use `get_range`, which bypasses the file cache: these objects can be deleted and written again.
     async def _registered(self, key: str) -> FileResource | None:
         try:
             return msgspec.json.decode(await self._store.get_range(key, 0, _RECORD_BYTES_MAX), type=FileResource)

@@ -43,6 +43,7 @@ class EditCalls:
     ) -> EditResult:
         """Give the rows that match the filter the values in `set`. They keep their keys, partitions and other fields.
 
+        A name in `set` may be a JSON path, spelled as in a filter.
         Raises MilvusException. Some rows may have been written then, and the call is safe to repeat.
         """
         body = _body(collection_name, filter, filter_params, partition_name, dry_run, rls_principal, skip_rls)
@@ -54,7 +55,8 @@ class EditCalls:
         collection_name: str,
         filter: str = "",
         *,
-        as_of: datetime | str | float,
+        as_of: datetime | str | float | None = None,
+        source: str = "",
         filter_params: Mapping[str, Any] | None = None,
         partition_name: str = "",
         dry_run: bool = False,
@@ -64,11 +66,11 @@ class EditCalls:
     ) -> EditResult:
         """Bring back the rows that matched the filter `as_of` a time, unless a row has their key now.
 
-        `as_of` is a `datetime`, an ISO 8601 string, Unix seconds, or a duration such as "10m". Raises MilvusException
-        as `update` does.
+        `as_of` is a `datetime`, an ISO 8601 string, Unix seconds, or a duration such as "10m". With `source`, the rows
+        come from that collection, such as a restored one. Raises MilvusException as `update` does.
         """
         body = _body(collection_name, filter, filter_params, partition_name, dry_run, rls_principal, skip_rls)
-        body["asOf"] = _time_text(as_of)
+        body |= _origin(as_of, source)
         return _result(self._edit_rows("/elanus/undelete", body, timeout or TIMEOUT_S))
 
 
@@ -101,7 +103,8 @@ class AsyncEditCalls:
         collection_name: str,
         filter: str = "",
         *,
-        as_of: datetime | str | float,
+        as_of: datetime | str | float | None = None,
+        source: str = "",
         filter_params: Mapping[str, Any] | None = None,
         partition_name: str = "",
         dry_run: bool = False,
@@ -111,7 +114,7 @@ class AsyncEditCalls:
     ) -> EditResult:
         """Bring back deleted rows, like `ElanusClient.undelete`."""
         body = _body(collection_name, filter, filter_params, partition_name, dry_run, rls_principal, skip_rls)
-        body["asOf"] = _time_text(as_of)
+        body |= _origin(as_of, source)
         return _result(await self._edit_rows("/elanus/undelete", body, timeout or TIMEOUT_S))
 
 
@@ -135,9 +138,15 @@ def _body(
     }
 
 
-def _time_text(as_of: datetime | str | float) -> str:
+def _origin(as_of: datetime | str | float | None, source: str) -> dict[str, str]:
+    """Return the members that say where an undelete finds its rows."""
+    members = {"source": source} if source else {}
+    if as_of is None:
+        if not source:
+            raise ParamError(message="undelete needs as_of or source")
+        return members
     try:
-        return format_as_of(as_of)
+        return members | {"asOf": format_as_of(as_of)}
     except BadParameterError as error:
         raise ParamError(message=error.message) from None
 

@@ -10,8 +10,19 @@ import msgspec
 from elanus.model.requests import IncomingField, RowRequest
 
 
+class PathValue(msgspec.Struct, frozen=True):
+    """The JSON `value` for a path of object keys and list indexes in a JSON field or the dynamic field."""
+
+    field: str
+    steps: tuple[str | int, ...]
+    value: bytes
+
+
 class EditRequest(RowRequest, frozen=True, kw_only=True):
-    """An undelete of the rows that matched `as_of` a time, or else an update to `values`, which are one row's."""
+    """An update to `values`, which are one row's, and to `path_values`; or an undelete.
+
+    An undelete takes the rows that match `as_of` a time, or in the collection `source` of the same database, or both.
+    """
 
     filter: str = ""
     templates: dict[str, Any] = {}
@@ -21,6 +32,14 @@ class EditRequest(RowRequest, frozen=True, kw_only=True):
     is_dry_run: bool = False
     timeout_s: float = inf
     """How long the client waits for the reply."""
+    path_values: tuple[PathValue, ...] = ()
+    source: str = ""
+    authorized_source_id: int = 0
+    """Like `authorized_id`, for the source."""
+
+    @property
+    def is_undelete(self) -> bool:
+        return bool(self.as_of or self.source)
 
 
 class EditReply(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ import re
 from typing import Any, Final, NoReturn, TypeAlias
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
 from elanus.model.columns import Column
@@ -25,6 +26,7 @@ _STEP: Final = re.compile(rf'\[(?:({INDEX})|("(?:[^"\\]|\\.)*"))\]')
 _OBJECT: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _LIST: Final = msgspec.json.Decoder(list[msgspec.Raw])
 _ENCODER: Final = msgspec.json.Encoder()
+_NULL: Final = b"null"
 
 
 def json_steps(path: str) -> Steps:
@@ -44,17 +46,26 @@ def json_steps(path: str) -> Steps:
     return tuple(steps)
 
 
-def with_values(field: FieldSchema, steps: Steps, keys: Column, current: Column, payload: Column) -> Column:
-    """Replace the value at `steps` in each document with that row's `payload`."""
-    rows = zip(*(column.values.tolist() for column in (keys, current, payload)), strict=True)
-    changed = [_Change(field.name, steps, key, value).of(document, 0) for key, document, value in rows]
+def with_values(
+    field: FieldSchema, steps: Steps, keys: Column, current: Column, payload: Column, *, creates_objects: bool = False
+) -> Column:
+    """Replace the value at `steps` in each document with that row's `payload`.
+
+    With `creates_objects`, an object on the path that is missing or null starts empty.
+    """
+    documents = current.values.tolist()
+    if current.valid is not None:
+        documents = np.where(current.valid, np.array(documents, object), _NULL).tolist()
+    rows = zip(keys.values.tolist(), documents, payload.values.tolist(), strict=True)
+    changed = [_Change(field.name, steps, key, value, creates_objects).of(document, 0) for key, document, value in rows]
     return validate_column_values(field, Column(pa.array(changed, pa.large_binary())))
 
 
 class _Change:
     """A replacement in the document of one row; `key` is its primary key, for errors."""
 
-    def __init__(self, field: str, steps: Steps, key: Any, value: bytes) -> None:
+    def __init__(self, field: str, steps: Steps, key: Any, value: bytes, creates_objects: bool) -> None:
+        self._creates_objects = creates_objects
         self._field = field
         self._steps = steps
         self._key = key
@@ -65,6 +76,8 @@ class _Change:
         if depth == len(self._steps):
             return self._value
         step, is_last = self._steps[depth], depth + 1 == len(self._steps)
+        if self._creates_objects and isinstance(step, str) and bytes(document) == _NULL:
+            document = b"{}"
         held: Any
         try:
             held = _OBJECT.decode(document) if isinstance(step, str) else _LIST.decode(document)
@@ -73,9 +86,9 @@ class _Change:
         if isinstance(step, int) and step >= len(held):
             self._refuse(depth + 1, "not there")
         if isinstance(step, str) and step not in held:
-            if not is_last:
+            if not is_last and not self._creates_objects:
                 self._refuse(depth + 1, "not there")
-            held[step] = b""
+            held[step] = _NULL
         held[step] = msgspec.Raw(self.of(held[step], depth + 1))
         return _ENCODER.encode(held)
 

@@ -238,12 +238,15 @@ class DeleteLog:
 
     def touches_since(self, keys: Values, timestamp: int) -> bool:
         """Return whether any of `keys` was deleted after `timestamp`."""
+        return bool(self.deleted_since(keys, timestamp).any())
+
+    def deleted_since(self, keys: Values, timestamp: int) -> Mask:
+        """Return which of `keys` were deleted after `timestamp`."""
+        is_deleted = np.zeros(len(keys), np.bool_)
         for part in reversed(self._parts):
-            recent = part.timestamps > np.uint64(timestamp)
-            if len(part) and not recent.any():
+            recent = np.flatnonzero(part.timestamps > np.uint64(timestamp))
+            if len(part) and not len(recent):
                 break
-            named = part.keys.values
-            same = np.isin(named, keys) if isinstance(named, np.ndarray) else np.asarray(pc.is_in(named, keys))
-            if (same & recent).any():
-                return True
-        return False
+            named = part.keys.take(recent).values
+            is_deleted |= np.isin(keys, named) if isinstance(named, np.ndarray) else np.asarray(pc.is_in(keys, named))
+        return is_deleted

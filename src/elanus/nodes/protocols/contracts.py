@@ -422,6 +422,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     """For both, see `WriteRecord`."""
     after_timestamp: int = 0
     """The record gets a timestamp above this one, which another shard has assigned."""
+    reports_conflicts: bool = False
+    """Whether a failed guard is reported by `WriteReply.conflicts` instead of an error."""
 
     @property
     def is_empty(self) -> bool:
@@ -441,6 +443,8 @@ class WriteReply(msgspec.Struct, frozen=True):
 
     timestamp: int
     position: Position
+    conflicts: np.ndarray | None = None
+    """If set, nothing was written: a bool for each of the write's `touched_keys` says whether it fails the guard."""
 
 
 class FlushReply(msgspec.Struct, frozen=True):

@@ -21,8 +21,8 @@ from elanus.meta.records import (
     Collection,
     collection_key,
 )
-from elanus.model.channel import Position, pchannel_of
-from elanus.model.errors import ChannelNotAvailableError, PartitionNotFoundError
+from elanus.model.channel import ORIGIN, Position, pchannel_of
+from elanus.model.errors import ChannelNotAvailableError, PartitionNotFoundError, WriteConflictError
 from elanus.model.health import Condition, ConditionKind
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
@@ -233,6 +233,12 @@ class StreamingNode:
         except PartitionNotFoundError:
             await self._adopt_partitions(write.vchannel)
             reply = await self._channels.of_shard(write.vchannel).channel.write(write)
+        except WriteConflictError:
+            if not write.reports_conflicts or write.guard_timestamp is None:
+                raise
+            shard = channel.shard(write.vchannel)
+            keys = write.touched_keys(shard.schema.primary.field_id)
+            return WriteReply(0, ORIGIN, shard.find_conflicts(keys, write.guard_timestamp))
         if shard is not None:
             self._interims.extend_postings(shard.active)
         return reply

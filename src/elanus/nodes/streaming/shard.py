@@ -29,7 +29,7 @@ import numpy as np
 from elanus.base.errors import InvariantError, QuarantinedError, UnavailableError, check
 from elanus.base.lru import LruCache
 from elanus.model.channel import ORIGIN, Position
-from elanus.model.columns import Column, Values
+from elanus.model.columns import Column, Mask, Values
 from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError, StaleCacheError
 from elanus.model.reads import ANY_SCHEMA, ShardRead
 from elanus.model.schema import CollectionSchema
@@ -412,13 +412,18 @@ class Shard:
 
     def written_since(self, keys: Column, timestamp: int) -> bool:
         """Return whether one of `keys` was, or may have been, written after `timestamp`."""
+        return bool(self.find_conflicts(keys, timestamp).any())
+
+    def find_conflicts(self, keys: Column, timestamp: int) -> Mask:
+        """Return which of `keys` were, or may have been, written after `timestamp`."""
         if timestamp < self._known_since():
-            return True
+            return np.ones(len(keys), np.bool_)
+        is_written = self.deletes.deleted_since(keys.values, timestamp)
         for segment in self.growing():
-            _, rows = segment.find(keys.values)
-            if len(rows) and int(segment.timestamps(segment.row_count)[rows].max()) > timestamp:
-                return True
-        return self.deletes.touches_since(keys.values, timestamp)
+            positions, rows = segment.find(keys.values)
+            if len(rows):
+                is_written[positions[segment.timestamps(segment.row_count)[rows] > np.uint64(timestamp)]] = True
+        return is_written
 
     def _known_since(self) -> int:
         """Return the timestamp above which all writes are still in memory."""

@@ -104,6 +104,8 @@ class AccessGate:
         request = await self._check_call(user, call, fix_principal(user, request))
         if isinstance(request, EditRequest):
             request = await self._check_also(user, "Query", request)
+            if request.source:
+                request = await self._check_source(user, request)
         if isinstance(request, RowRequest) and request.skip_rls:
             return await self._check_skip(user, request)
         if isinstance(request, AlterPropertiesRequest) and request.changes_any(ROW_SECURITY_PROPERTIES):
@@ -116,6 +118,18 @@ class AccessGate:
         name = "" if checked_id else request.collection
         subject = Subject(request.database or DEFAULT_DATABASE, name, checked_id or request.collection_id)
         return replace(request, authorized_id=await self._authorize(user, privilege, subject))
+
+    async def _check_source(self, user: str, request: EditRequest) -> EditRequest:
+        """Check that the user may read the source of an undelete, and skip its row policies if that is asked."""
+        subject = Subject(request.database or DEFAULT_DATABASE, request.source)
+        source_id = await self._authorize(user, "Query", subject)
+        request = replace(request, authorized_source_id=source_id)
+        if request.skip_rls:
+            try:
+                await self._authorize(user, "SkipRLS", subject._replace(collection_id=source_id))
+            except NotPermittedError:
+                return replace(request, skip_denied_to=user)
+        return request
 
     async def _check_skip(self, user: str, request: RowRequest) -> RowRequest:
         """Mark a request that may not skip row policies. Only a protected collection refuses it."""

@@ -8,12 +8,12 @@ from typing import Any, Final
 
 import msgspec
 
-from elanus.model.requests import IncomingField
 from elanus.model.row_edits import EditReply, EditRequest
 from elanus.wire.rest import bodies as b
-from elanus.wire.rest.caller import RestCaller
+from elanus.wire.rest.caller import MissingError, RestCaller
 from elanus.wire.rest.route import Route
 from elanus.wire.rest.rows import columns_of
+from elanus.wire.rest.set_paths import split_paths
 from elanus.wire.rpc_spec import internal_call, needs
 
 
@@ -27,15 +27,19 @@ class EditBody(b.RowsBody, frozen=True, kw_only=True):
 
 
 class UpdateBody(EditBody, frozen=True, kw_only=True):
-    """Gives the rows that match the filter the values in `set`, by field name."""
+    """Gives the rows that match the filter the values in `set`, by field name or JSON path."""
 
     set: dict[str, Any]
 
 
 class UndeleteBody(EditBody, frozen=True, kw_only=True):
-    """Brings back the rows that matched the filter `asOf` a time, or a duration ago, and whose keys are absent now."""
+    """Brings back the rows that matched the filter `asOf` a time, or a duration ago, and whose keys are absent now.
 
-    as_of: b.Text
+    With `source`, the rows come from that collection of the same database, such as one that was restored.
+    """
+
+    as_of: str = ""
+    source: str = ""
 
 
 class EditCounts(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
@@ -52,18 +56,20 @@ class EditCounts(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
 async def _update(caller: RestCaller, body: UpdateBody) -> EditCounts:
     collection = await caller.describe(body)
-    convert = partial(columns_of, collection.schema, [body.set], partial=True, properties=collection.properties)
-    return await _edit("Update", caller, body, values=await caller.converted(caller.body_bytes, convert))
+    whole_values, path_values = split_paths(collection.schema, body.set)
+    convert = partial(columns_of, collection.schema, [whole_values], partial=True, properties=collection.properties)
+    values = await caller.converted(caller.body_bytes, convert)
+    return await _edit("Update", caller, body, values=values, path_values=path_values)
 
 
 async def _undelete(caller: RestCaller, body: UndeleteBody) -> EditCounts:
-    return await _edit("Undelete", caller, body, as_of=body.as_of)
+    if not body.as_of and not body.source:
+        raise MissingError("an undelete needs asOf or source")
+    return await _edit("Undelete", caller, body, as_of=body.as_of, source=body.source)
 
 
-async def _edit(
-    name: str, caller: RestCaller, body: EditBody, *, values: tuple[IncomingField, ...] = (), as_of: str = ""
-) -> EditCounts:
-    """The gate also requires the privilege Query, and the proxy charges the quotas page by page."""
+async def _edit(name: str, caller: RestCaller, body: EditBody, **details: Any) -> EditCounts:
+    """The gate also requires the privilege Query, on a source too, and the proxy charges the quotas page by page."""
     call = internal_call(
         name, needs("Upsert", "collection"), lambda frontend, edit: frontend.edit_rows(edit), mutates=not body.dry_run
     )
@@ -73,10 +79,9 @@ async def _edit(
         partition=body.partition_name,
         filter=body.filter,
         templates=body.expr_params,
-        values=values,
-        as_of=as_of,
         is_dry_run=body.dry_run,
         timeout_s=caller.timeout_s,
+        **details,
     )
     reply: EditReply = await caller.make(call, request)
     return EditCounts(
@@ -89,5 +94,7 @@ async def _edit(
 
 ROW_EDIT_PATHS: Final[Mapping[str, Route]] = {
     "update": Route(UpdateBody, _update, "Set fields of the rows that match a filter.", EditCounts),
-    "undelete": Route(UndeleteBody, _undelete, "Bring back deleted rows, as they were at an earlier time.", EditCounts),
+    "undelete": Route(
+        UndeleteBody, _undelete, "Bring back deleted rows, from an earlier time or another collection.", EditCounts
+    ),
 }

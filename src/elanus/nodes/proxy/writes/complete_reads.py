@@ -43,6 +43,8 @@ class CompleteReader:
             expire_before=entry.expire_before(now_ms),
             expiry=entry.expiry(now_ms),
         )
+        if entry.pin is not None:
+            read = replace(read, retained_from=entry.pin.retained_from)
         retries = self._routes.retries()
         while True:
             entry.require_partitions(read.partition_ids, action)

@@ -15,7 +15,10 @@ Rules:
 5. A row with an automatic key gets a new key, as in every Milvus 2 upsert. With a condition or a path it keeps its key,
    as in Milvus 3, because a concurrent writer of the same row must find it again rather than insert a duplicate.
    With the property `primary_key.stable` it always does.
-6. With unique keys, a row stays in its partition unless the request names one.
+6. With unique keys, a row stays in its partition unless the request names one. With stable keys, such a request looks
+   in all partitions, and each row that it finds stays in its own.
+7. A shard's part of an upsert is atomic. That of an edit is not (`Patch.is_divisible`): after a conflict, the other
+   rows are sent again as they are, and only the rows that have changed are read again.
 
 Subclasses of `Patch` choose other rows and values: `Replacement` here, and those of `row_edits`.
 """
@@ -26,7 +29,7 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from operator import or_
-from typing import Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -43,7 +46,7 @@ from elanus.model.requests import FieldOperation, InsertRequest, MutationReply, 
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.protocol_version import DATES_COMMITS, KEEPS_ROW_IDENTITY
-from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite
+from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
@@ -83,7 +86,7 @@ class PartialUpserter:
             *[self._write(request, entry, draft, *part) for draft, part in zip(drafts, parts, strict=True)],
             return_exceptions=True,
         )
-        done = [outcome for outcome in outcomes if isinstance(outcome, _Draft)]
+        done = [draft for outcome in outcomes if isinstance(outcome, list) for draft in outcome]
         errors = [outcome for outcome in outcomes if isinstance(outcome, ElanusError)]
         for outcome in outcomes:
             if isinstance(outcome, BaseException) and not isinstance(outcome, ElanusError):
@@ -107,6 +110,9 @@ class PartialUpserter:
     async def _draft_rows(self, request: InsertRequest, entry: AdmittedEntry, shard: int, patch: Patch) -> _Draft:
         """Read the current rows and build the record to write."""
         read = patch.stored_rows_read()
+        is_unconfined = patch.entry.has_stable_keys and not request.partition and not patch.is_divisible
+        if is_unconfined:
+            read = msgspec.structs.replace(read, partition_ids=None)
         if self._keeps_partitions(request, patch):
             read = msgspec.structs.replace(read, with_partitions=True)
         # The patch's entry has the schema that it was validated against.
@@ -122,7 +128,11 @@ class PartialUpserter:
         batch = await functions.refilled(batch)  # or a row would move from under a backfill that is in progress
         # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
-        record = msgspec.structs.replace(record, guard_timestamp=found.read_timestamp)
+        record = msgspec.structs.replace(
+            record, guard_timestamp=found.read_timestamp, reports_conflicts=patch.is_divisible
+        )
+        if is_unconfined:
+            record = msgspec.structs.replace(record, delete_partition_id=0)
         if read.is_repeatable and self._routes.supports(DATES_COMMITS):  # A filter chose the rows.
             record = msgspec.structs.replace(record, read_timestamp=found.read_timestamp)
         if read.with_partitions and found.row_count:
@@ -137,26 +147,45 @@ class PartialUpserter:
 
     async def _write(
         self, request: InsertRequest, entry: AdmittedEntry, draft: _Draft, shard: int, patch: Patch
-    ) -> _Draft:
+    ) -> list[_Draft]:
         """Write the record, rebuilding it after conflicts and shard moves. Return what was written, and when."""
         retries = self._routes.retries()
+        written: list[_Draft] = []
         while draft.record is not None:
-            outcome = await self._routes.send(request, entry, draft.record)
-            if not isinstance(outcome, ElanusError):
-                return draft._replace(timestamp=outcome.timestamp)
-            if not isinstance(outcome, (WriteConflictError, *NOT_STAMPED)) or not await retries.pause():
+            sent, outcome = await self._send_unchanged(request, entry, draft)
+            if isinstance(outcome, WriteReply):
+                written.append(sent._replace(timestamp=outcome.timestamp))
+                if len(sent.rows) == len(draft.rows):
+                    return written
+                patch = patch.part(np.flatnonzero(np.isin(patch.rows, np.setdiff1d(draft.rows, sent.rows))))
+            elif not isinstance(outcome, (WriteConflictError, *NOT_STAMPED)) or not await retries.pause():
                 raise outcome
-            if isinstance(outcome, NOT_STAMPED):
+            elif isinstance(outcome, NOT_STAMPED):
                 entry = await self._routes.refresh(request, entry)
             draft = await self._draft_rows(request, entry, shard, patch)
-        return draft
+        return [*written, draft]
+
+    async def _send_unchanged(
+        self, request: InsertRequest, entry: AdmittedEntry, draft: _Draft
+    ) -> tuple[_Draft, WriteReply | ElanusError]:
+        """Send the record, and again without the rows in conflict. Return the last attempt and its outcome."""
+        while True:
+            assert draft.record is not None
+            outcome = await self._routes.send(request, entry, draft.record)
+            if isinstance(outcome, ElanusError) or outcome.conflicts is None:
+                return draft, outcome
+            if outcome.conflicts.all() or not outcome.conflicts.any():
+                return draft, WriteConflictError("rows of the edit keep being written by others")
+            draft = draft.take(np.flatnonzero(~outcome.conflicts))
 
     def _keeps_partitions(self, request: InsertRequest, patch: Patch) -> bool:
         """Return whether rule 6 applies."""
         if not self._routes.supports(KEEPS_ROW_IDENTITY):
             return False
         entry = patch.entry
-        return entry.has_unique_keys and entry.partition_key is None and request.is_partial and not request.partition
+        if entry.partition_key is not None or request.partition or patch.is_divisible:
+            return False
+        return entry.has_stable_keys or (entry.has_unique_keys and request.is_partial)
 
 
 class _Draft(NamedTuple):
@@ -169,6 +198,21 @@ class _Draft(NamedTuple):
     rows: Rows
     keys: Column
     timestamp: int
+
+    def take(self, positions: Rows) -> _Draft:
+        """Return the draft of some of the record's rows."""
+        record = self.record
+        assert record is not None
+        assert record.batch is not None
+        assert record.partition_ids is not None
+        assert record.delete_keys is not None
+        record = msgspec.structs.replace(
+            record,
+            batch=record.batch.take(positions),
+            partition_ids=record.partition_ids[positions],
+            delete_keys=record.delete_keys.take(positions),
+        )
+        return _Draft(record, self.rows[positions], self.keys.take(positions), self.timestamp)
 
 
 @dataclass(frozen=True)
@@ -185,6 +229,8 @@ class Patch:
     changes: Mapping[str, Change]
     condition: WriteCondition | None
     fresh_keys: Column | None = None
+    is_divisible: ClassVar[bool] = False
+    """Whether it belongs to an edit, whose rows may be written in several records."""
 
     def check(self) -> None:
         """Run the checks that need no stored rows."""
@@ -293,8 +339,11 @@ class Patch:
     def _stays(self, output: FieldSchema) -> bool:
         """Return whether the patch leaves all inputs of this output's function unchanged."""
         function = self.entry.functions.filling(output.field_id)
-        sent = {self.entry.fields[name].field_id for name in self.sent}
-        return function is not None and sent.isdisjoint(function.input_ids)
+        return function is not None and self.changed_field_ids().isdisjoint(function.input_ids)
+
+    def changed_field_ids(self) -> set[int]:
+        """Return the fields that get new values."""
+        return {self.entry.fields[name].field_id for name in self.sent}
 
 
 class Replacement(Patch):

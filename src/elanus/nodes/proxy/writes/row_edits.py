@@ -2,12 +2,15 @@
 
 Rules:
 
-1. The keys are listed at one timestamp and in ascending order, so an edit ends whatever it or others write.
+1. The keys are listed at one timestamp and in ascending order, so an edit ends whatever it or others write. Only this
+   listing draws the filter's `random_sample`.
 2. Partitions are edited in turn, and a record replaces rows only in its own. So rows keep their partitions.
 3. The partial upsert's guard ensures that an updated row still matches, and that an undeleted key is still absent,
    when the record is written. So no concurrent write is lost, and a repeat is safe.
 4. The keys are listed under the row policies of a query, and written under those of an upsert.
-5. Only one shard's part of a page is atomic. An error says how far the edit got.
+5. Only one row is atomic. An error says how far the edit got.
+6. An undelete lists and reads its *source*, which is the collection itself unless the request names another. It holds a
+   lease on its timestamp there.
 """
 
 from __future__ import annotations
@@ -15,24 +18,27 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeVar
+from itertools import accumulate, pairwise
+from typing import ClassVar, Final, TypeVar
 
 import numpy as np
+import pyarrow as pa
 from msgspec.structs import replace
 
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, InvariantError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.expr.binding.bound_tree import is_exact
-from elanus.model.columns import Column, Rows
+from elanus.expr.parsing.lexer import tokenize
+from elanus.model.columns import Batch, Column, Rows
 from elanus.model.durations import parse_duration_ms
 from elanus.model.errors import BadParameterError, ReadTimeoutError, RequestError
 from elanus.model.history import format_time, parse_time
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import IncomingField, InsertRequest
-from elanus.model.row_edits import EditReply, EditRequest
+from elanus.model.row_edits import EditReply, EditRequest, PathValue
 from elanus.model.row_policies import EVERY_ROW, RowAction
-from elanus.model.types import ConsistencyLevel
+from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.protocols.contracts import ShardRoute
 from elanus.nodes.proxy.admission import CallAdmission
 from elanus.nodes.proxy.cache import CollectionCache
@@ -40,6 +46,7 @@ from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.as_of import readable_timestamp
 from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, pinned_partitions
+from elanus.nodes.proxy.reads.pinned import PinnedReader
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.reduce import merge_parts
 from elanus.nodes.proxy.row_guard import RowGuard
@@ -53,11 +60,13 @@ from elanus.nodes.proxy.writes.partial import (
     name_columns,
     positions_of,
 )
+from elanus.nodes.proxy.writes.undelete_source import shared_fields, target_partition_id
 from elanus.nodes.proxy.writes.writer import delete_scope
 from elanus.quotas.errors import RateLimitError
 from elanus.quotas.rates import Quota
-from elanus.rows.defaults import as_keys
+from elanus.rows.defaults import as_keys, complete
 from elanus.rows.field_ops import key_at
+from elanus.rows.json_paths import with_values
 from elanus.rows.routing import shards_of
 from elanus.rows.validate_request import validate_request_columns
 from elanus.search.sizing import is_oversized_answer
@@ -79,6 +88,8 @@ class _Update(Patch):
     """Changes the rows that `matching` still returns."""
 
     matching: ShardRead
+    path_values: tuple[PathValue, ...] = ()
+    is_divisible: ClassVar[bool] = True
 
     def stored_rows_read(self) -> ShardRead:
         templates = self.matching.templates | {KEYS_TEMPLATE: self.victims.values.tolist()}
@@ -88,9 +99,23 @@ class _Update(Patch):
         present = np.flatnonzero(positions >= 0)
         return self.part(present), positions[present]
 
+    def changed_field_ids(self) -> set[int]:
+        return super().changed_field_ids() | {self.entry.fields[path.field].field_id for path in self.path_values}
+
+    def applied(self, keys: Column, positions: Rows, found: QueryResult) -> Batch:
+        columns = dict(super().applied(keys, positions, found).columns)
+        for path in self.path_values:
+            field = self.entry.fields[path.field]
+            payload = Column(pa.repeat(pa.scalar(path.value, pa.large_binary()), len(keys)))
+            current = columns[field.field_id]
+            columns[field.field_id] = with_values(field, path.steps, keys, current, payload, creates_objects=True)
+        return Batch(len(keys), columns)
+
 
 class _Undelete(Replacement):
     """Writes the rows whose keys no row has, in any partition and whoever owns it."""
+
+    is_divisible: ClassVar[bool] = True
 
     def stored_rows_read(self) -> ShardRead:
         return replace(super().stored_rows_read(), partition_ids=None, is_repeatable=True)
@@ -108,7 +133,10 @@ class _Edit:
     """The progress of one request."""
 
     request: EditRequest
+    source_request: EditRequest
+    """Names the collection whose rows are listed."""
     deadline_s: float
+    unsampled_filter: str = ""
     listed_at: int = 0
     partition_id: int = 0
     last_key: object = None
@@ -119,19 +147,25 @@ class _Edit:
 
     @property
     def action(self) -> str:
-        return "undelete" if self.request.as_of else "update"
+        return "undelete" if self.request.is_undelete else "update"
 
-    def matching_read(self, key_condition: str, templates: Mapping[str, object]) -> ShardRead:
+    def matching_read(self, key_condition: str, templates: Mapping[str, object], *, samples: bool = False) -> ShardRead:
         """Return the read of the current partition's rows that match the filter and the condition."""
         request = self.request
+        filter_ = request.filter if samples else self.unsampled_filter
         return ShardRead(
             vchannel="",
             level=ConsistencyLevel.STRONG,
             partition_ids=(self.partition_id,),
-            filter=" and ".join(f"({part})" for part in (key_condition, request.filter) if part.strip()),
+            filter=" and ".join(f"({part})" for part in (key_condition, filter_) if part.strip()),
             templates={**request.templates, **templates},
             is_repeatable=True,
         )
+
+    def page_read(self, entry: AdmittedEntry, keys: Column) -> ShardRead:
+        """Return the read of all fields of the matching rows that have these keys."""
+        read = self.matching_read(f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}", {KEYS_TEMPLATE: keys.values.tolist()})
+        return replace(read, output_field_ids=tuple(field.field_id for field in entry.schema.fields))
 
 
 class RowEditor:
@@ -145,6 +179,7 @@ class RowEditor:
         self._cache = cache
         self._admission = admission
         self._reader = CompleteReader(runtime.clock, routes, reader)
+        self._pinned = PinnedReader(runtime, cache.coordinator, routes, reader)
         self._upserter = PartialUpserter(runtime.clock, routes, reader)
 
     async def edit_rows(self, request: EditRequest) -> EditReply:
@@ -153,8 +188,15 @@ class RowEditor:
         clock = self._runtime.clock
         entry = await self._cache.fetch(request)
         request = replace(request, authorized_id=entry.collection_id)  # The name may move between two pages.
-        edit = _Edit(request, clock.monotonic_s() + TIMEOUT_SHARE * request.timeout_s)
-        partition_ids = await self._run_step(edit, RowAction.UPSERT, self._validate)
+        source_request = request
+        if request.source:
+            source_request = replace(request, collection=request.source, authorized_id=request.authorized_source_id)
+            check_collection(source_request)
+            entry = await self._cache.fetch(source_request)
+            source_request = replace(source_request, authorized_id=entry.collection_id)
+        edit = _Edit(request, source_request, clock.monotonic_s() + TIMEOUT_SHARE * request.timeout_s)
+        await self._run_on_target(edit, self._validate_target)
+        partition_ids = await self._run_on_source(edit, self._validate_filter)
         as_of = request.as_of
         if parse_duration_ms(as_of) is not None:
             as_of = format_time(parse_time(as_of, clock.now_ms()))
@@ -174,25 +216,38 @@ class RowEditor:
             matched_count=edit.matched_count, written_count=edit.written_count, timestamp=edit.written_at, as_of=as_of
         )
 
-    async def _run_step(
-        self, edit: _Edit, action: RowAction, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]
-    ) -> T:
-        return await self._routes.with_entry(edit.request, partial(step, edit), row_action=action)
+    async def _run_on_target(self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
+        return await self._routes.with_entry(edit.request, partial(step, edit), row_action=RowAction.UPSERT)
 
-    async def _validate(self, edit: _Edit, entry: AdmittedEntry) -> tuple[int, ...]:
-        """Check the request before anything is written, and return the ids of the partitions to edit."""
+    async def _run_on_source(self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
+        async def run(entry: AdmittedEntry) -> T:
+            if not edit.request.is_undelete or not edit.listed_at:
+                return await step(edit, entry)
+            async with self._pinned.pin(entry, edit.listed_at, is_first_page=edit.last_key is None) as pinned:
+                return await step(edit, pinned)
+
+        return await self._routes.with_entry(edit.source_request, run, row_action=RowAction.QUERY)
+
+    async def _validate_target(self, edit: _Edit, entry: AdmittedEntry) -> None:
         request = edit.request
-        if not request.as_of:
-            if not request.filter.strip():
-                raise BadParameterError("an update needs a filter")
-            _validate_values(entry, request)
+        if request.is_undelete:
+            entry.require_partitions(None, edit.action)
+            return
+        if not request.filter.strip():
+            raise BadParameterError("an update needs a filter")
+        _validate_values(entry, request)
+
+    async def _validate_filter(self, edit: _Edit, entry: AdmittedEntry) -> tuple[int, ...]:
+        """Check the filter before anything is written, and return the ids of the partitions to list."""
+        request = edit.request
         compute = self._runtime.compute
         bound = await checked_filter_offloaded(compute, entry, request.filter, request.templates, entry.timezone)
         if bound.elements is not None or (bound.root is not None and not is_exact(bound.root)):
             raise BadParameterError(f"an {edit.action} must match whole rows exactly: use no element or bloom filter")
+        edit.unsampled_filter = request.filter if bound.sample is None else _without_sample(request.filter)
         scope = delete_scope(entry, request.partition)
         partition_ids: tuple[int, ...] | None = (scope,) if scope else None
-        entry.require_partitions(None if request.as_of else partition_ids, edit.action)
+        entry.require_partitions(partition_ids, edit.action)
         if entry.partition_key is not None:
             partition_ids = pinned_partitions(entry, bound, None)
         return tuple(entry.partitions.values()) if partition_ids is None else partition_ids
@@ -203,13 +258,17 @@ class RowEditor:
             raise ReadTimeoutError(f"the {edit.action} needs more time: raise the timeout (the header Request-Timeout)")
         limit = edit.page_rows
         try:
-            keys = (await self._run_step(edit, RowAction.QUERY, self._list_keys)).keys
+            keys = (await self._run_on_source(edit, self._list_keys)).keys
             if keys is None or not len(keys):
                 return False
-            await self._admit(edit, Quota.QUERY, edit.request)
-            await self._run_step(edit, RowAction.UPSERT, partial(self._write_page, keys))
+            await self._admit(edit, Quota.QUERY, edit.source_request)
+            if edit.request.is_undelete:
+                source, rows = await self._run_on_source(edit, partial(self._read_source_page, keys))
+                await self._run_on_target(edit, partial(self._undelete_page, source, rows))
+            else:
+                await self._run_on_target(edit, partial(self._update_page, keys))
         except ReadTimeoutError:
-            if edit.request.as_of or not edit.listed_at:
+            if edit.request.is_undelete or not edit.listed_at:
                 raise
             edit.listed_at = 0  # The timestamp is no longer retained, so the update goes on at a new one.
             return True
@@ -224,54 +283,69 @@ class RowEditor:
 
     async def _list_keys(self, edit: _Edit, entry: AdmittedEntry) -> QueryResult:
         if edit.last_key is None:
-            read = edit.matching_read("", {})
+            read = edit.matching_read("", {}, samples=True)
         else:
             after = f"{entry.primary.name} > {{{_CURSOR_TEMPLATE}}}"
-            read = edit.matching_read(after, {_CURSOR_TEMPLATE: edit.last_key})
+            read = edit.matching_read(after, {_CURSOR_TEMPLATE: edit.last_key}, samples=True)
         read = replace(read, limit=edit.page_rows, at_timestamp=edit.listed_at)
-        parts = await self._reader.query(edit.request, entry, read, edit.action)
+        parts = await self._reader.query(edit.source_request, entry, read, edit.action)
         edit.listed_at = max(part.read_timestamp for part in parts)
         return merge_parts(parts, read)
 
-    async def _write_page(self, keys: Column, edit: _Edit, entry: AdmittedEntry) -> None:
-        request = edit.request
-        read = replace(
-            edit.matching_read(f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}", {KEYS_TEMPLATE: keys.values.tolist()}),
-            output_field_ids=tuple(field.field_id for field in entry.schema.fields),
-        )
-        at_timestamp = edit.listed_at if request.as_of else 0
-        rows = await self._query(edit, entry, replace(read, at_timestamp=at_timestamp, answer_bytes_max=2 * PAGE_BYTES))
+    async def _read_page(self, edit: _Edit, entry: AdmittedEntry, read: ShardRead) -> QueryResult:
+        """Read a page's whole rows, and size the next page by them."""
+        rows = await self._query(edit, entry, replace(read, answer_bytes_max=2 * PAGE_BYTES))
+        if rows.row_count:
+            request = edit.request
+            value_bytes = sum(field.column.nbytes for field in request.values)
+            value_bytes += sum(len(path.value) for path in request.path_values)
+            edit.page_rows = max(1, min(PAGE_ROWS_MAX, PAGE_BYTES // (rows.nbytes // rows.row_count + value_bytes)))
+        return rows
+
+    async def _update_page(self, keys: Column, edit: _Edit, entry: AdmittedEntry) -> None:
+        read = edit.page_read(entry, keys)
+        rows = await self._read_page(edit, entry, read)
         if rows.keys is None or not rows.row_count:
             return
-        row_bytes = rows.nbytes // rows.row_count + sum(field.column.nbytes for field in request.values)
-        edit.page_rows = max(1, min(PAGE_ROWS_MAX, PAGE_BYTES // row_bytes))
-
+        await self._check_repeated_keys(edit, entry, read, rows)
         positions = np.arange(rows.row_count)
-        patch: Patch
-        if request.as_of:
-            patch = _Undelete(entry, edit.partition_id, name_columns(entry, rows.fields), positions, {}, None)
-            present = await self._query(edit, _without_policies(entry), patch.stored_rows_read())
-            patch, _ = patch.select(positions_of(rows.keys, present), present)
-        else:
-            await self._check_repeated_keys(edit, entry, read, rows)
-            values = _validate_values(entry, request)
-            sent = {name: column.take(np.zeros_like(positions)) for name, column in values.items()}
-            sent[entry.primary.name] = rows.keys
-            patch = _Update(entry, edit.partition_id, sent, positions, {}, None, matching=read)
-        if request.is_dry_run:
-            edit.written_count += len(patch.rows)
-        elif len(patch.rows):
-            await self._upsert(edit, patch)
+        values = _validate_values(entry, edit.request)
+        sent = {name: column.take(np.zeros_like(positions)) for name, column in values.items()}
+        sent[entry.primary.name] = rows.keys
+        path_values = edit.request.path_values
+        await self._upsert(
+            edit, _Update(entry, edit.partition_id, sent, positions, {}, None, matching=read, path_values=path_values)
+        )
+
+    async def _read_source_page(
+        self, keys: Column, edit: _Edit, source: AdmittedEntry
+    ) -> tuple[AdmittedEntry, QueryResult]:
+        read = replace(edit.page_read(source, keys), at_timestamp=edit.listed_at)
+        return source, await self._read_page(edit, source, read)
+
+    async def _undelete_page(self, source: AdmittedEntry, rows: QueryResult, edit: _Edit, entry: AdmittedEntry) -> None:
+        if rows.keys is None or not rows.row_count:
+            return
+        stored = {name: rows.fields[field_id] for name, field_id in shared_fields(source, entry).items()}
+        sent = name_columns(entry, complete(entry.schema, stored, rows.row_count)) | stored
+        partition_id = target_partition_id(source, entry, edit.partition_id)
+        patch: Patch = _Undelete(entry, partition_id, sent, np.arange(rows.row_count), {}, None)
+        present = await self._query(edit, _without_policies(entry), patch.stored_rows_read())
+        patch, _ = patch.select(positions_of(rows.keys, present), present)
+        await self._upsert(edit, patch)
 
     async def _upsert(self, edit: _Edit, patch: Patch) -> None:
         """Write the patch, at the quota cost of an upsert that sends its columns."""
+        if edit.request.is_dry_run or not len(patch.rows):
+            edit.written_count += len(patch.rows)
+            return
         entry = patch.entry
         names = {partition_id: name for name, partition_id in entry.partitions.items()}
         fields = tuple(
             IncomingField(name=name, data_type=entry.fields[name].data_type, column=column)
             for name, column in patch.sent.items()
         )
-        upsert = edit.request.about_same(InsertRequest, partition=names.get(edit.partition_id, ""), fields=fields)
+        upsert = edit.request.about_same(InsertRequest, partition=names.get(patch.partition_id, ""), fields=fields)
         await self._admit(edit, Quota.UPSERT, upsert)
         reply = await self._upserter.upsert(upsert, patch, shards_of(patch.victims, len(entry.shards)))
         edit.written_count += reply.upsert_count
@@ -297,7 +371,8 @@ class RowEditor:
             )
 
     async def _query(self, edit: _Edit, entry: AdmittedEntry, read: ShardRead) -> QueryResult:
-        return merge_parts(await self._reader.query(edit.request, entry, read, edit.action), read)
+        request = edit.request if entry.collection_id == edit.request.authorized_id else edit.source_request
+        return merge_parts(await self._reader.query(request, entry, read, edit.action), read)
 
     async def _admit(self, edit: _Edit, quota: Quota, request: EditRequest | InsertRequest) -> None:
         """Wait for the quota. A refusal would not do, since a repeat would spend it on the same pages again."""
@@ -314,13 +389,29 @@ class RowEditor:
 def _validate_values(entry: AdmittedEntry, request: EditRequest) -> dict[str, Column]:
     """Return an update's values as one row with a placeholder key. Raises RequestError if they are invalid."""
     primary = entry.primary
-    if not request.values:
+    if not request.values and not request.path_values:
         raise BadParameterError("an update must set at least one field")
     if any(field.name == primary.name for field in request.values):
         raise BadParameterError(f"an update cannot set the primary key {primary.name}: insert a new row instead")
+    for path in request.path_values:
+        field = entry.fields.get(path.field)
+        if field is None or field.data_type is not DataType.JSON:
+            raise BadParameterError(f"cannot set a path in {path.field}: it is not a JSON field")
     placeholder = as_keys(primary, Column(np.zeros(1, np.int64)))
     key = IncomingField(name=primary.name, data_type=primary.data_type, column=placeholder)
     return validate_request_columns(entry, InsertRequest(fields=(key, *request.values), row_count=1), is_upsert=True)
+
+
+def _without_sample(filter_: str) -> str:
+    """Return a valid filter's text with a true condition in place of its `random_sample(…)`, of which it has one."""
+    tokens = tokenize(filter_)
+    for position, (name, following) in enumerate(pairwise(tokens)):
+        if name.kind == "name" and name.value[0].lower() == "random_sample" and following.kind == "(":
+            arguments = tokens[position + 1 :]
+            depths = accumulate((token.kind == "(") - (token.kind == ")") for token in arguments)
+            closing = next(token for token, depth in zip(arguments, depths, strict=True) if depth == 0)
+            return f"{filter_[: name.start]}(1 == 1){filter_[closing.end :]}"
+    raise InvariantError("a filter with a sample does not call random_sample")
 
 
 def _without_policies(entry: AdmittedEntry) -> AdmittedEntry:

@@ -47,6 +47,15 @@ class CollectionBackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_d
     load: LoadRecord | None = None
     principals: dict[str, Tags] = {}
     """The tags of its principals, by name."""
+    counted_rows: int | None = None
+    """The rows that a query saw at the backup point, if the manifests alone do not tell and it was loaded."""
+
+    @property
+    def live_row_count(self) -> int:
+        """Its rows at the backup point. Unless they were counted, that includes those of unresolved deletes."""
+        if self.counted_rows is not None:
+            return self.counted_rows
+        return self.row_count - sum(entry.deleted_total for manifest in self.manifests for entry in manifest.segments)
 
     @property
     def row_count(self) -> int:
@@ -69,6 +78,8 @@ class BackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     is_export: bool = False
     resource_groups: dict[str, ResourceGroupConfig] = {}
     file_resources: tuple[FileResource, ...] = ()
+    records_past: bool = False
+    """Whether its collections know their earlier names and definitions. Those of earlier releases do not."""
 
     @property
     def segment_format(self) -> int:

@@ -206,10 +206,14 @@ class BackupWriter:
 
 
 def _content_of(point: BackupManifest) -> BackupManifest:
-    """Return the point without what changes while a store is idle: the timestamp, and the commits of manifests."""
+    """Return the point without what changes while a store is idle: the timestamp, counts and manifest commits."""
     replace = msgspec.structs.replace
     collections = tuple(
-        replace(entry, manifests=tuple(replace(manifest, version=0, token="", term=0) for manifest in entry.manifests))
+        replace(
+            entry,
+            manifests=tuple(replace(manifest, version=0, token="", term=0) for manifest in entry.manifests),
+            counted_rows=None,
+        )
         for entry in point.collections
     )
     return replace(point, timestamp=0, collections=collections)

@@ -9,15 +9,16 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
-from itertools import pairwise
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise, product
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
+from elanus.meta.definitions import defined_from, readable_from
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.backup.restore_plan import Name
 
@@ -49,34 +50,55 @@ class BackupSummary:
     file_keys: tuple[str, ...]
     size_bytes: int
     row_count: int
+    """Its live rows."""
+    past_names: Mapping[Name, Sequence[TimeRange]] = field(default_factory=dict)
+    """The times at which a name was that of a collection which has been renamed since."""
 
     @property
     def is_continuous(self) -> bool:
         return self.name.endswith(CONTINUOUS_ENDING)
 
     def coverage(self, names: Collection[Name] = ()) -> TimeRange | None:
-        """Return the times at which it holds these collections, by default all; None if it lacks one."""
-        if any(name not in self.collections_from_ms for name in names):
-            return None
-        earliest_ms = max((self.collections_from_ms[name] for name in names), default=self.store_from_ms)
-        return TimeRange(min(earliest_ms, self.latest_ms), self.latest_ms)
+        """Return the last of its `ranges`, or None if it has none."""
+        return max(self.ranges(names), default=None)
+
+    def ranges(self, names: Collection[Name] = ()) -> list[TimeRange]:
+        """Return the times at which it holds the collections that had these names then, by default all collections."""
+        if not names:
+            return [self._range_from(self.store_from_ms)]
+        common = [self._range_from(0)]
+        for name in names:
+            held = list(self.past_names.get(name, ()))
+            if name in self.collections_from_ms:
+                held.append(self._range_from(self.collections_from_ms[name]))
+            overlaps = (TimeRange(max(a[0], b[0]), min(a[1], b[1])) for a, b in product(common, held))
+            common = [times for times in overlaps if times.earliest_ms <= times.latest_ms]
+        return common
 
     def covers(self, time_ms: int, names: Collection[Name] = ()) -> bool:
-        times = self.coverage(names)
-        return times is not None and times.earliest_ms <= time_ms <= times.latest_ms
+        return any(times.earliest_ms <= time_ms <= times.latest_ms for times in self.ranges(names))
+
+    def _range_from(self, earliest_ms: int) -> TimeRange:
+        return TimeRange(min(earliest_ms, self.latest_ms), self.latest_ms)
 
 
 def summarize(name: str, point: BackupManifest) -> BackupSummary:
     """Return the summary of a backup's manifest."""
     store_from_ms = max(point.complete_from_ms or _NEVER_MS, point.timely_from_ms)
     collections_from_ms = {}
+    past_names: dict[Name, list[TimeRange]] = {}
     for entry in point.collections:
-        created, removed = entry.collection.created_timestamp, _last_removal(entry)
-        from_ms = max(physical_ms(max(created, removed)) + 1, point.timely_from_ms)
-        collections_from_ms[sys.intern(entry.database), sys.intern(entry.collection.name)] = from_ms
-        if removed > created:  # Otherwise a restore of an earlier time just leaves the collection out.
+        created = entry.collection.created_timestamp
+        known_from = restorable_from(point, entry)
+        from_ms = max(physical_ms(max(created, known_from)) + 1, point.timely_from_ms)
+        if known_from > created:  # Otherwise a restore of an earlier time just leaves the collection out.
             store_from_ms = max(store_from_ms, from_ms)
-    definitions = tuple(replace(entry, manifests=()) for entry in point.collections)
+        for name_then, until_ms in _renames(entry):
+            if from_ms <= until_ms:
+                past_names.setdefault(name_then, []).append(TimeRange(from_ms, until_ms))
+                from_ms = until_ms + 1
+        collections_from_ms[sys.intern(entry.database), sys.intern(entry.collection.name)] = from_ms
+    definitions = tuple(replace(entry, manifests=(), counted_rows=None) for entry in point.collections)
     catalog = replace(point, timestamp=0, complete_from_ms=0, timely_from_ms=0, collections=definitions)
     files = point.files
     return BackupSummary(
@@ -88,7 +110,8 @@ def summarize(name: str, point: BackupManifest) -> BackupSummary:
         catalog_digest=hashlib.sha256(msgspec.msgpack.encode(catalog)).digest(),
         file_keys=tuple(map(sys.intern, files)),  # Successive backups share nearly all keys.
         size_bytes=sum(file.size_bytes for file in files.values()),
-        row_count=sum(entry.row_count for entry in point.collections),
+        row_count=sum(entry.live_row_count for entry in point.collections),
+        past_names=past_names,
     )
 
 
@@ -97,14 +120,30 @@ def time_of(timestamp: int) -> int:
     return physical_ms(timestamp + 1)
 
 
-def _last_removal(entry: CollectionBackupManifest) -> int:
-    return max(entry.collection.history_from, *(manifest.readable_from for manifest in entry.manifests))
+def restorable_from(point: BackupManifest, entry: CollectionBackupManifest) -> int:
+    """Return the lowest timestamp for which the backup has a collection's rows, names and definition.
+
+    The backup of an earlier release takes names and definition from its own time, so only the rows count.
+    """
+    record = entry.collection
+    if not point.records_past:
+        return max(record.history_from, *(manifest.readable_from for manifest in entry.manifests))
+    return max(readable_from(record, entry.manifests), defined_from(record, with_names=True))
+
+
+def _renames(entry: CollectionBackupManifest) -> Iterator[tuple[Name, int]]:
+    """Yield each name that a rename has replaced, and the last time whose state has it."""
+    past_names = entry.collection.past_names
+    names = [*((past.database, past.name) for past in past_names), (entry.database, entry.collection.name)]
+    for past, (before, after) in zip(past_names, pairwise(names), strict=True):
+        if before != after:
+            yield before, physical_ms(past.replaced_at)
 
 
 def restorable_ranges(backups: Sequence[BackupSummary], names: Collection[Name] = ()) -> list[TimeRange]:
     """Return the times that the backups cover, oldest first. There is a gap between any two ranges."""
     merged: list[TimeRange] = []
-    for times in sorted(filter(None, (backup.coverage(names) for backup in backups))):
+    for times in sorted(times for backup in backups for times in backup.ranges(names)):
         if merged and times.earliest_ms <= merged[-1].latest_ms + 1:
             merged[-1] = TimeRange(merged[-1].earliest_ms, max(merged[-1].latest_ms, times.latest_ms))
         else:
@@ -149,9 +188,9 @@ def _replaces(successor: BackupSummary, backup: BackupSummary, from_ms: int) -> 
         return False
     if backup.catalog_digest != successor.catalog_digest or backup.latest_ms > successor.latest_ms:
         return False
-    selections: list[list[Name]] = [[], *([name] for name in backup.collections_from_ms)]
+    selections: list[list[Name]] = [[], *([name] for name in (*backup.collections_from_ms, *backup.past_names))]
     for names in selections:
-        times = backup.coverage(names)
-        if times is not None and not successor.covers(max(times.earliest_ms, from_ms), names):
-            return False
+        for times in backup.ranges(names):
+            if times.latest_ms >= from_ms and not successor.covers(max(times.earliest_ms, from_ms), names):
+                return False
     return True

@@ -26,7 +26,14 @@ from typing import Final
 
 import msgspec
 
-from elanus.app.admin.backup_coverage import BackupSummary, Retention, restorable_ranges, summarize, time_of
+from elanus.app.admin.backup_coverage import (
+    BackupSummary,
+    Retention,
+    restorable_from,
+    restorable_ranges,
+    summarize,
+    time_of,
+)
 from elanus.app.admin.store_migration import PrintLine, is_intact
 from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.runtime.interfaces import Runtime
@@ -39,6 +46,7 @@ from elanus.meta.backup_manifest import (
     decode_backup_manifest,
     parse_backup_key,
 )
+from elanus.meta.definitions import rewind_definition
 from elanus.model.history import format_time, timestamp_as_of
 from elanus.model.segment import FileRef
 from elanus.model.timestamp import physical_ms
@@ -75,9 +83,16 @@ class Backup:
         return format_second(physical_ms(self.moment.timestamp))
 
     def at(self, timestamp: int) -> Backup:
-        """Return the backup as of another timestamp that it covers, without the collections that were created later."""
-        existing = tuple(entry for entry in self.moment.collections if entry.collection.created_timestamp <= timestamp)
-        return Backup(self.name, msgspec.structs.replace(self.moment, timestamp=timestamp, collections=existing))
+        """Return the backup as of another timestamp, with the names and definitions of that time.
+
+        It lacks the collections that were created later, and those for which it does not cover the timestamp.
+        """
+        point = self.moment
+        collections = [entry for entry in point.collections if entry.collection.created_timestamp <= timestamp]
+        if point.records_past and timestamp < point.timestamp:
+            covered = (entry for entry in collections if restorable_from(point, entry) <= timestamp)
+            collections = [rewind_definition(entry, timestamp, with_names=True) for entry in covered]
+        return Backup(self.name, msgspec.structs.replace(point, timestamp=timestamp, collections=tuple(collections)))
 
 
 def format_second(time_ms: int) -> str:
@@ -136,7 +151,14 @@ class BackupLocation:
         if len(first_by_store) > 1:
             choices = ", ".join(f"{name} of the store {store}" for store, name in first_by_store.items())
             raise BackupError(f"backups of several stores cover that time; choose one with --backup: {choices}")
-        return (await self.read(covering[0])).at(timestamp_as_of(time_ms))
+        backup = await self.read(covering[0])
+        timestamp = timestamp_as_of(time_ms)
+        if not backup.moment.records_past and timestamp < backup.moment.timestamp:
+            print_line(
+                f"warning: an earlier release wrote {backup.name}, so names, properties and indexes are those of "
+                f"{backup.time}. A TTL or a rename since {format_time(time_ms)} changes the rows that you get"
+            )
+        return backup.at(timestamp)
 
     async def extend(self, backup: Backup, timestamp: int) -> Backup:
         """Record that the store had not changed by `timestamp`, and return the extended backup."""

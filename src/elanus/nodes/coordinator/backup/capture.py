@@ -39,6 +39,7 @@ from elanus.model.channel import pchannel_of
 from elanus.model.segment import Manifest
 from elanus.model.snapshots import SnapshotMetadata
 from elanus.model.timestamp import TIMESTAMP_MAX, compose, physical_ms
+from elanus.nodes.coordinator.backup.row_counts import with_row_counts
 from elanus.nodes.coordinator.backup.store_settings import with_store_settings
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.backup import PinnedBackupPoint
@@ -100,8 +101,9 @@ async def take_store(leader: Leader) -> PinnedBackupPoint:
         point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections_of(leader), 0))
         timely_from_ms = max((gap.end_ms + 1 for gap in leader.oracle.clock_gaps()), default=0)
         point = msgspec.structs.replace(
-            point, complete_from_ms=leader.ddl.last_drop_ms + 1, timely_from_ms=timely_from_ms
+            point, complete_from_ms=leader.ddl.last_drop_ms + 1, timely_from_ms=timely_from_ms, records_past=True
         )
+        point = await with_row_counts(leader, point)
         return await leader.pins.keep(moment_id, await with_store_settings(leader, point))
 
 

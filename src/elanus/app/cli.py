@@ -36,6 +36,7 @@ from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.launch import serve_with_processes
 from elanus.app.server.access import is_unauthenticated
+from elanus.app.server.bound_server import start_bound
 from elanus.app.server.listener import console_line
 from elanus.app.server.serve import (
     ERROR_PREFIX,
@@ -48,7 +49,6 @@ from elanus.app.server.serve import (
     run_and_exit,
     warn_of_open_port,
 )
-from elanus.app.server.standalone import Standalone
 from elanus.base.addresses import bypass_proxy_for_loopback
 from elanus.base.errors import ElanusError
 from elanus.base.platform import SYSTEM
@@ -209,7 +209,7 @@ def _run_server(chosen: Settings, greeting: str = "") -> None:
     serve_with_processes(chosen, ready)
     if is_bucket_url(chosen.storage.data):
         run_and_exit(import_module("elanus.app.bucket.server").BucketServer.start, chosen, ServerHooks(ready, forever))
-    run_and_exit(Standalone.start, chosen, ServerHooks(ready, forever))
+    run_and_exit(start_bound, chosen, ServerHooks(ready, forever))
 
 
 def _announce(chosen: Settings, greeting: str, running: ServerAddresses) -> None:

@@ -27,6 +27,7 @@ import msgspec
 from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.rebuild_channel import ChannelHistory
 from elanus.app.admin.rebuild_plan import RebuildPlanner, ShardPlan
+from elanus.app.admin.rebuild_snapshots import find_lost_snapshots
 from elanus.app.admin.store_migration import PrintLine, TransferError, write_catalog
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects, same_log
@@ -75,6 +76,7 @@ class RebuildReport:
     lost: tuple[str, ...]
     recovery_points: Mapping[str, tuple[int | None, ...]] = field(default_factory=dict)
     """By `database/name`, the timestamp through which each shard has exactly its writes; None if it lacks some."""
+    lost_snapshots: tuple[str, ...] = ()
 
 
 async def rebuild(
@@ -131,6 +133,9 @@ async def rebuild_meta(
     recovery_points = _recovery_points(shards, channels)
     for collection, timestamps in recovery_points.items():
         print_line(f"{collection}: {_describe_recovery_point(timestamps)}")
+    lost_snapshots = await find_lost_snapshots(objects, names, draft)
+    for description in lost_snapshots:
+        print_line(f"snapshot not brought back: {description}")
     if draft.lost and not allow_data_loss:
         losses = "".join(f"\n  {loss}" for loss in draft.lost)
         raise DataLossError(
@@ -146,7 +151,9 @@ async def rebuild_meta(
     draft.raise_bounds(compose(runtime.clock.now_ms()), names)
     cluster_id = await _new_id(runtime, objects, old.cluster_id)
     await write_catalog(meta, objects, draft.values, cluster_id)
-    return RebuildReport(cluster_id, name, len(shards), draft.records, tuple(draft.lost), recovery_points)
+    return RebuildReport(
+        cluster_id, name, len(shards), draft.records, tuple(draft.lost), recovery_points, tuple(lost_snapshots)
+    )
 
 
 async def _check_lost(meta: MetaStore) -> None:

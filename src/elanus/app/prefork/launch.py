@@ -26,8 +26,8 @@ from elanus.app.embedded_endpoint import runtime_directory
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
 from elanus.app.prefork.process_pool import ProcessPool, SupervisedProcess
 from elanus.app.prefork.read_worker import ReadWorker
+from elanus.app.server.bound_server import start_bound
 from elanus.app.server.serve import ERROR_PREFIX, ServerAddresses, ServerHooks, forever, run_and_exit
-from elanus.app.server.standalone import Standalone
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
@@ -102,7 +102,7 @@ def serve_with_processes(settings: Settings, ready: Callable[[ServerAddresses], 
         settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
         parent_pid = ProcessPool(partial(_read_workers, settings, count), need_first=True)
         worker_config = ReadWorkerConfig(directory, lambda owner: parent_pid.announce_ready(msgspec.json.encode(owner)))
-        start = partial(Standalone.start, worker_config=worker_config)
+        start = partial(start_bound, worker_config=worker_config)
         parent_pid.run(SupervisedProcess("owner", partial(run_and_exit, start, settings, ServerHooks(ready, forever))))
 
 

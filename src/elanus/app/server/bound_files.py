@@ -1,4 +1,4 @@
-"""Binds the helper process of an embedded store to the files that it opened.
+"""Binds a server on a directory, or the helper process of an embedded store, to the files that it opened.
 
 The WAL and the catalog are written through open descriptors, and objects by path. If `git checkout`, a sync client or
 `mv` puts other files at those paths, writes of the first kind are lost, and those of the second damage another store.
@@ -18,7 +18,7 @@ from typing import NamedTuple, NoReturn
 from elanus.app.server.data_directory import META_NAME
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import LOCK_FILE_NAME
-from elanus.base.runtime.interfaces import AppendFile, Files, PreallocatingFile, ReadFile
+from elanus.base.runtime.interfaces import AppendFile, Files, PreallocatingFile, ReadFile, modified_ns
 
 
 class FileIdentity(NamedTuple):
@@ -40,6 +40,11 @@ class FileIdentity(NamedTuple):
     def is_current(self) -> bool:
         """Return whether the path still names this file."""
         return self == self.read(self.path, is_constant=self.modified_ns is not None)
+
+
+def describe_replacement(path: str) -> str:
+    """Return why the process ends."""
+    return f"{path} was replaced, moved or removed while the store was open"
 
 
 class StoreBinding:
@@ -162,6 +167,9 @@ class BoundFiles:
 
     def size(self, path: str) -> int:
         return self._files.size(path)
+
+    def modified_ns(self, path: str) -> int:
+        return modified_ns(self._files, path)
 
     def exists(self, path: str) -> bool:
         return self._files.exists(path)

@@ -58,7 +58,7 @@ from elanus.app.embedded_endpoint import (
     store_endpoint,
     stored_endpoint,
 )
-from elanus.app.server.bound_files import FileIdentity, StoreBinding
+from elanus.app.server.bound_files import FileIdentity, StoreBinding, describe_replacement
 from elanus.app.server.embedded_jobs import finish_jobs
 from elanus.app.server.roles import AllRoles
 from elanus.app.server.serve import EXIT_FAILED, ServerAddresses, ServerHooks, leave, run
@@ -261,7 +261,7 @@ class Presence:
 
 
 def _abort(path: str) -> NoReturn:
-    _report_status(f"{UNUSABLE}{path} was replaced, moved or removed while the store was open")
+    _report_status(UNUSABLE + describe_replacement(path))
     os._exit(EXIT_FAILED)
 
 

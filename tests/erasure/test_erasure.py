@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any
 
@@ -20,6 +21,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.snapshots import CreateSnapshotRequest, RestoreSnapshotRequest, SnapshotRequest
 from elanus.model.types import DataType
+from elanus.nodes.proxy.reads.pinned import LEASE_MS_MIN, LEASE_SLACK_MS
 from elanus.nodes.streaming.retention import DELETE_PERIODS_MAX, Periods, add_delete_periods
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.segment.deletes import Deletes
@@ -33,6 +35,7 @@ from elanus.wal.object_store.log import ObjectLog
 from tests.erasure.markers import MARKED_NUMBERS, MARKER, holds_marker
 
 RETENTION_S, DEADLINE_S = 10, 60
+LEASE_LAPSE_S = (LEASE_MS_MIN + LEASE_SLACK_MS) / 1000 + 1
 SHORT: dict[str, Any] = {"retention_ms": 1000 * RETENTION_S, "erasure_deadline_s": DEADLINE_S}
 FIELDS = (
     TEXT_ID,
@@ -389,7 +392,10 @@ def test_requests_without_a_collection_or_an_erasure_are_refused() -> None:
 
 @pytest.mark.parametrize("flushes", [False, True])
 @pytest.mark.parametrize("history_s", [0, 40])
-def test_an_old_timestamp_reads_until_one_of_its_rows_leaves_the_retention(flushes: bool, history_s: int) -> None:
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_timestamp_without_a_lease_reads_until_one_of_its_rows_leaves_the_retention(
+    flushes: bool, history_s: int, is_late: bool
+) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(properties={"history.seconds": str(history_s)})
@@ -397,22 +403,20 @@ def test_an_old_timestamp_reads_until_one_of_its_rows_leaves_the_retention(flush
         await client.flush()
         await client.delete_ids([0])
         pinned = Consistency(guarantee_timestamp=(await client.query("id < 3", iterator=True)).session_timestamp)
-        await world.sleep(100)
+        await world.sleep(LEASE_LAPSE_S)
         await client.delete_ids([1])
         if flushes:
             await client.flush()
-        await world.sleep((history_s or RETENTION_S) - 2)
-        assert await client.ids("id < 3", iterator=True, consistency=pinned) == [1, 2]
-        await world.sleep(4)
-        with pytest.raises(ReadTimeoutError, match="retention period"):
-            await client.ids("id < 3", iterator=True, consistency=pinned)
+        await world.sleep((history_s or RETENTION_S) + (2 if is_late else -2))
+        with pytest.raises(ReadTimeoutError, match="retention period") if is_late else nullcontext():
+            assert await client.ids("id < 3", iterator=True, consistency=pinned) == [1, 2]
 
     play(scenario, Options(retention_ms=1000 * RETENTION_S, codec=True))
 
 
 @pytest.mark.parametrize("flushes", [False, True])
 @pytest.mark.parametrize("death", ["delete", "ttl", "ttl_field"])
-def test_a_search_iterator_ends_when_one_of_its_rows_leaves_the_retention(death: str, flushes: bool) -> None:
+def test_a_search_iterator_keeps_a_dead_row_until_its_lease_lapses(death: str, flushes: bool) -> None:
     async def scenario(world: World) -> None:
         client = Client(world, fields=(*FIELDS, FieldSchema(0, "until", DataType.TIMESTAMPTZ, nullable=True)))
         properties = {"ttl": {"collection.ttl.seconds": "30"}, "ttl_field": {"ttl_field": "until"}}
@@ -427,9 +431,9 @@ def test_a_search_iterator_ends_when_one_of_its_rows_leaves_the_retention(death:
         await world.sleep(30)
         if death == "delete":
             await client.delete_ids([MARKER])
-        await world.sleep(RETENTION_S - 2)
+        await world.sleep(20 * RETENTION_S)
         assert len(await client.search([0, 0], 1, params=params, consistency=pinned)) == 1
-        await world.sleep(4)
+        await world.sleep(LEASE_LAPSE_S)
         with pytest.raises(ReadTimeoutError, match="retention period"):
             await client.search([0, 0], 1, params=params, consistency=pinned)
 

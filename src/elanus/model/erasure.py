@@ -45,8 +45,8 @@ class ErasureState(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """The progress of a collection's last erasure, which covers the rows that were dead at `asOf`.
 
     `waitingFor` says what delays it. Once it is done, the other fields name what may still hold such rows: the
-    collection's `snapshots`, its `forks` and the collections that it is a fork of, the number of those in other
-    databases, and the `orphanedFiles` of failed flushes.
+    `snapshots` of its lineage, its `forks` and the collections that it is a fork of, the numbers of those that the
+    caller may not see, and the `orphanedFiles` of failed flushes.
     """
 
     as_of: str
@@ -58,3 +58,4 @@ class ErasureState(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     forks: tuple[str, ...] = ()
     forks_elsewhere: int = 0
     orphaned_files: tuple[str, ...] = ()
+    snapshots_elsewhere: int = 0

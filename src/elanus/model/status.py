@@ -30,6 +30,24 @@ class StatusWarning(StatusValue, frozen=True, kw_only=True):
     collection: str = ""
 
 
+class LeaseStatus(StatusValue, frozen=True, kw_only=True):
+    """A reader's lease: the time whose rows it keeps from being purged, and when it ends unless a page renews it."""
+
+    as_of: str
+    age_s: float
+    expires_in_s: float
+
+
+class OverdueErasure(StatusValue, frozen=True, kw_only=True):
+    """How long a collection's dead rows have outlasted the erasure deadline, and why.
+
+    `cause` is `quarantine`, `import`, `backfill`, `failure`, `no_data_node` or `backlog`.
+    """
+
+    overdue_s: float
+    cause: str
+
+
 class CollectionSummary(StatusValue, frozen=True, kw_only=True):
     """The size and state of a collection: `loaded`, `loading`, `released` or `quarantined`.
 
@@ -55,6 +73,8 @@ class CollectionSummary(StatusValue, frozen=True, kw_only=True):
     data_bytes: int = 0
     index_bytes: int = 0
     wal_bytes: int = 0
+    oldest_lease: LeaseStatus | None = None
+    overdue_erasure: OverdueErasure | None = None
 
 
 class Totals(StatusValue, frozen=True, kw_only=True):

@@ -89,11 +89,14 @@ def _report(collection: str, state: ErasureState) -> str:
     forks = list(state.forks)
     if state.forks_elsewhere:
         forks.append(f"{state.forks_elsewhere} in other databases")
+    snapshots = list(state.snapshots)
+    if state.snapshots_elsewhere:
+        snapshots.append(f"{state.snapshots_elsewhere} of dropped collections that you have no grant on")
     lines = [
         f"Erased the rows of {collection} that were deleted, replaced, expired or dropped by {state.as_of}.",
         "",
         "Not reached, and may still hold them:",
-        f"  snapshots: {', '.join(state.snapshots) or 'none'}",
+        f"  snapshots: {', '.join(snapshots) or 'none'}",
         f"  forks and their sources: {', '.join(forks) or 'none'}",
         "  backups and exports that were made earlier",
         "  a broker's retention, if the WAL is in Kafka or Pulsar",

@@ -26,6 +26,7 @@ def status_text(target: str, report: StatusReport, earlier: StatusReport | None 
         )
     if report.backup is not None:
         head += f"last complete backup: {_duration(report.backup.age_s)} ago\n"
+    head += _oldest_lease(report)
     warnings = "".join(
         f"{one.severity}: {one.message}\n" + f"  {one.advice}\n" * bool(one.advice) for one in report.warnings
     )
@@ -44,6 +45,15 @@ def status_text(target: str, report: StatusReport, earlier: StatusReport | None 
         "" if report.monitors else "Nodes, memory, WAL and requests are shown with the privilege MonitorServer.\n",
     )
     return "\n".join(part for part in parts if part)
+
+
+def _oldest_lease(report: StatusReport) -> str:
+    leases = [(summary.oldest_lease, summary) for summary in report.collections if summary.oldest_lease is not None]
+    if not leases:
+        return ""
+    lease, summary = max(leases, key=lambda pair: pair[0].age_s)
+    ends = f"ends in {_duration(lease.expires_in_s)} unless a page renews it"
+    return f"oldest reader's lease: {summary.database}.{summary.name} as of {lease.as_of}, {ends}\n"
 
 
 def collections_and_jobs(report: StatusReport) -> str:

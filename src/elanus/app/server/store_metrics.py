@@ -32,6 +32,7 @@ def store_metrics(report: StatusReport, collections_max: int, *, shows_names: bo
     _add_state(registry, report)
     _add_work(registry, report)
     _add_backup(registry, report)
+    _add_retention(registry, report)
     _add_milvus_state(registry, report, shows_names)
     return registry.render()
 
@@ -122,6 +123,18 @@ def _add_backup(registry: Registry, report: StatusReport) -> None:
     if report.backup is not None:
         age.of().set(report.backup.age_s)
         interval.of().set(report.backup.interval_s)
+
+
+def _add_retention(registry: Registry, report: StatusReport) -> None:
+    ages_s = [collection.oldest_lease.age_s for collection in report.collections if collection.oldest_lease]
+    lease_age = registry.gauge("elanus_reader_lease_age_seconds", "Age of the oldest timestamp that a reader holds.")
+    lease_age.of().set(max(ages_s, default=0))
+    overdue = registry.gauge(
+        "elanus_erasure_overdue_seconds", "How long dead rows have outlasted the erasure deadline.", ("cause",)
+    )
+    erasures = [collection.overdue_erasure for collection in report.collections if collection.overdue_erasure]
+    for erasure in sorted(erasures, key=lambda erasure: erasure.overdue_s):
+        overdue.of(erasure.cause).set(erasure.overdue_s)
 
 
 def _add_milvus_collection(registry: Registry, labels: Labels, collection_id: str, one: CollectionSummary) -> None:

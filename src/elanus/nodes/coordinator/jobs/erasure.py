@@ -109,7 +109,7 @@ class ErasureJob(ABC):
 
 
 class DropErasureJob(ErasureJob):
-    """Erases the dropped collections of one name. Their channels are no longer known, so it rolls all."""
+    """Erases dropped collections. Their channels are no longer known, so it rolls all."""
 
     def __init__(self, leader: Leader, collection_ids: Sequence[int]) -> None:
         super().__init__(leader, max(collection_ids), ErasurePoint(0, leader.context.runtime.clock.now_ms()))

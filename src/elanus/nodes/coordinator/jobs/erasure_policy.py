@@ -37,11 +37,14 @@ class ErasurePolicy(msgspec.Struct, frozen=True):
         """Return the least time until the segment must be rewritten; infinite if none of its rows is going to die."""
         if self.is_requested(entry):
             return 0.0
+        return (self.dead_ms(entry) - self.purge_ms) / 1000 + _deadline_share(entry.segment_id) * self.deadline_s
+
+    def dead_ms(self, entry: SegmentEntry) -> float:
+        """Return when the segment's first row died or is going to, or its first field was dropped; or infinity."""
         deleted_ms = [physical_ms(oldest or newest) + 1 for oldest, newest in self._deletes(entry)]
         # A row may be written with an expiry time that has long passed.
         expired_ms = max(self._expired_ms(entry), physical_ms(entry.timestamp_min))
-        dead_ms = min([expired_ms, *deleted_ms])
-        return (dead_ms - self.purge_ms) / 1000 + _deadline_share(entry.segment_id) * self.deadline_s
+        return min([expired_ms, *deleted_ms])
 
     def is_requested(self, entry: SegmentEntry) -> bool:
         """Return whether the segment may hold something that the last requested erasure covers."""

@@ -97,6 +97,7 @@ def tombstone_of(collection: Collection) -> DroppedCollection:
         database_id=collection.database_id,
         name=collection.name,
         origin_id=collection.origin_id,
+        past_names=tuple(dict.fromkeys((past.database, past.name) for past in collection.past_names)),
     )
 
 

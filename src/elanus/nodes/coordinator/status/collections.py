@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -15,6 +16,7 @@ from elanus.model.status import CollectionSummary, JobSummary, SegmentSummary, S
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.backfills import BackfillStatus
 from elanus.nodes.coordinator.status.plugins import plugin_warnings
+from elanus.nodes.coordinator.status.retention import first_death_ms, oldest_lease, overdue_erasure, warn_of_erasure
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage
 
 
@@ -55,6 +57,8 @@ class SealedSums(NamedTuple):
     data_bytes: int
     index_bytes: int
     lacking: tuple[tuple[int, int], ...]
+    death_ms: float = math.inf
+    """See `first_death_ms`."""
 
 
 class CollectionStatus:
@@ -97,6 +101,7 @@ class CollectionStatus:
             + sum(one.file.size_bytes for one in manifest.deletion_vectors),
             sum(map(_index_bytes, entries)),
             lacking,
+            first_death_ms(self._leader, record, manifest),
         )
 
     def _deleted(self, entry: SegmentEntry) -> int:
@@ -112,6 +117,7 @@ class CollectionStatus:
         growing_rows = sum(sum(one.rows.values()) for one in growing)
         deleted = sum(self._deleted(entry) for one in sealed for entry in one.entries)
         deleted += sum(one.deleted_rows for one in growing)
+        death_ms = min((sums.death_ms for sums in sealed), default=math.inf)
         return CollectionSummary(
             id=str(record.collection_id),
             database=leader.catalog.database_name(record.database_id),
@@ -131,6 +137,8 @@ class CollectionStatus:
             data_bytes=sum(one.data_bytes for one in sealed),
             index_bytes=sum(one.index_bytes for one in sealed),
             wal_bytes=sum(one.wal_bytes for one in growing),
+            oldest_lease=oldest_lease(leader, record),
+            overdue_erasure=overdue_erasure(leader, record, [sums.manifest for sums in sealed], death_ms),
         )
 
     def jobs(self) -> Iterator[JobSummary]:
@@ -167,9 +175,10 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield a warning if an index build has failed, and those of plug-ins and backfills."""
+        """Yield a warning if an index build has failed, and those of plug-ins, backfills and erasure."""
         yield from plugin_warnings(self._record, self.summary.database)
         yield from self._backfills.warnings()
+        yield from warn_of_erasure(self.summary)
         if self.summary.unindexed_rows and (failure := self._build_failure()):
             yield StatusWarning(
                 kind="index_failed",

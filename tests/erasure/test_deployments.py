@@ -20,6 +20,10 @@ from pymilvus import DataType, Function, FunctionType, MilvusClient
 import elanus
 from elanus.app.cli import main
 from elanus.app.embedded_endpoint import runtime_directory
+from elanus.index.file import MAGIC, read_trailer
+from elanus.index.native.graph import KERNEL
+from elanus.index.registry import INDEX_TYPES
+from elanus.index.scalars.text_index import WORDS
 from elanus.nodes.coordinator.jobs.compaction_policy import INDEX_ROWS_MIN
 from tests.access.served import ADA, call, post, serve_books
 from tests.app import test_stored
@@ -35,9 +39,11 @@ DENSE = (
     ("HNSW_SQ", "IVF_PQ"),
     ("HNSW_PQ", "IVF_RABITQ"),
     ("HNSW_PRQ", "SCANN"),
-    ("DISKANN", "FLAT"),
+    ("DISKANN", "FLAT", "FAISS"),
 )
 SCALAR = ("INVERTED", "BITMAP", "STL_SORT", "Trie", "NGRAM", "FMINDEX")
+OTHER = ("SPARSE_INVERTED_INDEX", "SPARSE_WAND", "BIN_IVF_FLAT", "BIN_FLAT", "MINHASH_LSH", "RTREE")
+DENSE_PARAMS = {"HNSW_PQ": {"m": 2}, "HNSW_PRQ": {"m": 2}, "IVF_PQ": {"m": 2}, "FAISS": {"faiss_index_name": "HNSW16"}}
 Files = Callable[[], Iterator[tuple[str, bytes]]]
 
 
@@ -58,6 +64,7 @@ def wait_until_empty(poll: Callable[[], object]) -> None:
 
 def plant(client: Any, dense: tuple[str, ...]) -> None:
     """Create a collection of one indexed segment, whose last row is marked."""
+    assert KERNEL.wait()  # The server finds it in the cache, and so can start a rewrite from the old graph.
     schema, indexes = client.create_schema(), client.prepare_index_params()
     schema.add_field("id", DataType.VARCHAR, is_primary=True, max_length=32)
     schema.add_field("text", DataType.VARCHAR, max_length=32, enable_analyzer=True, enable_match=True)
@@ -69,19 +76,29 @@ def plant(client: Any, dense: tuple[str, ...]) -> None:
     indexes.add_index("meta", "INVERTED", params={"json_path": "meta", "json_cast_type": "JSON"})
     indexes.add_index("terms", "SPARSE_INVERTED_INDEX", metric_type="BM25")
     indexes.add_index("bits", "BIN_IVF_FLAT", metric_type="HAMMING")
+    schema.add_field("weights", DataType.SPARSE_FLOAT_VECTOR)
+    indexes.add_index("weights", "SPARSE_WAND", metric_type="IP")
+    schema.add_field("scanned_bits", DataType.BINARY_VECTOR, dim=128)
+    indexes.add_index("scanned_bits", "BIN_FLAT", metric_type="HAMMING")
+    schema.add_field("signature", DataType.BINARY_VECTOR, dim=128)
+    indexes.add_index("signature", "MINHASH_LSH", metric_type="MHJACCARD", params={"mh_lsh_band": 2})
+    schema.add_field("place", DataType.GEOMETRY)
+    indexes.add_index("place", "RTREE")
     for kind in SCALAR:
         schema.add_field(kind, DataType.VARCHAR, max_length=32)
         indexes.add_index(kind, kind, params={"min_gram": 2, "max_gram": 3} if kind == "NGRAM" else {})
     for kind in dense:
         schema.add_field(kind, DataType.FLOAT_VECTOR, dim=8)
-        indexes.add_index(kind, kind, metric_type="L2", params={"m": 2} if kind.endswith(("PQ", "PRQ")) else {})
+        indexes.add_index(kind, kind, metric_type="L2", params=DENSE_PARAMS.get(kind, {}))
     client.create_collection("people", schema=schema, index_params=indexes, consistency_level="Strong")
     words = [*(f"w{number}" for number in range(INDEX_ROWS_MIN)), MARKER]
     vectors = [*np.random.default_rng(0).random((INDEX_ROWS_MIN, 8)).tolist(), 4 * MARKED_NUMBERS]
     rows = [
         dict.fromkeys(("id", "text", *SCALAR), word)
         | dict.fromkeys(dense, vector)
-        | {"meta": {word: word}, "bits": word.encode().ljust(16)}
+        | dict.fromkeys(("bits", "scanned_bits", "signature"), word.encode().ljust(16))
+        | {"meta": {word: word}, "weights": {1: abs(vector[0]), 2: abs(vector[1])}}
+        | {"place": f"POINT ({vector[0]} {vector[1]})"}
         for word, vector in zip(words, vectors, strict=True)
     ]
     client.insert("people", rows)
@@ -124,6 +141,14 @@ def check_server(uri: str, files: Files, on_request: bool, dense: tuple[str, ...
             assert remains() == []
         wait_until_empty(remains)
         check_live_rows(client)
+    # A bucket's cache may hold only a part of a file.
+    graphs = [content for path, content in files() if ".hnsw" in Path(path).name and content.endswith(MAGIC)]
+    assert graphs and all(read_trailer(memoryview(content)).removed_share for content in graphs), "no graph was kept"
+
+
+def test_every_index_type_is_planted() -> None:
+    planted = {kind.upper() for kinds in (*DENSE, SCALAR, OTHER, (WORDS,)) for kind in kinds}
+    assert planted == INDEX_TYPES.keys()
 
 
 @pytest.mark.extended

@@ -18,6 +18,7 @@ from elanus.wire.rpc_table import CALLS
 from elanus.wire.telemetry.audit_events import AuditClass
 from tests.access.authorization_cases import request_of
 from tests.access.served import ADA, ROOT, call, post, serve_books
+from tests.support import servers
 
 pytestmark = pytest.mark.slow
 
@@ -61,6 +62,34 @@ def test_events_name_actor_and_objects_but_no_secret(log: Path) -> None:
     (delete,) = read_events(log, call="Delete")
     assert (delete["objects"]["filter"], delete["objects"]["delete_count"]) == ("id == ? or title == ?", 1)
     assert [event.get("repeats") for event in read_events(log, user="leaver")] == [None, 2]
+
+
+def test_default_log_has_edits_by_filter_one_line_for_a_backup_and_reasons(log: Path) -> None:
+    with serve_books(log.parent, f"--set=audit.file={log}") as server:
+        for text in ("id in [7, 8]", "id == 9", "id > 1", "title == 'x'"):
+            call(server, "entities/delete", collectionName="books", filter=text)
+        for is_dry_run in (True, False):
+            call(server, "/elanus/update", collectionName="books", filter="id < 9", set={"a": 1}, dryRun=is_dry_run)
+        backup = servers.elanus("backup", "--from", server.uri, "--token", ROOT, str(log.parent / "backups"))
+        assert backup.returncode == 0, backup.stderr
+        post(server, "collections/list", "ada:wrong")
+        assert server.stop() == 0
+    *edits, backed_up = read_events(log, **{"class": "admin"})
+    shapes = [(event["call"], event["objects"]["filter"]) for event in edits]
+    assert shapes == [("Delete", "id > ?"), ("Delete", "title == ?"), ("Update", "id < ?")]
+    assert backed_up["call"] == "take_moment"
+    assert [event["reason"] for event in read_events(log, outcome="failed")] == ["wrong_password"]
+
+
+def test_monitor_sees_collections_on_which_it_has_no_grant(tmp_path: Path) -> None:
+    with serve_books(tmp_path) as server:
+        call(server, "collections/create", collectionName="other", dimension=2)
+        assert call(server, "/elanus/status", ADA)["totals"]["collections"] == 1
+        grant = {"privilege": "MonitorServer", "collectionName": "*", "dbName": "*"}
+        call(server, "roles/grant_privilege_v2", roleName="reader", **grant)
+        status = call(server, "/elanus/status", ADA)
+        assert [collection["name"] for collection in status["collections"]] == ["books", "other"]
+        assert status["totals"]["collections"] == 2
 
 
 @pytest.mark.extended

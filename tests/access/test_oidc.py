@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 import time
@@ -14,13 +15,17 @@ from typing import Any
 import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from pymilvus import DataType, MilvusClient
+from pymilvus import DataType, MilvusClient, MilvusException
 
 import elanus
+from elanus.app.config.oidc_rules import parse_roles
+from elanus.app.config.settings import AccessSettings, SettingsError
+from elanus.app.server.oidc import read_oidc_settings
 from elanus.base.errors import UnavailableError
 from elanus.base.telemetry.events import QUIET
 from elanus.model.errors import NotAuthenticatedError
 from elanus.testing.harness.standalone import World, play
+from elanus.wire.auth.login_failure import LoginFailure
 from elanus.wire.auth.oidc import FETCH_INTERVAL_S_MIN, OidcOptions, OidcVerifier
 from tests.access.served import ROOT, UNAUTHENTICATED, call, post, serve_books
 from tests.support.servers import LocalServer
@@ -73,7 +78,91 @@ def test_only_mapped_claims_give_roles(server: LocalServer, issuer: str) -> None
     assert call(server, "collections/list", sign(issuer)) == ["books"]
     assert call(server, "/elanus/session", sign(issuer))["user"] == "oidc:kim"
     for user in ("kim", "root", "ada"):
-        assert call(server, "collections/list", sign(issuer, sub=user, realm={"roles": ["admin", "reader"]})) == []
+        refusal = post(server, "collections/list", sign(issuer, sub=user, realm={"roles": ["admin", "reader"]}))
+        assert refusal["code"] == UNAUTHENTICATED and "(no_role)" in refusal["message"]
+
+
+def test_reason_reaches_the_log_always_and_the_caller_of_a_genuine_credential(server: LocalServer, issuer: str) -> None:
+    genuine = {
+        "wrong_audience": sign(issuer, aud="other"),
+        "wrong_issuer": sign(issuer + "/other"),
+        "token_expired": sign(issuer, exp=1),
+        "token_not_yet_valid": sign(issuer, nbf=2**32),
+        "invalid_claim": sign(issuer, tenant=None),
+    }
+    unproven = {
+        "bad_signature": sign(issuer, key=KEYS["second"], aud="other"),
+        "unknown_signing_key": sign(issuer, key_id="second"),
+        "malformed_credential": "a.b.c",
+        "unknown_key": "elk_0123456789abcdef_secret",
+        "wrong_password": "ada:wrong",
+        "unknown_user": "nobody:wrong",
+    }
+    for reason, token in (genuine | unproven).items():
+        message = post(server, "collections/list", token)["message"]
+        assert f"({reason})" in message if reason in genuine else message == "user hasn't authenticated"
+        assert any("access.login_failed" in line and reason in line for line in server.errors().splitlines())
+        with pytest.raises(MilvusException, match="auth check failure") as refusal:
+            elanus.connect(server.uri, token=token)
+        assert (reason in refusal.value.message) == (reason in genuine)
+    with pytest.raises(MilvusException, match="token_expired"):
+        asyncio.run(elanus.connect_async(server.uri, token=genuine["token_expired"]))
+
+
+def verify(claims: dict[str, Any], key_set: str = publish("first"), **settings: Any) -> tuple[str, ...] | str | None:
+    """Return the roles that a token gets under these settings, or the reason for which it is refused."""
+    outcomes = []
+    access = AccessSettings(**{"oidc_issuer": "https://issuer.invalid", "oidc_audience": "elanus", **settings})
+    options, _ = read_oidc_settings(access)
+
+    async def scenario(world: World) -> None:
+        verifier = OidcVerifier(world.process.runtime, QUIET, options, lambda: key_set)
+        try:
+            outcomes.append((await verifier.verify(sign(access.oidc_issuer, **claims))).roles)
+        except LoginFailure as failure:
+            outcomes.append(failure.reason)
+
+    play(scenario)
+    return outcomes[0]
+
+
+def test_forms_of_the_roles_claim() -> None:
+    table = {"ops": "admin", "cn=a,ou=b": ["reader", "writer"], "night ops": "reader"}
+    for claim, roles in (
+        (["x", "ops"], ("admin",)),
+        ({"ops": {"1": "acme"}}, ("admin",)),
+        ({"ops": False}, "no_role"),
+        ("openid ops", ("admin",)),
+        ("night ops", ("reader",)),
+        (["day ops"], "no_role"),
+        ("cn=a,ou=b", ("reader", "writer")),
+        ("devops", "no_role"),
+        (None, "no_role"),
+    ):
+        claims = {"k8s.io": {"a.b": claim}, "k8s": {}}
+        assert verify(claims, oidc_roles=table, oidc_roles_claim="k8s.io.a.b") == roles
+    assert verify({}, oidc_roles="ops=admin,*=public") == ("public",)
+    assert verify({}) == ()
+
+
+def test_required_claims_match_exactly() -> None:
+    for required in ("hd=acme.com, verified=true", '{hd = ["acme.com", "acme.de"], verified = true}'):
+        assert verify({"hd": "acme.com", "verified": True}, oidc_required_claims=required) == ()
+        for domain, is_verified in (("acme.com x", True), ("ACME.com", True), (None, True), ("acme.com", 1)):
+            assert verify({"hd": domain, "verified": is_verified}, oidc_required_claims=required) == "claim_mismatch"
+    assert verify({"aud": None, "client_id": "app"}, oidc_audience="", oidc_required_claims="client_id=app") == ()
+
+
+def test_key_id_may_repeat() -> None:
+    assert verify({}, publish("second", "first").replace('"second"', '"first"')) == ()
+
+
+def test_role_strings_that_mislead_are_refused() -> None:
+    for text in ("cn=a,ou=b,o=firm=reader", "a=reader;b=admin", "a=reader b=admin", "a=reader writer", "a, b=c", ","):
+        with pytest.raises(SettingsError, match="oidc_"):
+            parse_roles(text)
+    assert parse_roles("ops=admin, CN=Domain Admins=admin") == (("ops", "admin"), ("CN=Domain Admins", "admin"))
+    assert parse_roles('{"cn=a,ou=b": "reader"}') == (("cn=a,ou=b", "reader"),)
 
 
 def test_invalid_tokens_are_refused(server: LocalServer, issuer: str) -> None:

@@ -575,6 +575,21 @@ class EmptyPage(BaseHTTPRequestHandler):
         self.end_headers()
 
 
+def test_signing_in_with_an_api_key(guarded: str, open_tab: OpenTab) -> None:
+    key = rest(guarded, "elanus/keys/create", {"userName": "root"}, ROOT)
+    tab = open_tab(guarded)
+    tab.open("/")
+    tab.button("Use an API key or a token").click()
+    tab.field("API key or OIDC token").fill(key["token"] + "x")
+    tab.button("Sign in").click()
+    tab.shows("does not know this key")
+    tab.check_accessible()
+    tab.field("API key or OIDC token").fill(f" {key['token']} ")
+    tab.button("Sign in").click()
+    tab.shows("Overview")
+    rest(guarded, "elanus/keys/revoke", {"keyId": key["keyId"]}, ROOT)
+
+
 def test_a_user_creates_and_revokes_an_api_key(guarded: str, open_tab: OpenTab) -> None:
     tab = open_tab(guarded)
     tab.open("/access")

@@ -62,8 +62,8 @@ def test_status_shows_each_user_their_part(guarded: LocalServer) -> None:
         [],
         {},
     )
-    assert watcher["nodes"] and watcher["channels"] and watcher["totals"]["collections"] == 0
-    assert "hidden" not in json.dumps([reader, watcher]) and "mine" not in json.dumps(watcher)
+    assert watcher["nodes"] and watcher["channels"]
+    assert "hidden" not in json.dumps(reader) and watcher["totals"] == root["totals"]
     assert post(guarded.uri, "status") == 401
 
 

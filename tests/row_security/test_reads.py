@@ -52,6 +52,8 @@ class Reader:
 
     async def post(self, path: str, **body: Any) -> Any:
         body = {"collectionName": self.collection, "rlsPrincipal": self.principal, "filter": self.filter, **body}
+        if path == "/elanus/explain/hybrid_search":
+            del body["filter"]  # Milvus's route ignores it, and this one refuses it.
         return await self.server.respond(path, **body)
 
     async def call(self, name: str, **request: Any) -> Any:

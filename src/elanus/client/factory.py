@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from importlib import import_module
 from typing import Any, NoReturn
 
+import grpc
 import pymilvus
 from pymilvus import AsyncMilvusClient, MilvusClient, MilvusException
 
@@ -15,7 +17,7 @@ from elanus.client.endpoint import EmbeddedServer, IncompatiblePymilvusError
 from elanus.client.explain import AsyncExplainCalls, ExplainCalls
 from elanus.client.keywords import guard_keywords
 from elanus.client.signatures import AsyncTypedCalls, TypedCalls
-from elanus.model.errors import UnsupportedError
+from elanus.model.errors import NotAuthenticatedError, UnsupportedError
 
 _unusable: set[str] = set()
 """The modules whose client does not work with the installed pymilvus."""
@@ -58,6 +60,21 @@ class AsyncPlainClient(AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
         _refuse(path)
 
 
+@contextmanager
+def _explaining_refusal() -> Iterator[None]:
+    """Give the server's reason for a refused login, which pymilvus reports as an unavailable server."""
+    try:
+        yield
+    except MilvusException as error:
+        cause = error.__cause__
+        while isinstance(cause, MilvusException):
+            cause = cause.__cause__
+        if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.UNAUTHENTICATED:
+            raise MilvusException(NotAuthenticatedError.code, cause.details()) from cause
+        raise
+
+
+@_explaining_refusal()
 def create_client(*args: Any, **options: Any) -> Any:
     """Return a connected `ElanusClient`, or else a `PlainClient`."""
     if (module := load_client("sync_client")) is not None:
@@ -74,14 +91,16 @@ async def create_async_client(*args: Any, **options: Any) -> Any:
     if (module := await asyncio.to_thread(load_client, "async_client")) is not None:
         try:
             client = module.AsyncElanusClient(*args, **options)
-            await client.connect()
+            with _explaining_refusal():
+                await client.connect()
         except IncompatiblePymilvusError as error:
             _fall_back("async_client", error)
         else:
             return client
     _refuse_token_source(options)
     client = AsyncPlainClient(*args, **options)
-    await client.connect()
+    with _explaining_refusal():
+        await client.connect()
     return client
 
 

@@ -395,6 +395,8 @@ class MutationReply(msgspec.Struct, frozen=True, kw_only=True):
     delete_count: int = 0
     upsert_count: int = 0
     timestamp: int = 0
+    is_by_keys: bool = False
+    """Whether the filter of a delete was only a list of primary keys."""
 
 
 # --- reads ----------------------------------------------------------------------------------------------------------

@@ -43,6 +43,8 @@ from elanus.objects.store import is_foreign_key, is_key
 
 CLUSTER: Final = "cluster"
 TRANSFER: Final = "transfer"
+SECURED: Final = "secured"
+"""Exists once the store has been served with access control."""
 CATALOG_PREFIX: Final = "catalog/"
 COLLECTIONS_PREFIX: Final = "collection/"
 FILE_RESOURCES_PREFIX: Final = "file-resource/"
@@ -64,7 +66,7 @@ _SPILL: Final = re.compile(r"spill/(\d+)-[A-Za-z0-9_]+\.result")
 _SNAPSHOT: Final = re.compile(r"catalog/(\d+)-([A-Za-z0-9_]+)\.snapshot")
 
 
-_OWN: Final = frozenset((CLUSTER, TRANSFER, "probe", "catalog", "collection", "wal", "spill", "file-resource"))
+_OWN: Final = frozenset((CLUSTER, TRANSFER, SECURED, "probe", "catalog", "collection", "wal", "spill", "file-resource"))
 """Top-level key components that are reserved for Elanus."""
 _EXPORTED: Final = re.compile(r"/collection/\d+/[^/]+/(?:segments|deletes|manifests)/")
 """A file of an exported snapshot. Importing it would show its rows to a user without a grant on their collection."""

@@ -107,9 +107,9 @@ class RpcDispatcher:
         """Return the authenticated user of a route, or "" without access control. Raises CallerError."""
         try:
             return "" if self.gate is None else await self.gate.identify(caller)
-        except NotAuthenticatedError:
+        except NotAuthenticatedError as error:
             if self.audit is not None:
-                self.audit.record_failed_login(caller, route)
+                self.audit.record_failed_login(caller, route, error)
             raise
 
     def handle_bytes(self, name: str, data: bytes, caller: Caller) -> Coroutine[Any, Any, bytes | None]:

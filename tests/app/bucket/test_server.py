@@ -15,11 +15,12 @@ import obstore
 import pytest
 from pymilvus import MilvusClient, MilvusException
 
+from elanus.app.config import settings
 from elanus.app.config.object_store_urls import open_objects
 from elanus.app.server.serve import EXIT_REPLACED
 from elanus.base.runtime.system import real_runtime
 from elanus.objects import paths, remote
-from tests.support import services
+from tests.support import certificates, services
 from tests.support.servers import LocalServer, StartRefusedError, cluster, elanus
 
 pytestmark = pytest.mark.extended
@@ -208,3 +209,53 @@ def test_promote(serve: Serve, url: str, suffix: str, tmp_path: Path, request: p
         assert "belongs to a cluster already" in again.stderr
     with cluster(tmp_path / "cluster", *target) as address:
         assert read_keys(f"http://{address}") == set(range(100))
+
+
+NAMES_NO_RESOURCE = (
+    *("server.host", "access.oidc_audience", "access.oidc_user_claim", "access.oidc_roles_claim", "access.oidc_roles"),
+    *("access.oidc_required_claims", "access.oidc_principal_claim", "audit.classes", "memory.limit", "models.allowed"),
+    *("log.skip_records", "cluster.host", "cluster.advertise", "cluster.labels", "cluster.tls_name"),
+)
+"""Every other text setting, apart from rates and choices, names a file or a URL."""
+
+
+def test_start_with_a_wrong_setting_leaves_the_healthy_server_serving(serve: Serve, tmp_path: Path) -> None:
+    healthy = serve()
+    fill(healthy)
+    (tmp_path / "file").touch()
+    missing = str(tmp_path / "file" / "missing")  # Nor can it be created.
+    pair = certificates.Authority(tmp_path).issue("server")
+    tls = {"certificate": pair.certificate, "key": pair.key, "authority": pair.certificate}
+    oidc = ["--access", "--set=access.oidc_issuer=https://127.0.0.1:1", "--set=access.oidc_audience=elanus"]
+    mistakes = [
+        ["--access", "--set=access.oidc_audience=elanus"],
+        ["--access", "--reset-root-password"],
+        ["--access", "--host=0.0.0.0"],
+        ["--set=audit.classes=all"],
+        [*oidc, "--set=access.oidc_roles=admin"],
+    ]
+    for setting in settings.describe():
+        section, _, leaf = setting.name.partition(".")
+        if not setting.kind.startswith("text") or section in ("quotas", "index") or setting.name in NAMES_NO_RESOURCE:
+            continue
+        is_file = leaf.endswith(("file", "path", "cache")) or leaf.startswith("tls_")
+        flags = oidc if leaf.startswith("oidc_") else []
+        if leaf.startswith("tls_"):
+            flags = [f"--set={section}.tls_{part}={path}" for part, path in tls.items()]
+        option = {"storage.data": "--data", "cluster.cache": "--cache"}.get(setting.name, f"--set={setting.name}")
+        mistakes.append([*flags, f"{option}={missing if is_file else 'https://[no url'}"])
+    assert len(mistakes) > 25
+    for flags in mistakes:
+        with pytest.raises(StartRefusedError) as refusal:
+            serve(*flags)
+        assert "Traceback" not in str(refusal.value), flags
+        assert read_keys(healthy.uri) == set(range(100)), flags
+
+
+def test_secured_store_is_not_taken_over_without_access_control(serve: Serve) -> None:
+    secured = serve("--access")
+    with pytest.raises(StartRefusedError, match="--access false"):
+        serve()
+    with closing(MilvusClient(secured.uri, token="root:Milvus")) as client:
+        client.create_collection("docs", 2)
+    assert read_keys(serve("--access", "false").uri) == set()

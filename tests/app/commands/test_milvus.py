@@ -99,3 +99,11 @@ def test_system_info_lists_the_nodes_of_a_cluster() -> None:
     infos = [node["infos"] for node in describe_system(StatusReport(mode="cluster", nodes=nodes), "")["nodes_info"]]
     assert [info["name"] for info in infos] == ["querynode7", "querynode9"]
     assert infos[0]["system_info"]["deploy_mode"] == "DISTRIBUTED"
+
+
+def test_defaults_of_milvus_3_are_accepted_and_do_not_open_a_secured_store(tmp_path: Path) -> None:
+    security = "common:\n  security:\n    authorizationEnabled: false\n    exprAuthMode: rootOnly\n"
+    (tmp_path / "milvus.yaml").write_text(security)
+    assert translate({"MILVUSCONF": str(tmp_path)}).variables == {}
+    explicit = {"MILVUSCONF": str(tmp_path), "COMMON_SECURITY_AUTHORIZATIONENABLED": "false"}
+    assert translate(explicit).variables == {"ELANUS_ACCESS_MAY_BE_OFF": "true"}

@@ -96,7 +96,8 @@ async def _was_moved(settings: Settings, directory: str) -> bool:
 async def flush_store(settings: Settings, start: Callable[[Settings], Awaitable[SingleServer]]) -> None:
     """Run a private server on the store until every shard is flushed."""
     server_settings = msgspec.structs.replace(settings.server, host="127.0.0.1", port=0, unix_path="")
-    server = await start(msgspec.structs.replace(settings, server=server_settings))
+    access = msgspec.structs.replace(settings.access, may_be_off=True)
+    server = await start(msgspec.structs.replace(settings, server=server_settings, access=access))
     try:
         for stored in await fetch_all(server.meta, ShardPointer, SHARDS):
             if not stored.record.dropped:

@@ -18,6 +18,7 @@ If interrupted, the same command resumes and skips files that are already comple
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -303,6 +304,8 @@ async def _write_catalog(source: Stores, target: Stores, cluster_id: str, terms:
     }
     if target.log_url:
         records[LOG] = encode(LogRecord(url=target.log_url, known=(target.log_url,)))
+    with suppress(ObjectNotFoundError):
+        await target.objects.put(paths.SECURED, await source.objects.get(paths.SECURED))
     await write_catalog(target.meta, target.objects, records, cluster_id)
 
 

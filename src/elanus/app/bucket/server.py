@@ -7,25 +7,42 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Final
 
-from elanus.app.bucket.claim import TermClaim
+from elanus.access.changes import user_of
+from elanus.access.policy import FIRST_POLICY, ROOT
+from elanus.app.bucket.claim import TermClaim, find_newest_term
+from elanus.app.bucket.journal import load_metadata
 from elanus.app.bucket.stores import raise_if_replaced, take_over
 from elanus.app.config.object_store_urls import open_objects
 from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
 from elanus.app.distributed.process import NO_LIMIT, use_cache
-from elanus.app.server.access import is_unauthenticated
+from elanus.app.server.access import (
+    DEFAULT_ROOT_PASSWORD,
+    check_root_password,
+    is_network_reachable,
+    is_unauthenticated,
+    read_root_password,
+)
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.health import bind
 from elanus.app.server.listener import open_listener
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.app.server.standalone import SingleServer
 from elanus.app.server.standalone_roles import NODE_ID, StandaloneRoles
+from elanus.app.server.start_checks import (
+    check_listener_settings,
+    check_named_resources,
+    check_not_secured,
+    check_role_settings,
+    record_secured,
+)
 from elanus.app.server.telemetry import ProcessIdentity
-from elanus.base.errors import InUseError
+from elanus.base.errors import InUseError, UnavailableError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
-from elanus.base.runtime.interfaces import Files
+from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.meta.access import fetch_policy
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.store import ObjectStore
@@ -52,21 +69,26 @@ class BucketServer(SingleServer):
         return server
 
     async def _start(self) -> None:
+        is_open = False
         try:
             await self._host.unless_failed(self._open())
+            is_open = True
         except Exception:
             await self._raise_if_replaced()
             raise
         finally:
-            if not self.address:
+            if not is_open:
                 await self._close()
 
     async def _open(self) -> None:
         host, runtime, settings = self._host, self.runtime, self._settings
+        check_listener_settings(runtime, settings)
         if settings.cluster.cache:
             use_cache(settings.cluster.cache)
         host.prepare_libraries()
         bucket = await open_objects(runtime, settings.storage.data, os.environ)
+        await check_not_secured(bucket, settings)
+        await _check_stored_password(runtime, bucket, settings)
         stores = await take_over(runtime, bucket, host.fail, self.events)
         self._claim, self.meta = stores.claim, stores.meta
         cluster_id = await settle_cluster_id(runtime, self.meta, bucket, meta_name="the metadata in the bucket")
@@ -91,6 +113,7 @@ class BucketServer(SingleServer):
         clean_up = partial(self._clean_up, stores.objects)
         Loop(runtime, "leftovers", clean_up, LoopSchedule(CLEANUP_S), self.events).start(at_once=True)
         self._wire, self.address = await open_listener(self.roles.proxy, host, settings, node_id=NODE_ID)
+        await record_secured(bucket, settings)
 
     async def _clean_up(self, objects: ObjectStore) -> None:
         await self.runtime.compute.run_io(_empty_unused_caches, self.runtime.files, self._directory)
@@ -136,8 +159,29 @@ def _check_settings(settings: Settings) -> None:
         raise SettingsError("storage.read_only is for a data directory; on a bucket, grant read privileges only")
     if settings.cluster.wal != ClusterSettings().wal:
         raise SettingsError("cluster.wal is for a cluster: a standalone server keeps its WAL in the bucket")
+    check_role_settings(settings)
+    check_named_resources(settings)
     if not settings.server.unix_path:
         bind(settings.server.host.strip("[]"), settings.server.port, "server.port (--port)").close()
+
+
+async def _check_stored_password(runtime: Runtime, bucket: ObjectStore, settings: Settings) -> None:
+    """Raise SettingsError now if root would have the default password on an open port. Only reads the store."""
+    if not settings.access.enabled or not is_network_reachable(settings.server):
+        return
+    policy, has_policy = FIRST_POLICY, False
+    if await find_newest_term(bucket):
+        try:
+            stored = await fetch_policy(await load_metadata(runtime, bucket))
+        except UnavailableError:  # Its server is too busy for a copy. The listener makes the same check.
+            return
+        policy, has_policy = stored.policy, stored.stored is not None
+    password = read_root_password(settings.access)
+    if password and (settings.access.reset_root_password or not has_policy):
+        if password != DEFAULT_ROOT_PASSWORD:
+            return
+        policy = FIRST_POLICY
+    check_root_password(user_of(policy, ROOT), settings.server)
 
 
 def _lock_cache(configured: str) -> tuple[str, DirectoryLock]:

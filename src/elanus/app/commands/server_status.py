@@ -63,7 +63,8 @@ def fetch_status(target: str, token: str, tls: TlsSettings | None = None) -> Sta
     except msgspec.MsgspecError:
         raise PlaceError(f"{target} reports no status: it is not an Elanus server, or it is too old") from None
     if response.status == _UNAUTHENTICATED:
-        raise CallerError(f"{target} has access control: give a valid --token USER:PASSWORD")
+        _, _, reason = reply.message.partition(": ")
+        raise CallerError(f"{target} has access control: {reason or 'give a valid --token USER:PASSWORD'}")
     if reply.data is None:
         raise UnavailableError(f"{target} reports no status: {reply.message}")
     return reply.data

@@ -40,9 +40,10 @@ _SECURITY_ADVICE: Final = {
 """By the start of a normalized name."""
 _GROUP_DEFINITION: Final = re.compile(r"commonsecurityrbac.*privileges")
 """These have no effect without the switch beside them."""
-_PUBLIC_PRIVILEGES: Final = "commonsecurityenablepublicprivilege"
 _TRUE: Final = ("true", "t", "1")
 _OFF: Final = ("", "false", "f", "0")
+_DEFAULTS: Final = {"commonsecurityenablepublicprivilege": _TRUE, "commonsecurityexprauthmode": ("rootonly", *_OFF)}
+"""The settings that concern security and whose default in Milvus is not off."""
 
 
 class MilvusSettings(NamedTuple):
@@ -55,8 +56,9 @@ class MilvusSettings(NamedTuple):
 def translate(environment: Mapping[str, str]) -> MilvusSettings:
     """Read Milvus's settings. Raises SettingsError if one that concerns security cannot be honoured."""
     directory = environment.get("MILVUSCONF", CONFIG_DIRECTORY)
-    pairs = [*_read_file(Path(directory, "milvus.yaml")), *_read_file(Path(directory, "user.yaml"))]
-    pairs += [(name, value) for name, value in environment.items() if _is_setting(name)]
+    overrides = _read_file(Path(directory, "user.yaml"))
+    overrides += [(name, value) for name, value in environment.items() if _is_setting(name)]
+    pairs = [*_read_file(Path(directory, "milvus.yaml")), *overrides]
     latest = {_normalize(name): (name, value) for name, value in pairs}
     if latest.get(_ROOT_PASSWORD, ("", ""))[1] == "Milvus":
         del latest[_ROOT_PASSWORD]  # It is the default here too, and must not count as root's chosen password.
@@ -67,6 +69,8 @@ def translate(environment: Mapping[str, str]) -> MilvusSettings:
                 translated.variables["ELANUS_ACCESS_ENABLED"] = "true"
             elif value.lower() not in _OFF:
                 raise SettingsError(f"{name} must be true or false")
+            elif value and (name, value) in overrides:  # In milvus.yaml, it is only the default.
+                translated.variables["ELANUS_ACCESS_MAY_BE_OFF"] = "true"
         elif key in _TRANSLATED and not value.startswith("tcp://"):  # Kubernetes sets such a variable per service.
             translated.variables[_TRANSLATED[key]] = environment.get(_TRANSLATED[key], value)
         else:
@@ -84,8 +88,7 @@ def _is_setting(name: str) -> bool:
 
 
 def _check_harmless(key: str, name: str, value: str) -> None:
-    defaults = _TRUE if key == _PUBLIC_PRIVILEGES else _OFF
-    if value.lower() in defaults or _GROUP_DEFINITION.fullmatch(key):
+    if value.lower() in _DEFAULTS.get(key, _OFF) or _GROUP_DEFINITION.fullmatch(key):
         return
     for prefix, advice in _SECURITY_ADVICE.items():
         if key.startswith(prefix):

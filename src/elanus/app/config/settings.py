@@ -67,6 +67,9 @@ UNIX_PATH_BYTES_MAX = 100
 # Time from a lease's expiry until other nodes have taken over its holder's work.
 TAKE_OVER_S = 3.0
 
+ClaimValue = str | int | bool
+RoleTable = dict[str, str | list[str]]
+RequiredClaims = dict[str, ClaimValue | list[ClaimValue]]
 Port = Annotated[int, Meta(ge=0, le=65535)]
 
 
@@ -169,6 +172,13 @@ class AccessSettings(Section, frozen=True, kw_only=True):
         bool,
         Meta(description="Whether clients must give a password and are limited to their granted privileges."),
     ] = False
+    may_be_off: Annotated[
+        bool,
+        Meta(
+            description="Whether a store that has been served with access control may be served without it. Setting "
+            "`access.enabled` to false explicitly, as `--access false` does, implies this."
+        ),
+    ] = False
     root_password_file: Annotated[
         str,
         Meta(
@@ -203,11 +213,15 @@ class AccessSettings(Section, frozen=True, kw_only=True):
         str, Meta(description="The claim that lists the user's groups or roles. Dots separate nested claims.")
     ] = "roles"
     oidc_roles: Annotated[
-        str,
+        str | RoleTable,
         Meta(
-            description="Maps that claim's values to roles, such as `analysts=reader,ops=admin`. The value `*` stands"
-            " for every token."
+            description="Maps that claim's values to roles, such as `analysts=reader,ops=admin`, or as a table. A "
+            "token that matches no entry is refused; the value `*` matches every token."
         ),
+    ] = ""
+    oidc_required_claims: Annotated[
+        str | RequiredClaims,
+        Meta(description="Claims that a token must have with exactly these values, such as `hd=acme.com`, or a table."),
     ] = ""
     oidc_principal_claim: Annotated[
         str, Meta(description="The claim that fixes the principal of row policies. Empty: the client names it.")
@@ -631,6 +645,8 @@ def load(
             tree.setdefault(section, {})[leaf] = value
             origin[name] = f"{config}" if where == "the file" else where
     settings = _convert(tree, origin)
+    if "access.enabled" in origin and not settings.access.enabled:
+        settings = msgspec.structs.replace(settings, access=msgspec.structs.replace(settings.access, may_be_off=True))
     _check_relations(settings)
     return settings
 
@@ -655,10 +671,11 @@ def markdown() -> str:
         "(`--set section.name=value`, or a dedicated flag for the common ones).",
         "The variable is `ELANUS_SECTION_NAME` in upper case: `ELANUS_SERVER_PORT` sets `server.port`.",
         "",
-        "Four more variables are read: `ELANUS_CONFIG` names the TOML file, `ELANUS_RUNTIME_DIR` the private directory",
+        "More variables are read: `ELANUS_CONFIG` names the TOML file, `ELANUS_RUNTIME_DIR` the private directory",
         "for the sockets of embedded helpers (default: `/tmp/elanus-<uid>`, or `%LOCALAPPDATA%\\elanus-runtime`),",
         "`ELANUS_ROOT_PASSWORD` may hold the first",
-        "password of root ([access](#access)), and `ELANUS_TOKEN` the `USER:PASSWORD` of commands that call a server.",
+        "password of root ([access](#access)), and `ELANUS_TOKEN` the `USER:PASSWORD`, API key or OIDC token of",
+        "commands that call a server, whose TLS options default to `ELANUS_TLS_*`.",
     ]
     last = ""
     for setting in describe():
@@ -824,6 +841,8 @@ def _describe_field(name: str, field: msgspec.structs.FieldInfo) -> Setting:
         schema |= info.extra_json_schema or {}
     if "enum" in schema:
         kind, bounds = "one of " + ", ".join(schema["enum"]), ""
+    elif "anyOf" in schema:
+        kind, bounds = "text or table", ""
     else:
         kind = {"integer": "integer", "number": "number", "string": "text", "boolean": "true or false"}[schema["type"]]
         bounds = _bounds(schema)

@@ -26,6 +26,12 @@ from elanus.app.server.listener import open_listener
 from elanus.app.server.metrics import cpu_seconds, merge_pages, resident_bytes
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
+from elanus.app.server.start_checks import (
+    check_listener_settings,
+    check_not_secured,
+    check_role_settings,
+    record_secured,
+)
 from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
@@ -84,6 +90,10 @@ class Node:
     # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self) -> None:
         host, settings, cluster = self._host, self._settings, self._settings.cluster
+        tls_of(cluster)
+        if self.role_name == "proxy":
+            check_role_settings(settings)
+            check_listener_settings(host.runtime, settings)
         if cluster.cache:
             use_cache(cluster.cache)
         host.prepare_libraries()
@@ -94,6 +104,8 @@ class Node:
         protocol = ClusterProtocol()
         open_store = partial(open_objects, may_prune=lambda: protocol.active >= PRUNES_DIRECTORIES)
         objects = await wait("object store", partial(open_store, host.runtime, cluster.store, os.environ))
+        if self.role_name in ("proxy", "coordinator"):
+            await wait("object store", partial(check_not_secured, objects, settings))
         await wait("etcd and object store", partial(check_not_standalone, self._meta, objects))
         cluster_id = await wait(
             "etcd and object store",
@@ -136,6 +148,7 @@ class Node:
                 shares_port=self._metrics_slot is not None,
                 run_step=partial(wait, "coordinator"),
             )
+            await wait("object store", partial(record_secured, objects, settings))
         if self._metrics_slot is not None:
             publish = partial(self._publish_metrics, self._metrics_slot)
             Loop(host.runtime, "metrics for other processes", publish, LoopSchedule(PUBLISH_INTERVAL_S)).start(

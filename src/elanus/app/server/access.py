@@ -8,7 +8,7 @@ from typing import Final
 
 from elanus.access.changes import ChangePassword, user_of
 from elanus.access.passwords import check_password, hash_password, matches
-from elanus.access.policy import ROOT
+from elanus.access.policy import ROOT, User
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
 from elanus.app.server.oidc import start_oidc
 from elanus.app.server.process import Host
@@ -26,30 +26,36 @@ SALT_TOKENS: Final = 2
 async def create_gate(proxy: Proxy, node_id: int, host: Host, settings: Settings) -> AccessGate:
     """Return the gate that authorizes calls. Raises SettingsError if root has the default password on an open port."""
     runtime = host.runtime
-    if password := first_password(settings.access, os.environ):
+    if password := read_root_password(settings.access):
         salt = bytes.fromhex("".join(runtime.random.token() for _ in range(SALT_TOKENS)))
         password_hash = await runtime.compute.run_aside(hash_password, password, salt)
         await proxy.access.coordinator.set_first_password(password_hash)
         if settings.access.reset_root_password:
             await _reset_root(proxy, host, password, password_hash)
-    elif settings.access.reset_root_password:
+    await proxy.access.fetch(node_id)
+    check_root_password(proxy.rights().user(ROOT), settings.server)
+    return AccessGate(proxy, Authenticator(runtime, start_oidc(runtime, host.events, settings.access)))
+
+
+def read_root_password(access: AccessSettings) -> str:
+    """Return the password that the settings give root, or an empty string. Raises SettingsError."""
+    password = first_password(access, os.environ)
+    if access.reset_root_password and not password:
         raise SettingsError(
             f"--reset-root-password needs the new password in {ROOT_PASSWORD_VARIABLE} or access.root_password_file"
         )
-    await proxy.access.fetch(node_id)
-    root = proxy.rights().user(ROOT)
-    if (
-        is_network_reachable(settings.server)
-        and root is not None
-        and matches(DEFAULT_ROOT_PASSWORD, root.password_hash)
-    ):
+    return password
+
+
+def check_root_password(root: User | None, server: ServerSettings) -> None:
+    """Raise SettingsError if root has the default password on a port that other machines can reach."""
+    if is_network_reachable(server) and root is not None and matches(DEFAULT_ROOT_PASSWORD, root.password_hash):
         raise SettingsError(
-            f"root has the default password, and other machines can reach {settings.server.host}. For a "
+            f"root has the default password, and other machines can reach {server.host}. For a "
             f"new store, set another password with access.root_password_file or {ROOT_PASSWORD_VARIABLE}; "
             "for an existing one, start with --host 127.0.0.1, change the password of root, and restart. "
             f"In a compose file, add this line to the environment: {ROOT_PASSWORD_VARIABLE}: YOUR-PASSWORD"
         )
-    return AccessGate(proxy, Authenticator(runtime, start_oidc(runtime, host.events, settings.access)))
 
 
 async def _reset_root(proxy: Proxy, host: Host, password: str, password_hash: str) -> None:

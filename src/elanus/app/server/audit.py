@@ -14,25 +14,33 @@ from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.base.telemetry.events import Events
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.wire.telemetry.audit import LOGIN_FOLD_S, AuditEvent, AuditLog, WriteEvents
 from elanus.wire.telemetry.audit_events import AuditClass
 
 
 def open_audit_log(runtime: Runtime, events: Events, settings: Settings) -> AuditLog | None:
     """Return the audit log, or None if it is off. Raises SettingsError."""
-    try:
-        classes = frozenset(map(AuditClass, settings.audit.classes.replace(",", " ").split()))
-    except ValueError:
-        raise SettingsError(
-            f"audit.classes = {settings.audit.classes}: the classes are {', '.join(AuditClass)}"
-        ) from None
+    classes = _parse_classes(settings.audit.classes)
     if not settings.access.enabled and not settings.audit.file:
         return None
     write = _choose_writer(settings.audit.file, events)
     audit = AuditLog(runtime, events, write, classes=classes, process=f"{socket.gethostname()}:{os.getpid()}")
     Loop(runtime, "audit logins", audit.report_logins, LoopSchedule(LOGIN_FOLD_S), events).start()
     return audit
+
+
+def check_audit_settings(settings: Settings) -> None:
+    """Raise SettingsError if `open_audit_log` would."""
+    _parse_classes(settings.audit.classes)
+    _choose_writer(settings.audit.file, QUIET)
+
+
+def _parse_classes(text: str) -> frozenset[AuditClass]:
+    try:
+        return frozenset(map(AuditClass, text.replace(",", " ").split()))
+    except ValueError:
+        raise SettingsError(f"audit.classes = {text}: the classes are {', '.join(AuditClass)}") from None
 
 
 def _choose_writer(file: str, events: Events) -> WriteEvents:

@@ -7,11 +7,12 @@ from functools import partial
 from operator import call
 from typing import Final, NamedTuple
 
-from elanus.app.config.settings import ServerSettings, Settings, SettingsError
+from elanus.app.config.settings import AccessSettings, ServerSettings, Settings, SettingsError
 from elanus.app.server.access import create_gate
 from elanus.app.server.audit import open_audit_log
 from elanus.app.server.process import Host
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.dispatch import Gate
@@ -49,10 +50,9 @@ async def open_listener(
     InUseError.
     """
     chosen, gate = settings.server, None
+    check_oidc_has_access(settings.access)
     if settings.access.enabled:
         gate = await run_step(partial(create_gate, proxy, node_id, host, settings))
-    elif settings.access.oidc_issuer:
-        raise SettingsError("access.oidc_issuer has no effect without access control: add --access")
     server = create_server(
         proxy,
         host,
@@ -68,6 +68,12 @@ async def open_listener(
         return Listener(server, f"unix:{chosen.unix_path}")
     (port,) = await server.start((f"{chosen.host}:{chosen.port}",), shares_port=shares_port)
     return Listener(server, f"{chosen.host}:{port}")
+
+
+def check_oidc_has_access(access: AccessSettings) -> None:
+    """Raise SettingsError if OIDC is set up without access control."""
+    if access.oidc_issuer and not access.enabled:
+        raise SettingsError("access.oidc_issuer has no effect without access control: add --access")
 
 
 def create_server(
@@ -116,11 +122,15 @@ def console_line(settings: ServerSettings, address: str) -> str:
     return f"Console: {'https' if settings.tls_certificate else 'http'}://{host}:{port}/ui/\n"
 
 
+def load_certificates(runtime: Runtime, settings: ServerSettings) -> Certificates:
+    """Load the listener's certificates. Raises CertificateError."""
+    names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
+    return Certificates(runtime, CertificateFiles(*(SYSTEM.absolute_path(name) if name else "" for name in names)))
+
+
 def _watch_certificates(host: Host, settings: ServerSettings) -> Certificates:
     """Load the certificates, and reload them whenever their files change."""
-    names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
-    files = CertificateFiles(*(SYSTEM.absolute_path(name) if name else "" for name in names))
-    certificates = Certificates(host.runtime, files)
+    certificates = load_certificates(host.runtime, settings)
     check = partial(_check_certificates, host, certificates)
     Loop(host.runtime, "certificates", check, LoopSchedule(CERTIFICATE_CHECK_S)).start(at_once=True)
     return certificates

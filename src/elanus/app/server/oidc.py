@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -10,8 +11,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from elanus.app.config.oidc_rules import parse_required_claims, parse_roles
 from elanus.app.config.settings import AccessSettings, SettingsError
-from elanus.base.addresses import is_loopback
+from elanus.base.addresses import is_http_url, is_loopback
 from elanus.base.errors import UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
@@ -21,6 +23,7 @@ from elanus.wire.auth.oidc import REFRESH_S, OidcOptions, OidcVerifier, parse_ke
 
 FETCH_S_MAX: Final = 5.0
 DOCUMENT_BYTES_MAX: Final = MIB
+CLIENT_CLAIMS: Final = ("client_id", "azp")
 
 
 class _Discovery(msgspec.Struct):
@@ -30,12 +33,27 @@ class _Discovery(msgspec.Struct):
 
 def start_oidc(runtime: Runtime, events: Events, access: AccessSettings) -> OidcVerifier | None:
     """Return the verifier of the configured issuer, if any, and keep its keys fresh. Raises SettingsError."""
+    configured = read_oidc_settings(access)
+    if configured is None:
+        return None
+    verifier = OidcVerifier(runtime, events, *configured)
+    Loop(runtime, "OIDC keys", verifier.refresh_keys, LoopSchedule(REFRESH_S), events).start(at_once=True)
+    return verifier
+
+
+def read_oidc_settings(access: AccessSettings) -> tuple[OidcOptions, Callable[[], str]] | None:
+    """Return the options and the function that fetches the keys, or None without an issuer. Raises SettingsError."""
+    required_claims = parse_required_claims(access.oidc_required_claims)
     if not access.oidc_issuer:
-        if access.oidc_audience or access.oidc_principal_claim or access.oidc_roles or access.oidc_keys_file:
+        others = (access.oidc_audience, access.oidc_principal_claim, access.oidc_roles, access.oidc_keys_file)
+        if any(others) or required_claims:
             raise SettingsError("the settings access.oidc_* need access.oidc_issuer")
         return None
-    if not access.oidc_audience:
-        raise SettingsError("set access.oidc_audience, so that tokens for other services are refused")
+    if not access.oidc_audience and not any(name in CLIENT_CLAIMS for name, _ in required_claims):
+        raise SettingsError(
+            "set access.oidc_audience, so that tokens for other services are refused; if the issuer's tokens have no "
+            "audience, require client_id or azp in access.oidc_required_claims"
+        )
     if find_spec("jwt") is None or find_spec("cryptography") is None:
         raise SettingsError("access.oidc_issuer needs the extra `oidc`: pip install 'pyjwt[crypto]'")
     if access.oidc_keys_file:
@@ -53,27 +71,18 @@ def start_oidc(runtime: Runtime, events: Events, access: AccessSettings) -> Oidc
         audience=access.oidc_audience,
         user_claim=access.oidc_user_claim,
         roles_claim=access.oidc_roles_claim,
-        roles=tuple(_parse_role(entry) for entry in access.oidc_roles.split(",") if entry.strip()),
+        roles=parse_roles(access.oidc_roles),
         principal_claim=access.oidc_principal_claim,
+        required_claims=required_claims,
     )
-    verifier = OidcVerifier(runtime, events, options, fetch_keys)
-    Loop(runtime, "OIDC keys", verifier.refresh_keys, LoopSchedule(REFRESH_S), events).start(at_once=True)
-    return verifier
-
-
-def _parse_role(entry: str) -> tuple[str, str]:
-    group, _, role = map(str.strip, entry.rpartition("="))
-    if not group or not role:
-        raise SettingsError(f"access.oidc_roles: write {entry.strip()!r} as VALUE=ROLE, such as analysts=reader")
-    return group, role
+    return options, fetch_keys
 
 
 def _is_secure(url: str) -> bool:
-    try:
-        parts = urlsplit(url)
-    except ValueError:
+    if not is_http_url(url):
         return False
-    return parts.scheme == "https" or (parts.scheme == "http" and is_loopback(parts.hostname or ""))
+    parts = urlsplit(url)
+    return parts.scheme == "https" or is_loopback(parts.hostname or "")
 
 
 def _read_keys(path: str) -> str:

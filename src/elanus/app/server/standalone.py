@@ -29,6 +29,12 @@ from elanus.app.server.metrics import merge_pages
 from elanus.app.server.process import Host
 from elanus.app.server.roles import AllRoles, ProcessContext, Roles
 from elanus.app.server.standalone_roles import NODE_ID, StandaloneRoles
+from elanus.app.server.start_checks import (
+    check_listener_settings,
+    check_not_secured,
+    check_role_settings,
+    record_secured,
+)
 from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import CorruptedError
 from elanus.base.platform import SYSTEM
@@ -154,6 +160,10 @@ class Standalone(SingleServer):
 
     # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self, directory: str) -> None:
+        if self._mode != "embedded":  # Its helper has no listener to configure, and must open quickly.
+            check_role_settings(self._settings)
+            check_listener_settings(self.runtime, self._settings)
+            await check_not_secured(PosixObjectStore(self.runtime, f"{directory}/objects"), self._settings)
         if self._settings.access.enabled and not SYSTEM.is_private_directory(SYSTEM.canonical_path(directory)):
             note = "other users of this machine may be able to read the rows and password hashes; run chmod 700 on it"
             self.events.warning("directory.not_private", directory=directory, note=note)
@@ -195,6 +205,7 @@ class Standalone(SingleServer):
             reader_token=reader_token(self._token) if self._mode == "embedded" else "",
             shares_port=workers is not None,
         )
+        await record_secured(self.objects, self._settings)
         if workers is not None:
             workers.notify(PrimaryAddress(self._store.worker_address, cluster_id, workers.directory))
 

@@ -56,6 +56,15 @@ async def _reports(coordinator: StoreMonitoring) -> tuple[StatusReport, RecallRe
     return await asyncio.gather(coordinator.status_report(), coordinator.recall_report())
 
 
+def import_tracer() -> type[OtlpTracer]:
+    """Return the class that exports traces. Raises SettingsError if its library is missing."""
+    try:
+        tracer_class: type[OtlpTracer] = import_module(TRACING).OtlpTracer
+    except ImportError as error:
+        raise SettingsError("monitoring.trace_endpoint needs: pip install 'elanus[tracing]'") from error
+    return tracer_class
+
+
 class Telemetry:
     """The monitoring of one process."""
 
@@ -94,11 +103,7 @@ class Telemetry:
         """Create the observer of the process's client requests. Raises SettingsError if traces lack their library."""
         chosen = self._settings.monitoring
         if chosen.trace_endpoint:
-            try:
-                kind = import_module(TRACING).OtlpTracer
-            except ImportError as error:
-                raise SettingsError("monitoring.trace_endpoint needs: pip install 'elanus[tracing]'") from error
-            self._tracer = kind(
+            self._tracer = import_tracer()(
                 self._runtime, self._events, chosen.trace_endpoint, chosen.trace_ratio, self.identify().node_id
             )
         keep = self.monitor.slow_queries.append

@@ -28,6 +28,7 @@ from elanus.http.application import Peer
 from elanus.http.grpc import seconds_of
 from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
+from elanus.wire.auth.login_failure import LoginFailure, LoginReason
 from elanus.wire.auth.oidc import OidcVerifier
 
 
@@ -140,10 +141,13 @@ class Authenticator:
     def _verify_key(self, token: str, privileges: Authorizer) -> _Verified:
         user, key = privileges.find_key(parse_key_id(token))
         if key is None or not compare_digest(key.digest, hash_token(token)):
-            raise NotAuthenticatedError("auth check failure, please check api key is correct, or send user:password")
+            raise LoginFailure(
+                LoginReason.UNKNOWN_KEY, "auth check failure, please check api key is correct, or send user:password"
+            )
         identity = Identity(user, key_id=key.key_id, expires_ms=key.expires_ms or inf)
         if self._clock.now_ms() >= identity.expires_ms:
-            raise NotAuthenticatedError("auth check failure, the API key has expired: create another")
+            message = "auth check failure, the API key has expired: create another"
+            raise LoginFailure(LoginReason.KEY_EXPIRED, message, identity)
         return _Verified(identity, key.digest)
 
     async def _verify_password(self, caller: Caller, privileges: Authorizer) -> Identity:
@@ -155,7 +159,8 @@ class Authenticator:
             await self._check((source, digest), credential, password_hash)
         identity = self.cached_user_of(caller, privileges)
         if identity is None:
-            raise NotAuthenticatedError("auth check failure, please check username and password are correct")
+            reason = LoginReason.WRONG_PASSWORD if password_hash else LoginReason.UNKNOWN_USER
+            raise LoginFailure(reason, "auth check failure, please check username and password are correct")
         return identity
 
     async def _check(self, key: tuple[Source, bytes], credential: Credential, password_hash: str) -> None:
@@ -199,20 +204,20 @@ def _stored_hash(identity: Identity, privileges: Authorizer) -> str:
 def _decode_token(authorization: str) -> str:
     """Return a header's token: `Bearer <token>`, `Basic <base64>`, or bare base64 as gRPC sends it."""
     if not authorization:
-        raise NotAuthenticatedError("missing authorization in header")
+        raise LoginFailure(LoginReason.NO_CREDENTIAL, "missing authorization in header")
     scheme, _, token = authorization.partition(" ")
     try:
         sent = (token.lstrip() or scheme).encode("latin-1")
         return (sent if scheme.lower() == "bearer" else b64decode(sent, validate=True)).decode()
     except ValueError as error:
-        raise NotAuthenticatedError("invalid token format") from error
+        raise LoginFailure(LoginReason.MALFORMED, "invalid token format") from error
 
 
 def credential_of(authorization: str) -> Credential:
     """Parse an authorization header whose token is `user:password`."""
     user, colon, password = _decode_token(authorization).partition(":")
     if not colon:
-        raise NotAuthenticatedError("auth check failure: the token is not user:password")
+        raise LoginFailure(LoginReason.MALFORMED, "auth check failure: the token is not user:password")
     return Credential(user, password)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from math import inf
@@ -13,7 +14,7 @@ from elanus.access.policy import ANY
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
-from elanus.model.errors import NotAuthenticatedError
+from elanus.wire.auth.login_failure import LoginFailure, LoginReason
 
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 """Only asymmetric ones: with another, whoever knows the public key could sign."""
@@ -24,11 +25,16 @@ VERIFIED_MS_MAX: Final = 60_000
 """A token is verified again after this long, since its signing key may have been withdrawn."""
 CLOCK_SKEW_S: Final = 60
 """How far the issuer's clock may be ahead. It does not extend a token's life."""
+_UNPROVEN_TEXT: Final = "auth check failure, the token is neither user:password, an API key nor the OIDC issuer's"
 
 
 @dataclass(frozen=True, slots=True)
 class OidcOptions:
-    """See the settings `access.oidc_*`. `roles` has pairs of a value of the roles claim, or `*`, and a role."""
+    """See the settings `access.oidc_*`. `roles` has pairs of a value of the roles claim, or `*`, and a role.
+
+    `required_claims` has pairs of a claim and a value; a claim with several needs one of them. Without an `audience`,
+    they name the client instead.
+    """
 
     issuer: str
     audience: str
@@ -36,6 +42,7 @@ class OidcOptions:
     roles_claim: str = "roles"
     roles: tuple[tuple[str, str], ...] = ()
     principal_claim: str = ""
+    required_claims: tuple[tuple[str, str], ...] = ()
 
 
 class OidcVerifier:
@@ -69,35 +76,28 @@ class OidcVerifier:
         import jwt
 
         try:
-            key = await self._find_key(jwt.get_unverified_header(token).get("kid"))
-            claims = jwt.decode(
-                token,
-                key,
-                ALGORITHMS,
-                audience=self._options.audience,
-                issuer=[self._options.issuer],
-                # PyJWT would compare the times with the system's clock, not the injected one.
-                options={
-                    "require": ["exp", "aud", "iss"],
-                    "verify_exp": False,
-                    "verify_nbf": False,
-                    "verify_iat": False,
-                },
-            )
-        except (jwt.PyJWTError, TypeError, RecursionError) as error:  # TypeError: the key is for another algorithm.
-            raise _refuse(str(error)) from error
-        return _map_claims(claims, self._options, self._runtime.clock.now_ms())
+            key_id = jwt.get_unverified_header(token).get("kid")
+        except (jwt.PyJWTError, RecursionError) as error:
+            raise LoginFailure(LoginReason.MALFORMED, _UNPROVEN_TEXT) from error
+        for key in await self._find_keys(key_id):
+            try:
+                # PyJWT verifies only the signature: it would compare times with a clock that is not the injected one.
+                payload = jwt.PyJWS().decode(token, key, ALGORITHMS)
+            except (jwt.PyJWTError, TypeError):  # TypeError: the key is for another algorithm.
+                continue
+            return _map_claims(_parse_claims(payload), self._options, self._runtime.clock.now_ms())
+        raise LoginFailure(LoginReason.BAD_SIGNATURE, _UNPROVEN_TEXT)
 
-    async def _find_key(self, key_id: str | None) -> Any:
-        """Return the public key with this id. A token may omit the id if the issuer has one key."""
+    async def _find_keys(self, key_id: str | None) -> list[Any]:
+        """Return the public keys with this id, which need not be unique, or all if the token names none."""
         if all(key_id not in (None, key.key_id) for key in self._keys):
             await self.refresh_keys()
         if not self._keys:
             raise UnavailableError("the OIDC issuer's keys could not be fetched; the server's log has the reason")
-        matching = [key for key in self._keys if key_id in (None, key.key_id)]
-        if len(matching) != 1:
-            raise _refuse("it names none of the issuer's keys")
-        return matching[0].key
+        matching = [key.key for key in self._keys if key_id in (None, key.key_id)]
+        if not matching:
+            raise LoginFailure(LoginReason.UNKNOWN_SIGNING_KEY, _UNPROVEN_TEXT)
+        return matching
 
 
 def parse_keys(key_set: str) -> list[Any]:
@@ -111,42 +111,84 @@ def parse_keys(key_set: str) -> list[Any]:
     return [key for key in keys if key.key_type != "oct" and key.public_key_use in (None, "sig")]
 
 
+def _parse_claims(payload: bytes) -> dict[str, Any]:
+    try:
+        claims = json.loads(payload)
+    except (ValueError, RecursionError):
+        claims = None
+    if not isinstance(claims, dict):
+        raise LoginFailure(LoginReason.MALFORMED, _UNPROVEN_TEXT)
+    return claims
+
+
 def _map_claims(claims: Mapping[str, Any], options: OidcOptions, now_ms: int) -> Identity:
-    expires_s = claims["exp"]
-    starts_s = claims.get("nbf", 0)
+    """Return the identity that a genuine token gives. Raises LoginFailure."""
+    user = _read_name(claims, options.user_claim)
+    principal = _read_name(claims, options.principal_claim) if options.principal_claim else ""
+    roles = _map_roles(_read_claim(claims, options.roles_claim), options.roles)
+
+    def refuse(reason: LoginReason, text: str) -> LoginFailure:
+        identity = Identity(EXTERNAL_PREFIX + user if user else "")
+        return LoginFailure(reason, f"auth check failure, the OIDC token is refused: {text}", identity)
+
+    if claims.get("iss") != options.issuer:
+        raise refuse(LoginReason.WRONG_ISSUER, "its issuer is not this server's")
+    if options.audience and options.audience not in _as_list(claims.get("aud")):
+        raise refuse(LoginReason.WRONG_AUDIENCE, f"it is not for the audience {options.audience}")
+    expires_s, starts_s = claims.get("exp"), claims.get("nbf", 0)
     if not isinstance(expires_s, int | float) or not isinstance(starts_s, int | float):
-        raise _refuse("its times are not numbers")
-    if not starts_s - CLOCK_SKEW_S <= now_ms / 1000 < expires_s:
-        raise _refuse("it has expired, or is not valid yet")
-    groups = _read_claim(claims, options.roles_claim)
-    if not isinstance(groups, list):
-        groups = [groups]
-    principal = ""
-    if options.principal_claim:
-        principal = _read_name(claims, options.principal_claim)
-    return Identity(
-        EXTERNAL_PREFIX + _read_name(claims, options.user_claim),
-        roles=tuple(role for group, role in options.roles if group == ANY or group in groups),
-        principal=principal,
-        expires_ms=min(1000 * expires_s, now_ms + VERIFIED_MS_MAX),
-    )
+        raise refuse(LoginReason.INVALID_CLAIM, "its times are missing, or are not numbers")
+    if not now_ms / 1000 < expires_s:
+        raise refuse(LoginReason.TOKEN_EXPIRED, "it has expired")
+    if not starts_s - CLOCK_SKEW_S <= now_ms / 1000:
+        raise refuse(LoginReason.NOT_YET_VALID, "it is not valid yet")
+    if not user or (options.principal_claim and not principal):
+        claim = options.principal_claim if user else options.user_claim
+        raise refuse(LoginReason.INVALID_CLAIM, f"its claim {claim} is missing, or is not a name")
+    for name in dict(options.required_claims):
+        values = _as_list(_read_claim(claims, name))
+        if not any((name, claim_text(value)) in options.required_claims for value in values):
+            raise refuse(LoginReason.CLAIM_MISMATCH, f"its claim {name} lacks the required value")
+    if options.roles and not roles:
+        raise refuse(LoginReason.NO_ROLE, f"no value of its claim {options.roles_claim} is mapped to a role")
+    expires_ms = min(1000 * expires_s, now_ms + VERIFIED_MS_MAX)
+    return Identity(EXTERNAL_PREFIX + user, roles=roles, principal=principal, expires_ms=expires_ms)
+
+
+def _map_roles(claim: Any, mappings: tuple[tuple[str, str], ...]) -> tuple[str, ...]:
+    """Return the roles for a list of names, an object keyed by names, or a string that is one name or several."""
+    if isinstance(claim, dict):
+        groups = [name for name, value in claim.items() if value is not None and value is not False]
+    elif isinstance(claim, str) and claim not in dict(mappings):
+        groups = claim.split()
+    else:
+        groups = _as_list(claim)
+    return tuple(role for group, role in mappings if group == ANY or group in groups)
+
+
+def _as_list(claim: Any) -> list[Any]:
+    if claim is None:
+        return []
+    return claim if isinstance(claim, list) else [claim]
+
+
+def claim_text(value: Any) -> str:
+    """Return a claim's value as a setting spells it: a string as it is, and anything else in JSON."""
+    return value if isinstance(value, str) else json.dumps(value)
 
 
 def _read_claim(claims: Mapping[str, Any], name: str) -> Any:
-    """Return the claim with this name, or else at this dotted path, or None."""
+    """Return the claim with this name, or else at this dotted path, whose names may have dots themselves; or None."""
     if name in claims:
         return claims[name]
-    outer, _, rest = name.partition(".")
-    nested = claims.get(outer)
-    return _read_claim(nested, rest) if isinstance(nested, dict) else None
+    for outer, nested in claims.items():
+        is_on_path = isinstance(nested, dict) and name.startswith(f"{outer}.")
+        if is_on_path and (value := _read_claim(nested, name.removeprefix(f"{outer}."))) is not None:
+            return value
+    return None
 
 
 def _read_name(claims: Mapping[str, Any], claim: str) -> str:
+    """Return a claim that is a name, or else an empty string."""
     name = _read_claim(claims, claim)
-    if not isinstance(name, str) or not name.strip() or not name.isprintable():
-        raise _refuse(f"its claim {claim} is missing, or is not a name")
-    return name
-
-
-def _refuse(reason: str) -> NotAuthenticatedError:
-    return NotAuthenticatedError(f"auth check failure, the OIDC token is refused: {reason}")
+    return name if isinstance(name, str) and name.strip() and name.isprintable() else ""

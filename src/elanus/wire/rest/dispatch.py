@@ -22,6 +22,7 @@ from elanus.http.headers import Headers
 from elanus.model.caller import Caller
 from elanus.model.errors import CallerError, NotAuthenticatedError
 from elanus.quotas.errors import RateLimitError
+from elanus.wire.auth.login_failure import LoginFailure
 from elanus.wire.console import assets
 from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rest import version1
@@ -188,7 +189,8 @@ class RestDispatcher:
         except TimeoutError:
             return _error_response(408, TIMED_OUT, "request timeout")
         except NotAuthenticatedError as error:
-            return _error_response(401, error.code, "user hasn't authenticated")
+            reason = f": {error.message}" if isinstance(error, LoginFailure) and error.is_genuine else ""
+            return _error_response(401, error.code, f"user hasn't authenticated{reason}")
         except CallerError as error:
             return _error_response(403, error.code, error.message)
         except RateLimitError as error:

@@ -76,28 +76,26 @@ class ProfiledQueryList(StatusValue, frozen=True, kw_only=True):
 
 
 def visible_status(privileges: Authorizer, user: str, report: StatusReport) -> StatusReport:
-    """Return the report without the collections that the user cannot list, and the server's part only for monitors."""
+    """Return all of the report to a monitor, and to another user the part about the collections that it can list."""
+    if privileges.allows(user, MONITOR, DEFAULT_DATABASE, ANY):
+        return report
 
     def sees(database: str, name: str) -> bool:
         return privileges.sees_collection(user, database, name)
 
-    monitors = privileges.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
-    channels = (
-        one if sees(*one.pinned_by.partition(".")[::2]) else replace(one, pinned_by="") for one in report.channels
-    )
     return replace(
         report,
         warnings=tuple(
             one
             for one in report.warnings
-            if (sees(one.database, one.collection) if one.collection else monitors or one.kind in _PUBLIC_WARNINGS)
+            if (sees(one.database, one.collection) if one.collection else one.kind in _PUBLIC_WARNINGS)
         ),
         collections=tuple(one for one in report.collections if sees(one.database, one.name)),
         jobs=tuple(one for one in report.jobs if sees(one.database, one.collection)),
-        monitors=monitors,
-        nodes=report.nodes if monitors else (),
-        channels=tuple(channels) if monitors else (),
-        requests=report.requests if monitors else RequestCounts(),
+        monitors=False,
+        nodes=(),
+        channels=(),
+        requests=RequestCounts(),
     ).summed()
 
 

@@ -24,6 +24,7 @@ from elanus.model.errors import CallerError, NotAuthenticatedError, RequestError
 from elanus.model.history import format_time
 from elanus.model.row_policies import RowAccessDeniedError
 from elanus.wire.auth.authenticate import read_claimed_identity
+from elanus.wire.auth.login_failure import LoginFailure, LoginReason
 from elanus.wire.rpc_spec import Call
 from elanus.wire.telemetry.audit_events import (
     TEXT_CHARACTERS_MAX,
@@ -31,6 +32,7 @@ from elanus.wire.telemetry.audit_events import (
     classify,
     describe_reply,
     describe_request,
+    is_edit_by_filter,
 )
 
 QUEUED_EVENTS_MAX: Final = 10_000
@@ -97,11 +99,13 @@ class AuditLog:
     ) -> None:
         """Log how a call ended. `request` is None if it was not decoded."""
         if isinstance(error, NotAuthenticatedError):
-            self.record_failed_login(caller, call.name)
+            self.record_failed_login(caller, call.name, error)
             return
         self._record_login(caller, user, call.name, "ok")
         outcome = _name_outcome(error)
         audit_class = classify(call, request)
+        if audit_class not in self._classes and is_edit_by_filter(request, reply, error):
+            audit_class = AuditClass.ADMIN  # Unlike others of that class, it does not wait for a line before it runs.
         if outcome == "denied" and AuditClass.DENIED in self._classes:
             audit_class = AuditClass.DENIED
         if audit_class not in self._classes:
@@ -112,18 +116,28 @@ class AuditLog:
         self._enqueue(event | {"objects": describe_request(request) | describe_reply(reply)})
 
     # --- logins -----------------------------------------------------------------------------------------------------
-    def record_failed_login(self, caller: Caller, call_name: str) -> None:
-        self._record_login(caller, read_claimed_identity(caller.authorization), call_name, "failed")
+    def record_failed_login(self, caller: Caller, call_name: str, error: NotAuthenticatedError | None = None) -> None:
+        """Log a failed login with its reason, in the server's log too."""
+        user, reason = read_claimed_identity(caller.authorization), LoginReason.MALFORMED
+        if isinstance(error, LoginFailure):
+            user, reason = error.identity or user, error.reason
+        self._record_login(caller, user, call_name, "failed", reason.value)
 
-    def _record_login(self, caller: Caller, user: str, call_name: str, outcome: str) -> None:
-        if not isinstance(user, Identity) or AuditClass.LOGIN not in self._classes:
+    def _record_login(self, caller: Caller, user: str, call_name: str, outcome: str, reason: str = "") -> None:
+        if not isinstance(user, Identity) or not (reason or AuditClass.LOGIN in self._classes):
             return
-        source = (user[:TEXT_CHARACTERS_MAX], user.key_id, caller.address.rpartition(":")[0], outcome)
+        source = (user[:TEXT_CHARACTERS_MAX], user.key_id, caller.address.rpartition(":")[0], outcome, reason)
         login = self._logins.peek(source)
         if login is None:
             event = _describe_call(AuditClass.LOGIN, caller, user, call_name, outcome)
+            if reason:
+                event["reason"] = reason
+                details = {name: event[name] for name in ("reason", "user", "key_id", "address") if name in event}
+                with suppress(OSError):  # A full disk must not change the caller's answer.
+                    self._events.warning("access.login_failed", **details)
             self._logins.put(source, _Login(event))
-            self._enqueue(event)
+            if AuditClass.LOGIN in self._classes:
+                self._enqueue(event)
         elif outcome == "failed":
             login.repeats += 1
 
@@ -134,7 +148,7 @@ class AuditLog:
             self._logins.pop(source)
 
     def _report_repeats(self, login: _Login) -> None:
-        if login.repeats:
+        if login.repeats and AuditClass.LOGIN in self._classes:
             self._enqueue(login.event | {"repeats": login.repeats})
             login.repeats = 0
 

@@ -10,8 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from elanus.model.properties import ROW_SECURITY_PROPERTIES
-from elanus.model.requests import AlterPropertiesRequest, CreateCollectionRequest, Request
+from elanus.model.requests import AlterPropertiesRequest, CreateCollectionRequest, DeleteRequest, Request
+from elanus.model.row_edits import EditRequest
 from elanus.model.schema import DEFAULT_DATABASE
+from elanus.quotas.errors import RateLimitError
 from elanus.wire.rpc_spec import Call
 from elanus.wire.telemetry.shape import filter_shape
 
@@ -48,6 +50,7 @@ _CLASS_BY_PRIVILEGE: Final = {
 }
 _CLASS_BY_CALL: Final = {
     **dict.fromkeys(("read_piece", "keep_moment", "keep_restore", "GetExportSnapshotState"), AuditClass.READ),
+    **dict.fromkeys(("end_moment", "record_backup", "peek_moment"), AuditClass.READ),
     **dict.fromkeys(("write_part", "write_file", "copy_file"), AuditClass.WRITE),
 }
 """The many small steps of a job whose start is logged."""
@@ -85,6 +88,15 @@ def classify(call: Call, request: Any) -> AuditClass:
         return AuditClass.ACCESS
     listed = _CLASS_BY_CALL.get(call.name) or _CLASS_BY_PRIVILEGE.get(call.need.privilege)
     return listed or (AuditClass.DDL if call.mutates else AuditClass.READ)
+
+
+def is_edit_by_filter(request: Any, reply: Any, error: BaseException | None) -> bool:
+    """Return whether a call may have deleted, updated or undeleted rows by a filter that is no list of keys."""
+    if not isinstance(request, DeleteRequest | EditRequest) or isinstance(error, RateLimitError):
+        return False
+    if isinstance(request, EditRequest) and request.is_dry_run:
+        return False
+    return not getattr(reply, "is_by_keys", False)
 
 
 def describe_request(request: Any) -> dict[str, Any]:

@@ -1,6 +1,7 @@
 /**
  * Signing in and out. Credentials travel in a header and never in a cookie, so other origins cannot use them.
- * A password is kept for the life of the tab. The key of `elanus ui` is shared by its tabs and dies with the command.
+ * A password, API key or OIDC token is kept for the life of the tab.
+ * The key of `elanus ui` is shared by its tabs and dies with the command.
  */
 
 import { authorize, call } from "./api.js";
@@ -32,8 +33,23 @@ export async function resume() {
  * @param {string} user
  * @param {string} password
  */
-export async function signIn(user, password) {
-  const header = `Basic ${btoa(String.fromCodePoint(...new TextEncoder().encode(`${user}:${password}`)))}`;
+export function signIn(user, password) {
+  return signInWith(`Basic ${base64(`${user}:${password}`)}`);
+}
+
+/**
+ * Like `signIn`, with an API key or an OIDC token.
+ * @param {string} token
+ */
+export function signInWithToken(token) {
+  return signInWith(`Basic ${base64(token.trim().replace(/^Bearer\s+/i, ""))}`);
+}
+
+/** @param {string} text */
+const base64 = (text) => btoa(String.fromCodePoint(...new TextEncoder().encode(text)));
+
+/** @param {string} header */
+async function signInWith(header) {
   authorize(header);
   await call("elanus/session");
   storage().setItem(STORED, header);

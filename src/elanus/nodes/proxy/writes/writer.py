@@ -113,11 +113,14 @@ class Writer:
                 "bitmap or the keys"
             )
         scope = delete_scope(entry, request.partition)
-        listed = None if entry.guard is not None and entry.guard.restricts else listed_keys(entry, bound, exact=True)
+        listed = listed_keys(entry, bound, exact=True)
+        is_by_keys = listed is not None
+        if entry.guard is not None and entry.guard.restricts:
+            listed = None
         matches = () if listed is not None else await self._read_matches(entry, request, scope)
         keys = listed if listed is not None else found_keys(matches)
         if not len(keys):
-            return MutationReply(keys=None)
+            return MutationReply(keys=None, is_by_keys=is_by_keys)
         writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
         if matches and self._routes.supports(DATES_COMMITS):
             read_at = {shard.vchannel: part.read_timestamp for shard, part in zip(entry.shards, matches, strict=True)}
@@ -126,7 +129,8 @@ class Writer:
             replies, count = await self._routes.write_all(request, entry, writes), len(keys)
         else:
             replies, count = await self._protected.write_all(request, entry, writes)
-        return MutationReply(keys=None, delete_count=count, timestamp=newest(replies) if replies else 0)
+        timestamp = newest(replies) if replies else 0
+        return MutationReply(keys=None, delete_count=count, timestamp=timestamp, is_by_keys=is_by_keys)
 
     async def _read_matches(self, entry: AdmittedEntry, request: DeleteRequest, scope: int) -> Sequence[QueryResult]:
         """Return each shard's keys that match the filter, at the request's consistency level.

@@ -17,6 +17,8 @@ const POLL_MS = 2000;
 const JOBS_SHOWN = 8;
 /** @type {Record<string, [string, string]>} */
 const HEALTH = { ok: ["Healthy", "good"], degraded: ["Degraded", "warn"], unavailable: ["Unavailable", "bad"] };
+/** A server that serves everything but has a warning, such as an overdue backup. */
+const ATTENTION = ["Needs attention", "warn"];
 /** @type {Record<string, string>} */
 const MODES = { embedded: "Embedded store", standalone: "Standalone server", cluster: "Cluster" };
 
@@ -29,7 +31,7 @@ export async function render(context) {
   const live = h("div", "stack");
   /** @param {Status} status */
   const show = (status) => {
-    const [text, tone] = HEALTH[status.health];
+    const [text, tone] = status.health === "ok" && status.warnings.length ? ATTENTION : HEALTH[status.health];
     if (health.textContent !== text) fill(health, stateBadge(text, tone));
     start.hidden = status.totals.collections > 0 || status.health === "unavailable";
     fill(problem);

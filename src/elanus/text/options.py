@@ -76,11 +76,6 @@ def _sub_analyzers(options: dict[str, Any]) -> Iterator[Component]:
         yield from components(one)
 
 
-def uses_unicode_analyzer(described: object, *, is_multi: bool) -> bool:
-    """Return whether decoded parameters name the analyzer `unicode` at any depth."""
-    return any(component.kind == "analyzer unicode" for component in components(described, is_multi=is_multi))
-
-
 def ignored_options(component: Component) -> list[str]:
     """Return the component's options that Milvus ignores too.
 

@@ -85,6 +85,10 @@ DATES_COMMITS: Final = 4
 """From this version, imported rows are dated by their commit, and a write by a filter spares rows that it never saw."""
 LEASES_TIMESTAMPS: Final = 4
 """From this version, flushes and compactions obey readers' leases."""
+KEEPS_COMBINING_MARKS: Final = 4
+"""From this version, every node knows the analyzer `unicode`."""
+SORTS_PATHS: Final = 4
+"""From this version, every node accepts STL_SORT and BITMAP on a JSON path, and STL_SORT on a sub-field."""
 
 
 class IncompatibleReleaseError(ElanusError):

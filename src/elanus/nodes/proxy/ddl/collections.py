@@ -32,9 +32,9 @@ from elanus.model.requests import (
     FlushRequest,
     RenameCollectionRequest,
 )
-from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
+from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
-from elanus.nodes.cluster.protocol_version import LOADS_CUSTOM_MODELS, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import KEEPS_COMBINING_MARKS, LOADS_CUSTOM_MODELS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
@@ -57,6 +57,7 @@ from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.quotas.rates import Quota
 from elanus.rows.schema import validate_added_field
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, with_shown_defaults
+from elanus.text.fields import uses_unicode_analyzer
 
 
 class CollectionDdl:
@@ -83,12 +84,19 @@ class CollectionDdl:
         if is_denied(Quota.COLLECTION, denials(properties)):
             raise DeniedError
         zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
-        fields = tuple([await self._files.resolved_field(field) for field in request.schema.fields])
+        fields = tuple([await self._resolve_field(field) for field in request.schema.fields])
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
         checked = await self._pin_models(checked_creation(request, zone))
         await self._try_functions(checked.schema, checked.properties)
         await self._check_row_security(checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
+
+    async def _resolve_field(self, field: FieldSchema) -> FieldSchema:
+        """Return a new field with its analyzers' files. Raises RequestError if some node could not build them."""
+        field = await self._files.resolved_field(field)
+        if self._protocol is not None and uses_unicode_analyzer(field):
+            self._protocol.require(KEEPS_COMBINING_MARKS, "the analyzer unicode")
+        return field
 
     async def _check_row_security(self, properties: Mapping[str, str]) -> None:
         """Ask before turning it on, because a coordinator of an earlier release would just store the property."""
@@ -167,7 +175,7 @@ class CollectionDdl:
     async def add_field(self, request: AddFieldRequest) -> None:
         check_collection(request)
         entry = await self._cache.get(request)
-        field = validate_added_field(entry.schema, await self._files.resolved_field(request.field), entry.timezone)
+        field = validate_added_field(entry.schema, await self._resolve_field(request.field), entry.timezone)
         await self._coordinator.add_field(resolve_database(msgspec.structs.replace(request, field=field)))
 
     async def change_function(self, request: ChangeFunctionRequest) -> None:
@@ -187,9 +195,7 @@ class CollectionDdl:
         check_collection(request)
         entry = await self._cache.fetch(request)
         if isinstance(request.change, AddIndexedField):
-            change = msgspec.structs.replace(
-                request.change, field=await self._files.resolved_field(request.change.field)
-            )
+            change = msgspec.structs.replace(request.change, field=await self._resolve_field(request.change.field))
             request = msgspec.structs.replace(request, change=change)
         if isinstance(request.change, AddFunctionField):
             pinned = msgspec.structs.replace(request.change, function=await self._pin_model(request.change.function))

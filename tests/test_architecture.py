@@ -367,7 +367,9 @@ def test_operating_systems_differ_only_in_platform_layer() -> None:
 def test_no_private_access_across_modules() -> None:
     wrong = []
     for module in modules():
-        own = set(re.findall(r"(?:\bdef |\bclass |self\.|cls\.|^\s*|\b)(_[a-z]\w*)\b\s*(?:[:=(]|$)", module.text, re.M))
+        own = set(
+            re.findall(r"(?:\bdef |\bclass |self\.|cls\.|^\s*|\b)(_[A-Za-z]\w*)\b\s*(?:[:=(]|$)", module.text, re.M)
+        )
         for node in module.nodes:
             if isinstance(node, ast.Attribute) and is_private(node.attr):
                 holder = dotted(node.value)

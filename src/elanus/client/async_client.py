@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import wraps
+from functools import partial, wraps
 from inspect import iscoroutinefunction
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from pymilvus import AsyncMilvusClient
+from pymilvus import AsyncMilvusClient, MilvusException
 
 from elanus.client import rest
 from elanus.client.async_transport import AsyncConnectionPool
@@ -18,10 +18,20 @@ from elanus.client.binding import Binding, TokenSource, take_token_source
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import AsyncExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
-from elanus.client.internals import database_of, verify_client, view_of
+from elanus.client.internals import (
+    close_channel,
+    database_of,
+    is_on_running_loop,
+    reopen_handler,
+    stub_name,
+    verify_client,
+    view_of,
+)
 from elanus.client.keywords import KeywordCheck, guard_keywords
+from elanus.client.per_loop import PerLoop
 from elanus.client.row_edits import AsyncEditCalls
 from elanus.client.signatures import AsyncTypedCalls
+from elanus.client.string_keys import KeyFilters
 from elanus.client.stubs import AsyncDirectStub
 
 _CONNECTS_LAZILY: Final = iscoroutinefunction(AsyncMilvusClient._get_connection)
@@ -34,7 +44,22 @@ class _Connections(Binding):
     def __init__(self, handler: Any, embedded: EmbeddedServer | None, token_source: TokenSource | None) -> None:
         super().__init__(handler, embedded, token_source)
         self.pool = AsyncConnectionPool(self.connector)
-        self.view = view_of(handler, AsyncDirectStub(self.pool.call, self.route, self.grpc_stub))
+        self.view = view_of(handler, AsyncDirectStub(self.pool.call, self.route, self._grpc_stub_here))
+        self.has_own_channel = False
+        self._reopened = PerLoop(partial(reopen_handler, handler), close_channel)
+
+    def _grpc_stub_here(self) -> Any:
+        """Return a stub of the running loop. One of another loop would fail, and send the request when that runs."""
+        if is_on_running_loop(self._handler):
+            return self.grpc_stub()
+        if self.has_own_channel:
+            raise MilvusException(message="the client's channel belongs to another event loop; connect on this one")
+        return vars(self._reopened.get())[stub_name(self._handler)]
+
+    async def close(self) -> None:
+        """Close the direct connections, and the channels of other loops than the handler's."""
+        await self.pool.close_all()
+        await self._reopened.close()
 
 
 def _fast(name: str) -> Callable[..., Any]:
@@ -63,8 +88,8 @@ def _fast(name: str) -> Callable[..., Any]:
 
 
 @guard_keywords
-class AsyncElanusClient(AsyncEditCalls, AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
-    """An `AsyncMilvusClient` for any Milvus server, which is faster with an Elanus server. Use it on one event loop."""
+class AsyncElanusClient(AsyncEditCalls, AsyncExplainCalls, AsyncTypedCalls, KeyFilters, AsyncMilvusClient):
+    """An `AsyncMilvusClient` for any Milvus server, which is faster with an Elanus server, on any event loop."""
 
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
         """Connect as `AsyncMilvusClient` does. `embedded` is as for `ElanusClient`, and is closed with the client."""
@@ -89,12 +114,14 @@ class AsyncElanusClient(AsyncEditCalls, AsyncExplainCalls, AsyncTypedCalls, Asyn
 
     async def connect(self) -> None:
         """Connect now, and not with the first call. Raises MilvusException on failure."""
-        await self._connected()
+        connections = await self._connected()
+        if not _CONNECTS_LAZILY:
+            await connections.view.ensure_channel_ready()  # The first call would, perhaps on another loop.
 
     async def close(self) -> None:
         """Close the client's connections."""
         if self._connections is not None:
-            self._connections.pool.close()
+            await self._connections.close()
         await super().close()
         if self._embedded is not None:
             self._embedded.close()
@@ -125,6 +152,7 @@ class AsyncElanusClient(AsyncEditCalls, AsyncExplainCalls, AsyncTypedCalls, Asyn
             self._connections = connections = _Connections(handler, self._embedded, self._token_source)
             if self._has_own_channel:
                 connections.connector.next_probe_s = inf
+                connections.has_own_channel = True
         connections.renew_token()
         return connections
 

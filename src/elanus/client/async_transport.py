@@ -8,11 +8,12 @@ from typing import Final
 
 from elanus.client.connector import ATTEMPTS_MAX, Connector, NotSentError, as_not_sent
 from elanus.client.endpoint import request_head
+from elanus.client.per_loop import PerLoop
 from elanus.client.routes import Outcome, Route, Statement, StatementSlots, deadline_error, frame_of, status_error
 from elanus.http.direct_frames import CLOSING, RESPONSE
 
 CONNECTIONS_MAX: Final = 64
-"""Further concurrent calls wait for a connection."""
+"""For each event loop. Further concurrent calls wait for a connection."""
 EXIT_PAUSES_S: Final = (0.01, 0.05, 0.25, 1.0)
 """Between attempts to connect to an embedded server that may be exiting. `grpc.aio` would not restart it."""
 _BUFFER_BYTES: Final = 1024 * 1024
@@ -74,13 +75,27 @@ class _Connection:
         self._writer.transport.abort()
 
 
+class _LoopConnections:
+    """The idle connections of one event loop. A write on another loop's connection would be sent, and then fail."""
+
+    def __init__(self) -> None:
+        self.idle: list[_Connection] = []
+        self.slots = asyncio.Semaphore(CONNECTIONS_MAX)
+
+    def close_idle(self) -> None:
+        while self.idle:
+            self.idle.pop().close()
+
+    async def release(self) -> None:
+        self.close_idle()
+
+
 class AsyncConnectionPool:
-    """The direct connections of one client, on one event loop."""
+    """The direct connections of one client."""
 
     def __init__(self, connector: Connector) -> None:
         self._connector = connector
-        self._idle: list[_Connection] = []
-        self._slots = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._by_loop = PerLoop(_LoopConnections, _LoopConnections.release)
 
     async def call(self, route: Route, message: bytes, timeout_s: float | None) -> Outcome:
         """Make a call. If its connection breaks, resend it unless it is a write that the server may have run."""
@@ -94,9 +109,10 @@ class AsyncConnectionPool:
 
     async def _call(self, route: Route, message: bytes, timeout_s: float | None) -> Outcome:
         deadline_s = None if timeout_s is None else monotonic() + timeout_s
-        async with self._slots:
+        pool = self._by_loop.get()
+        async with pool.slots:
             for _ in range(ATTEMPTS_MAX):
-                connection = self._idle.pop() if self._idle else await self._open(deadline_s)
+                connection = pool.idle.pop() if pool.idle else await self._open(deadline_s)
                 if not isinstance(connection, _Connection):
                     return connection
                 try:
@@ -111,9 +127,9 @@ class AsyncConnectionPool:
                         raise
                     if failure := self._connector.final_error(route, error):
                         return failure
-                    self.close()  # the other connections are most likely broken too
+                    pool.close_idle()  # the other connections are most likely broken too
                     continue
-                self._idle.append(connection)
+                pool.idle.append(connection)
                 return response and (status_error(*response) if response[0] else response[1])
         return None
 
@@ -153,6 +169,9 @@ class AsyncConnectionPool:
         return connection if is_accepted else None
 
     def close(self) -> None:
-        """Close the idle connections. A later call opens a new one."""
-        while self._idle:
-            self._idle.pop().close()
+        """Close the running loop's idle connections. A later call opens a new one."""
+        self._by_loop.get().close_idle()
+
+    async def close_all(self) -> None:
+        """Like `close`, for every loop."""
+        await self._by_loop.close()

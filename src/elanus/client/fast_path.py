@@ -21,9 +21,10 @@ from pymilvus.grpc_gen import common_pb2, milvus_pb2
 
 from elanus.base.lru import LruCache
 from elanus.client import results
-from elanus.client.internals import SharedCaches, keys_filter
+from elanus.client.internals import SharedCaches
 from elanus.client.routes import Outcome, Route, Statement
 from elanus.client.rows import RowPacker
+from elanus.client.string_keys import keys_filter
 from elanus.client.vectors import search_inputs
 from elanus.model.statements import STATEMENT_BYTES_MAX, Arguments
 

@@ -1,4 +1,6 @@
-"""All uses of the private state of pymilvus's clients, which the releases since 2.6.6 keep in different places.
+"""The uses of the private state of pymilvus's clients, which the releases since 2.6.6 keep in different places.
+
+`client.string_keys` has the others.
 
 No name is guessed: a missing one raises ImportError or AttributeError when this module is imported, or
 IncompatiblePymilvusError when a client connects. `client.factory` then falls back to plain pymilvus.
@@ -6,7 +8,9 @@ IncompatiblePymilvusError when a client connects. `client.factory` then falls ba
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from importlib import import_module
 from operator import attrgetter, methodcaller
@@ -30,8 +34,9 @@ _HAS_GRPC_OPTIONS: Final = pymilvus.__version__ not in ("2.6.6", "2.6.7", "2.6.8
 _context_of = methodcaller("_generate_call_context")
 _tls_files_of = attrgetter("_server_pem_path", "_ca_pem_path", "_client_pem_path", "_client_key_path", "_server_name")
 
-keys_filter: Callable[[Any, list[Any]], str] = attrgetter("_pack_pks_expr")(object.__new__(MilvusClient))
-"""Returns the filter for a list of primary keys, given the schema."""
+_async_channel_of = attrgetter("_async_channel")
+_loop_of = attrgetter("_async_channel._loop")
+_open_channel = methodcaller("_setup_grpc_channel")
 
 
 def require_names(owner: object, *names: str) -> None:
@@ -40,6 +45,7 @@ def require_names(owner: object, *names: str) -> None:
 
 
 require_names(Prepare, "row_insert_param", "row_upsert_param")
+require_names(AsyncGrpcHandler, "_setup_grpc_channel")
 for _kind in (MilvusClient, AsyncMilvusClient):
     require_names(_kind, "_get_connection", *["_generate_call_context"] * _HAS_CONTEXTS)
 
@@ -72,6 +78,24 @@ def view_of(handler: Any, stub: Any) -> Any:
     return view
 
 
+def is_on_running_loop(handler: Any) -> bool:
+    """Return whether an asynchronous handler's gRPC channel belongs to the running event loop."""
+    return _async_channel_of(handler) is None or _loop_of(handler) is asyncio.get_running_loop()
+
+
+def reopen_handler(handler: Any) -> Any:
+    """Return a copy of an asynchronous handler with a gRPC channel of its own, on the running event loop."""
+    reopened = copy(handler)
+    vars(reopened).update(_async_channel=None)
+    _open_channel(reopened)
+    return reopened
+
+
+async def close_channel(handler: Any) -> None:
+    """Close the channel that `reopen_handler` has opened."""
+    await _async_channel_of(handler).close()
+
+
 def database_of(client: Any) -> str:
     """Return the database that the client names in each call, or "" if its handler does that."""
     return str(_context_of(client).get_db_name()) if _HAS_CONTEXTS else ""
@@ -81,6 +105,8 @@ def verify_client(client: Any, handler: Any) -> None:
     """Raise IncompatiblePymilvusError unless the other functions of this module work on this connected client."""
     try:
         vars(handler)[stub_name(handler)]
+        if isinstance(handler, AsyncGrpcHandler):
+            _loop_of(handler)
         _tls_files_of(handler)
         endpoint_of(handler)
         caches = SharedCaches(handler, database_of(client))

@@ -19,6 +19,7 @@ from elanus.client.internals import database_of, verify_client, view_of
 from elanus.client.keywords import KeywordCheck, guard_keywords
 from elanus.client.row_edits import EditCalls
 from elanus.client.signatures import TypedCalls
+from elanus.client.string_keys import KeyIterators
 from elanus.client.stubs import DirectStub
 from elanus.client.transport import ConnectionPool
 
@@ -58,7 +59,7 @@ def _fast(name: str) -> Callable[..., Any]:
 
 
 @guard_keywords
-class ElanusClient(EditCalls, ExplainCalls, TypedCalls, MilvusClient):
+class ElanusClient(EditCalls, ExplainCalls, TypedCalls, KeyIterators, MilvusClient):
     """A `MilvusClient` for any Milvus server. With an Elanus server it is faster, and has further methods."""
 
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:

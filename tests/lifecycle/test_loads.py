@@ -189,7 +189,7 @@ def test_arrays_of_structs_are_altered(client: MilvusClient) -> None:
         client.alter_collection_field("structs", "t", {"max_capacity": 4})
 
 
-def test_fields_that_are_not_loaded_cannot_be_used(client: MilvusClient) -> None:
+def test_fields_outside_load_fields_can_be_read(client: MilvusClient) -> None:
     schema = client.create_schema(enable_dynamic_field=True)
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -203,30 +203,12 @@ def test_fields_that_are_not_loaded_cannot_be_used(client: MilvusClient) -> None
     client.insert("some", [{"id": key, "v": [key, 0], "n": key, "m": key, "extra": key} for key in range(5)])
     client.load_collection("some", load_fields=["id", "v", "n"], skip_load_dynamic_field=True)
     for _ in range(2):
-        (row,) = client.query("some", "n == 3", output_fields=["*"])
-        assert row == {"id": 3, "v": [3, 0], "n": 3}
-        (hits,) = client.search("some", [[3, 0]], limit=1, output_fields=["*"])
-        assert set(hits[0]["entity"]) == {"id", "v", "n"}
-        for call, text in (
-            ({"filter": "m == 3"}, "field m is not loaded"),
-            ({"filter": "extra == 3"}, "dynamic field is not loaded"),
-            ({"filter": "id == 3", "output_fields": ["m"]}, "field m is not loaded"),
-            ({"filter": "id == 3", "output_fields": ["extra"]}, "dynamic field not loaded"),
-            ({"filter": "id == 3", "output_fields": ["max(m)"]}, "field m is not loaded"),
-        ):
-            with pytest.raises(MilvusException, match=text):
-                client.query("some", **call)
-        with pytest.raises(MilvusException, match="field m is not loaded"):
-            client.search("some", [[3, 0]], limit=1, group_by_field="m")
+        (row,) = client.query("some", "m == 3 and extra == 3", output_fields=["*"])
+        assert row == {"id": 3, "v": [3, 0], "n": 3, "m": 3, "extra": 3}
+        (hits,) = client.search("some", [[3, 0]], limit=1, output_fields=["m", "extra"], group_by_field="m")
+        assert hits[0]["entity"] == {"m": 3, "extra": 3}
+        assert client.query("some", "id < 4", output_fields=["max(m)"]) == [{"max(m)": 3}]
         client.refresh_load("some")
-    client.release_collection("some")
-    client.load_collection("some", load_fields=["id", "v", "m"])
-    (row,) = client.query("some", "m == 3 and extra == 3", output_fields=["*", "extra"])
-    assert row == {"id": 3, "v": [3, 0], "m": 3, "extra": 3}
-    client.release_collection("some")
-    client.load_collection("some", skip_load_dynamic_field=True)
-    (row,) = client.query("some", "m == 3", output_fields=["*"])
-    assert row == {"id": 3, "v": [3, 0], "n": 3, "m": 3}
     client.release_collection("some")
     client.load_collection("some")
     assert client.query("some", "extra == 3", output_fields=["extra"])[0]["extra"] == 3

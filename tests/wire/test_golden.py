@@ -28,6 +28,7 @@ from elanus.model.timestamp import compose
 from elanus.model.types import CompactionStatus, ConsistencyLevel, DataType, IndexStatus, SegmentStatus
 from elanus.nodes.protocols.contracts import Restriction
 from elanus.wire.convert import encode, encode_data, resource_groups
+from elanus.wire.convert.system_info import describe_build
 from elanus.wire.proto.messages import messages
 
 STAMP = compose(1000, 5)
@@ -511,7 +512,15 @@ GOLDEN = [
         encode.connected,
         (12,),
         "ConnectResponse",
-        {"status": {}, "identifier": "12", "server_info": {"build_tags": "2.6.18", "deploy_mode": "STANDALONE"}},
+        {
+            "status": {},
+            "identifier": "12",
+            "server_info": {
+                "build_tags": "2.6.18",
+                "deploy_mode": "STANDALONE",
+                **dict(zip(("build_time", "git_commit", "go_version"), describe_build(), strict=True)),
+            },
+        },
     ),
     Golden(encode.version, (), "GetVersionResponse", {"status": {}, "version": "2.6.18"}),
     Golden(encode.health, ((),), "CheckHealthResponse", {"status": {}, "isHealthy": True}),

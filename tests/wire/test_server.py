@@ -112,7 +112,8 @@ def test_metrics_come_as_a_document_even_when_refused(channel: grpc.Channel) -> 
     reply = call(channel, "GetMetrics", ask(request='{"metric_type": "system_info"}').SerializeToString())
     nodes = {node["infos"]["type"]: node for node in json.loads(reply.response)["nodes_info"]}
     assert reply.status.code == 0
-    assert nodes["rootcoord"]["infos"]["system_info"] == {"build_version": "2.6.18", "deploy_mode": "STANDALONE"}
+    system = nodes["rootcoord"]["infos"]["system_info"]
+    assert (system["build_version"], system["deploy_mode"]) == ("2.6.18", "STANDALONE") and all(system.values())
     called = [edge["connected_identifier"] for edge in nodes["proxy"]["connected"]]
     assert called == [node["identifier"] for node in nodes.values()][1:] == [2, 3, 4, 5, 6]
     reply = call(channel, "GetMetrics", ask(request='{"metric_type": "quota"}').SerializeToString())

@@ -387,6 +387,9 @@ class MemoryFrontend:
             ),
         )
 
+    async def is_cluster(self) -> bool:
+        return False
+
     async def allocate_client_id(self) -> int:
         return await self.allocate_timestamp()
 

@@ -7,7 +7,7 @@ or not: with a cast function, numeric strings are compared as numbers (`model.in
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from typing import ClassVar, Final
 
 from elanus.base.cache_miss import FileBlocks
@@ -93,7 +93,7 @@ class Inverted(PagedType):
 
 
 class Bitmap(PagedType):
-    """BITMAP: for low-cardinality fields other than the primary key."""
+    """BITMAP: for low-cardinality fields other than the primary key, and JSON paths."""
 
     name = "BITMAP"
     _elements: ClassVar = INTEGERS | {DataType.BOOL, DataType.VARCHAR}
@@ -102,7 +102,9 @@ class Bitmap(PagedType):
         """Reject the primary key and unsupported types, including floats."""
         if field.is_primary:
             raise IndexParameterError("create bitmap index on primary key not supported")
-        if _value_type(field) not in self._elements:
+        if _is_cast_path(params, field):
+            _check_cast(params, {"BOOL", "VARCHAR"})
+        elif _value_type(field) not in self._elements:
             raise IndexParameterError("bitmap index are only supported on bool, int, string and array field")
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
@@ -111,14 +113,17 @@ class Bitmap(PagedType):
 
 
 class Sorted(PagedType):
-    """STL_SORT: sorted values, for numeric, string and timestamp fields."""
+    """STL_SORT: sorted values, for numeric, string and timestamp fields and sub-fields, and JSON paths."""
 
     name = "STL_SORT"
     supports_mmap = False
     _elements: ClassVar = NUMBERS | {DataType.VARCHAR, DataType.TIMESTAMPTZ}
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        if field.data_type not in self._elements:
+        value_type = _value_type(field) if field.struct_name else field.data_type
+        if _is_cast_path(params, field):
+            _check_cast(params, {"DOUBLE", "VARCHAR"})
+        elif value_type not in self._elements:
             raise IndexParameterError(
                 f"STL_SORT are only supported on numeric, varchar or timestamptz field, got {field.data_type.label}"
             )
@@ -273,12 +278,21 @@ def _value_type(field: FieldSchema) -> DataType:
     return field.element_type if field.data_type is DataType.ARRAY else field.data_type
 
 
-def _check_cast(params: Mapping[str, str]) -> None:
+def _is_cast_path(params: Mapping[str, str], field: FieldSchema) -> bool:
+    return field.data_type is DataType.JSON and "json_cast_type" in params
+
+
+def _check_cast(params: Mapping[str, str], cast_types: Set[str] = CAST_TYPES) -> None:
     cast = params.get("json_cast_type")
     if cast is None:
         raise IndexParameterError("json index must specify cast type: missing parameter[missing_param=json_cast_type]")
     if cast.upper() not in CAST_TYPES:
         raise IndexParameterError(f"json_cast_type {cast} is not supported")
+    if cast.upper() not in cast_types:
+        supported = " and ".join(sorted(cast_types))
+        raise IndexParameterError(
+            f"json_cast_type {cast} is not supported by this index, only {supported}; use INVERTED"
+        )
     function = params.get("json_cast_function")
     if function is not None and CAST_FUNCTIONS.get(function.upper()) != cast.upper():
         raise IndexParameterError(f"json_cast_function {function} is not supported for json_cast_type {cast}")

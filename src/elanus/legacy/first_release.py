@@ -154,9 +154,6 @@ def with_input(entry: CollectionEntry, read: ShardRead, ranker: AnyRanker | None
     """Add the ranker's input field to the read's output fields."""
     if ranker is None or not ranker.input_field_id or ranker.input_field_id in read.output_field_ids:
         return read
-    for field in entry.schema.fields:
-        if field.field_id == ranker.input_field_id:
-            entry.require_field(field)
     return msgspec.structs.replace(read, output_field_ids=(*read.output_field_ids, ranker.input_field_id))
 
 

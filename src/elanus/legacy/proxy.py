@@ -136,3 +136,7 @@ async def with_entry(
         return await action(entry)
 
     return await self.with_entry(request, run_unless_denied, repeats=repeats)
+
+
+def require_field(self: Any, field: Any) -> None:
+    """Do nothing: every field of a loaded collection can be read."""

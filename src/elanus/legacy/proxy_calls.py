@@ -15,6 +15,9 @@ class ForwardedCalls:
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
 
+    async def describe_resource_group(self, request: Any) -> Any:
+        return await self._coordinator.describe_resource_group(request)
+
 
 def _method(name: str) -> Any:
     @wraps(getattr(Frontend, name))

@@ -150,3 +150,8 @@ async def _names(frontend: Frontend, database: str) -> tuple[str, ...]:
 
 async def nothing(frontend: Frontend, request: Any) -> None:
     """Do nothing: the handler of calls with a constant response."""
+
+
+async def connect(frontend: Frontend, request: None) -> tuple[int, bool]:
+    """Return an id for the connection, and whether the server is a cluster."""
+    return await frontend.allocate_client_id(), await frontend.is_cluster()

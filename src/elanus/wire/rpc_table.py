@@ -444,7 +444,7 @@ _MAINTENANCE: Final = (
     ),
     Call(
         "Connect", ANYBODY, Quota.NONE, decode.connect,
-        lambda frontend, request: frontend.allocate_client_id(), _of_reply(encode.connected),
+        handlers.connect, lambda request, reply: encode.connected(*reply),
     ),
     Call(
         "AllocTimestamp", ANYBODY, Quota.NONE, decode.nothing,

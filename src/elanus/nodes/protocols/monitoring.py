@@ -117,6 +117,11 @@ class Monitoring(Protocol):
         ...
 
     @reads
+    async def is_cluster(self) -> bool:
+        """Return whether this proxy is part of a cluster."""
+        ...
+
+    @reads
     async def segment_list(self, request: CollectionRequest) -> SegmentList: ...
     @reads
     async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:

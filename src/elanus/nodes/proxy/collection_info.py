@@ -25,7 +25,7 @@ from elanus.model.properties import (
     UNIQUE_KEYS_PROPERTY,
     is_enabled,
 )
-from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.schema import CollectionSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
 from elanus.nodes.proxy.row_guard import RowGuard, guarded_routes
@@ -76,7 +76,6 @@ class CollectionEntry(RowRules):
         "shards",
         "ttl_field_id",
         "ttl_ms",
-        "unloaded_field_ids",
         "view",
         "window_max",
     )
@@ -97,8 +96,6 @@ class CollectionEntry(RowRules):
         loaded = view.loaded_partition_ids or ()
         whole = set(self.partitions.values()) <= set(loaded)
         self.readable_partition_ids: tuple[int, ...] | None = None if whole else tuple(loaded)
-        loaded_fields = view.loaded_field_ids or [field.field_id for field in self.schema.fields]
-        self.unloaded_field_ids = frozenset(field.field_id for field in self.schema.fields).difference(loaded_fields)
         self.ttl_ms = ttl_ms(description.properties)
         ttl_field = self.fields.get(description.properties.get(TTL_FIELD_PROPERTY, ""))
         self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
@@ -175,11 +172,6 @@ class CollectionEntry(RowRules):
         for name, partition_id in self.partitions.items():
             if partition_id not in loaded and (partition_ids is None or partition_id in partition_ids):
                 raise PartitionNotLoadedError(name, prefix=f"failed to {action}")
-
-    def require_field(self, field: FieldSchema) -> None:
-        """Raise RequestError if the field is not loaded."""
-        if field.field_id in self.unloaded_field_ids:
-            raise RequestError(f"field {field.name} is not loaded")
 
     def check_partitions(self, names: Sequence[str]) -> None:
         """Reject unknown partition names. Called before `require_loaded`, because Milvus reports this error first."""

@@ -11,6 +11,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET
 from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
+from elanus.model.resource_groups import ResourceGroupReply, ResourceGroupRequest
 from elanus.model.status import (
     CRITICAL,
     LogLevel,
@@ -46,6 +47,15 @@ class MonitoringCalls:
             report = await self._own_report(str(error) or "it timed out")
         own = self.process.describe()
         return replace(report, version=own.node.version, mode=own.mode)
+
+    async def is_cluster(self) -> bool:
+        return self.process.describe().mode == "cluster"
+
+    async def describe_resource_group(self, request: ResourceGroupRequest) -> ResourceGroupReply:
+        """Describe a group. A query node without an address of its own runs in this process."""
+        reply = await self._coordinator.describe_resource_group(request)
+        own_address = self.process.describe().node.address
+        return replace(reply, nodes=tuple(replace(node, address=node.address or own_address) for node in reply.nodes))
 
     async def _own_report(self, reason: str) -> StatusReport:
         own = await self.process.process_report()

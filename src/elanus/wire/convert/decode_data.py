@@ -338,6 +338,8 @@ def placeholders(group: bytes, walked_bytes_min: int = SCANNED_BYTES_MIN) -> tup
         if len(message.placeholders) != 1:
             raise BadParameterError("a search takes exactly one placeholder")
         placeholder = message.placeholders[0]
+        if not placeholder.type and not placeholder.values:  # The proxy refuses it, and names the count.
+            return np.empty((0, 0), np.float32), DataType.FLOAT_VECTOR
         if placeholder.type not in _DENSE_TYPES:
             return _objects(placeholder)
         kind, raw = placeholder.type, _concatenate(list(placeholder.values))

@@ -26,7 +26,7 @@ from elanus.model.types import SegmentStatus
 from elanus.nodes.protocols.contracts import Restriction
 from elanus.quotas.storage import StoredSize
 from elanus.wire.convert.schemas import fill_schema, set_pairs
-from elanus.wire.convert.system_info import describe_system
+from elanus.wire.convert.system_info import deploy_mode, describe_build, describe_system
 from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
 
@@ -34,7 +34,6 @@ SERVER_VERSION: Final = "2.6.18"
 """The Milvus release that this server is compatible with. SDKs read it from Connect."""
 SEGMENT_LEVEL: Final = 2
 _HEALTHY: Final = 1
-_DEPLOY_MODE: Final = "STANDALONE"
 
 
 def _serialize(message: Any) -> bytes:
@@ -301,10 +300,12 @@ def loaded_segments(replies: Iterable[SegmentInfo]) -> bytes:
 
 
 # --- system ---------------------------------------------------------------------------------------------------------
-def connected(identifier: int) -> bytes:
+def connected(identifier: int, is_cluster: bool = False) -> bytes:
     message = messages().ConnectResponse(identifier=identifier)
-    message.server_info.build_tags = SERVER_VERSION
-    message.server_info.deploy_mode = _DEPLOY_MODE
+    info = message.server_info
+    info.build_tags = SERVER_VERSION
+    info.build_time, info.git_commit, info.go_version = describe_build()
+    info.deploy_mode = deploy_mode(is_cluster)
     return _serialize(message)
 
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import platform
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any, Final
+from functools import cache
+from typing import Any, Final, NamedTuple
 
+import elanus
 from elanus.model.status import DiskUse, NodeSummary, StatusReport
 
 _PARTS: Final[Mapping[str, tuple[str, ...]]] = {
@@ -21,12 +25,39 @@ _ROLES: Final = {"proxy": "proxy", "datanode": "data", "querynode": "query", "st
 """The other components are the active coordinator."""
 
 
+class Build(NamedTuple):
+    """In place of Milvus's build time, commit and Go version: the installation time, and two releases."""
+
+    time: str
+    source: str
+    language: str
+
+
+@cache
+def describe_build() -> Build:
+    """Describe this installation."""
+    installed_s = os.path.getmtime(elanus.__file__)
+    return Build(_format_time(installed_s), f"elanus {elanus.__version__}", f"python {platform.python_version()}")
+
+
+def deploy_mode(is_cluster: bool) -> str:
+    """Return Milvus's name for the kind of deployment."""
+    return "DISTRIBUTED" if is_cluster else "STANDALONE"
+
+
 def describe_system(report: StatusReport, version: str) -> dict[str, Any]:
     """Describe each process once for every component that it runs. A report without nodes yields no figures."""
     is_cluster = report.mode == "cluster"
     kinds = [*_PARTS, "streamingnode"] if is_cluster else list(_PARTS)
     components = list(enumerate(((kind, node) for kind in kinds for node in _find_nodes(report, kind)), 1))
-    system = {"build_version": version, "deploy_mode": "DISTRIBUTED" if is_cluster else "STANDALONE"}
+    build = describe_build()
+    system = {
+        "build_version": version,
+        "build_time": build.time,
+        "system_version": build.source,
+        "used_go_version": build.language,
+        "deploy_mode": deploy_mode(is_cluster),
+    }
     entries = []
     for number, (kind, node) in components:
         connected = [

@@ -70,8 +70,8 @@ class AliasDdl(Service):
     async def drop_alias(self, request: AliasRequest) -> None:
         async with self.ddl.exclusive():
             catalog = self.leader.catalog
-            database = catalog.database(request.database).record
-            old = catalog.aliases.get((database.database_id, request.alias))
+            database = catalog.databases.get(request.database or DEFAULT_DATABASE)
+            old = None if database is None else catalog.aliases.get((database.record.database_id, request.alias))
             if old is not None:
                 _check_authorized(request, old.record)
                 past_names = await self.ddl.record_names(old.record.collection_id)

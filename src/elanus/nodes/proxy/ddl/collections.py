@@ -14,6 +14,7 @@ from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import (
     BadParameterError,
     CollectionNotFoundError,
+    DatabaseNotFoundError,
     DeniedError,
 )
 from elanus.model.properties import (
@@ -137,7 +138,7 @@ class CollectionDdl:
         check_collection(request)
         try:
             await self._coordinator.drop_collection(resolve_database(request))
-        except CollectionNotFoundError:
+        except (CollectionNotFoundError, DatabaseNotFoundError):
             return  # As in Milvus, dropping a missing collection succeeds.
 
     async def describe_collection(self, request: CollectionRequest) -> CollectionReply:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from elanus.model.errors import (
     BadParameterError,
     DatabaseNotFoundError,
@@ -40,7 +42,8 @@ class DatabaseDdl:
         check_database_name(request.database)
         if request.database == DEFAULT_DATABASE:
             raise RequestError("can not drop default database")
-        await self._coordinator.drop_database(request)
+        with suppress(DatabaseNotFoundError):  # As in Milvus, dropping a missing database succeeds.
+            await self._coordinator.drop_database(request)
 
     async def describe_database(self, request: DatabaseRequest) -> DatabaseReply:
         name = request.database or DEFAULT_DATABASE

@@ -72,7 +72,6 @@ FORWARDED: Final[Mapping[str, tuple[Step, ...]]] = {
     "create_resource_group": (lambda request: check_resource_group_name(request.name),),
     "update_resource_groups": (),
     "drop_resource_group": (),
-    "describe_resource_group": (),
     "list_resource_groups": (),
     "transfer_nodes": (),
     "transfer_replicas": (check_collection,),

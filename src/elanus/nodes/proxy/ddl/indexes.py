@@ -9,10 +9,11 @@ import msgspec
 from elanus.index.errors import IndexParameterError, IndexTypeNotServedError
 from elanus.index.registry import ignored_build_parameters, validate_definition
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
-from elanus.model.index import NESTED, path_in
+from elanus.model.index import JSON_PATH, NESTED, path_in
 from elanus.model.requests import CreateIndexRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.model.types import DataType
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
@@ -29,6 +30,9 @@ def checked_index(entry: CollectionEntry, request: CreateIndexRequest) -> Create
         raise RequestError(f"cannot create index on non-exist field: {request.field}")
     params = _checked_params(entry, field, request.params)
     path = path_in(params, request.field)
+    # Earlier releases ignored such a path, and repeating the creation of an index that they made still succeeds.
+    if not any(index.field_id == field.field_id and index.path == path for index in entry.view.indexes):
+        _check_path(field, params)
     name = request.index_name or _default_name(entry, field, path)
     return msgspec.structs.replace(request, index_name=name, params=params)
 
@@ -46,7 +50,17 @@ def checked_change(entry: CollectionEntry, request: ChangeSchemaRequest) -> Chan
     else:
         field, indexed = change.field, msgspec.structs.replace(change.field, is_function_output=True)
     params = _checked_params(entry, indexed, change.index_params)
+    _check_path(field, params)
     return msgspec.structs.replace(request, change=msgspec.structs.replace(change, field=field, index_params=params))
+
+
+def _check_path(field: FieldSchema, params: Mapping[str, str]) -> None:
+    """Raise BadParameterError for a JSON path on a field that is not JSON, unless it is just the field's name."""
+    if field.data_type is not DataType.JSON and params.get(JSON_PATH, field.name) != field.name:
+        raise BadParameterError(
+            f"cannot parse identifier: {params[JSON_PATH]}, error: json_path needs a JSON field, "
+            f"and {field.name} is {field.data_type.label}"
+        )
 
 
 def _checked_params(entry: CollectionEntry, field: FieldSchema, provided: Mapping[str, str]) -> dict[str, str]:

@@ -148,7 +148,6 @@ def _field(entry: CollectionEntry, name: str, use: str) -> FieldSchema:
     field = entry.fields.get(name)
     if field is None or field.is_dynamic:
         raise BadParameterError(f"{use} field '{name}' does not exist in collection schema")
-    entry.require_field(field)
     return field
 
 

@@ -18,7 +18,6 @@ from elanus.expr.errors import FilterError, UnknownFunctionError
 from elanus.expr.filters import named_values, parse_filter, parse_filter_offloaded
 from elanus.model.columns import Column, Values
 from elanus.model.errors import BadParameterError, RequestError
-from elanus.model.schema import DYNAMIC_FIELD_NAME
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.search_plan import SearchPlan
 from elanus.rows.routing import hashed_partitions, numbered_partitions
@@ -33,10 +32,9 @@ def checked_filter(
     default the collection's.
     """
     try:
-        bound = parse_filter(text, entry.schema, templates, zone or entry.timezone, entry.casts)
+        return parse_filter(text, entry.schema, templates, zone or entry.timezone, entry.casts)
     except FilterError as error:
         raise _refusal(error, plan) from None
-    return _loaded(entry, bound, plan) if entry.unloaded_field_ids else bound
 
 
 async def checked_filter_offloaded(
@@ -44,10 +42,9 @@ async def checked_filter_offloaded(
 ) -> Filter:
     """Like `checked_filter`, but parse long filters on a thread."""
     try:
-        bound = await parse_filter_offloaded(compute, text, entry.schema, templates, zone, entry.casts)
+        return await parse_filter_offloaded(compute, text, entry.schema, templates, zone, entry.casts)
     except FilterError as error:
         raise _refusal(error, plan) from None
-    return _loaded(entry, bound, plan) if entry.unloaded_field_ids else bound
 
 
 def _refusal(error: FilterError, plan: str) -> ElanusError:
@@ -55,16 +52,6 @@ def _refusal(error: FilterError, plan: str) -> ElanusError:
         return RequestError(f"failed to query: Create retrieve plan by expr failed: {error.message}")
     reason = error.message.removesuffix(error.advice)
     return BadParameterError(f"failed to create {plan} plan: {reason}", advice=error.advice)
-
-
-def _loaded(entry: CollectionEntry, bound: Filter, plan: str) -> Filter:
-    """Return the filter. Raises BadParameterError if it uses a field that is not loaded."""
-    unloaded = entry.unloaded_field_ids & bound.field_ids
-    if unloaded:
-        name = next(field.name for field in entry.schema.fields if field.field_id in unloaded)
-        reason = "dynamic field is not loaded" if name == DYNAMIC_FIELD_NAME else f"field {name} is not loaded"
-        raise BadParameterError(f"failed to create {plan} plan: cannot parse expression: {bound.text}, error: {reason}")
-    return bound
 
 
 def check_searched_elements(plan: SearchPlan, bound: Filter) -> None:

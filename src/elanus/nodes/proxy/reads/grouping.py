@@ -36,7 +36,6 @@ def grouping_of(entry: CollectionEntry, params: Mapping[str, str]) -> Grouping |
     if not name:
         return None
     field, path = _field_and_path(entry, name)
-    entry.require_field(field)
     data_type = field.data_type
     if params.get("json_path"):
         path = _path(entry, field, params["json_path"])
@@ -72,7 +71,6 @@ def _grouped(entry: CollectionEntry, name: str) -> FieldSchema:
     field = entry.fields.get(name)
     if field is None or field.is_dynamic:
         raise FieldNotFoundError(name, prefix="groupBy field not found in schema")
-    entry.require_field(field)
     if field.data_type not in GROUPED_TYPES:
         raise RequestError(f"unsupported data type {_engine_name(field.data_type)} for group by operator")
     return field

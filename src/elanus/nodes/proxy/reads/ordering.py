@@ -66,7 +66,6 @@ def order_key(entry: CollectionEntry, part: OrderPart, unsortable: str) -> Order
     if field is not None:
         if field.data_type not in ORDERED_TYPES:
             raise BadParameterError(f"order_by field '{part.name}' {unsortable.format(field.data_type.label)}")
-        entry.require_field(field)
         return OrderKey(field.field_id, part.descending, part.nulls_first)
     try:
         root = parse_filter(f"exists {part.name}", entry.schema).root
@@ -74,5 +73,4 @@ def order_key(entry: CollectionEntry, part: OrderPart, unsortable: str) -> Order
         raise BadParameterError(f"order_by field '{part.name}' does not exist in collection schema") from None
     if not isinstance(root, Exists) or not root.operand.path:
         raise BadParameterError(f"invalid JSON path in order_by field '{part.name}'")
-    entry.require_field(next(field for field in entry.schema.fields if field.field_id == root.operand.field_id))
     return OrderKey(root.operand.field_id, part.descending, part.nulls_first, root.operand.path)

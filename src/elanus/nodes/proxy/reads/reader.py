@@ -497,9 +497,6 @@ def with_pin(entry: CollectionEntry, read: ShardRead) -> ShardRead:
 def with_fields(entry: CollectionEntry, read: ShardRead, field_ids: Sequence[int]) -> ShardRead:
     """Return the read with these fields added to its outputs. Id 0 is ignored."""
     further = [one for one in dict.fromkeys(field_ids) if one and one not in read.output_field_ids]
-    for field in entry.schema.fields:
-        if field.field_id in further:
-            entry.require_field(field)
     return msgspec.structs.replace(read, output_field_ids=(*read.output_field_ids, *further)) if further else read
 
 

@@ -207,7 +207,6 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
     iterator = _iterator(params)
     limit, offset = _window(params, entry.window_max, is_iterator=iterator is not None)
     field = _anns_field(entry, params.get("anns_field", ""))
-    entry.require_field(field)
     vector = _vector_query(entry, request, field, engine, limit + offset)
     order = order_parts(_with_nested(params, engine).get("order_by_fields", ""))
     if order and iterates(params):

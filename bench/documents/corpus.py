@@ -91,12 +91,21 @@ class Corpus:
         """Draw a query vector, as a list."""
         return self._blend(rng, rng.integers(len(self._names), size=1))[0].tolist()
 
+    def draw_chunk_vectors(self, rng: Generator, document: int, count: int) -> np.ndarray:
+        """Draw further vectors (count, dim) on a document's topic."""
+        return self._blend(rng, np.repeat(self._anchors[document], count))
+
     def draw_words(self, rng: Generator, count: int) -> str:
         """Draw keywords of one topic or, for more than five, a question with function words."""
         texts = self._sentences if count > 5 else self._descriptions
         (packages,) = self._draw_related(rng, rng.integers(len(texts), size=1), count)
         text = " ".join(texts[package] for package in packages).lower()
         return " ".join("".join(letter if letter.isalnum() else " " for letter in text).split()[:count])
+
+    def draw_texts(self, rng: Generator, count: int, sentence_count: int) -> list[str]:
+        """Draw texts of unrelated sentences."""
+        picks = rng.integers(len(self._sentences), size=(count, sentence_count))
+        return [" ".join(self._sentences[package] for package in packages) for packages in picks.tolist()]
 
     def draw_sparse(self, rng: Generator, count: int, term_count: int) -> list[dict[int, float]]:
         """Draw SPLADE-like vectors: half of the terms are Zipf-distributed, and half belong to a topic."""

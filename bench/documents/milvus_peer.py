@@ -31,6 +31,12 @@ class MilvusPeer:
         return not searches_text and call.kind not in ("bm25", "splade", "colbert", "aggregate")
 
     def fill(self, corpus: Corpus) -> None:
+        self.fill_chunks(corpus)
+
+    def count_chunks(self) -> int:
+        return self._caller.count_chunks()
+
+    def fill_chunks(self, corpus: Corpus) -> None:
         client = self._client
         schema = client.create_schema(enable_dynamic_field=True)
         schema.add_field("id", DataType.VARCHAR, max_length=36, is_primary=True)

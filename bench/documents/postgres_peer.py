@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from bench.documents.calls import Call, Condition
-from bench.documents.corpus import SPARSE_DIMENSIONS, Corpus
+from bench.documents.corpus import SPARSE_DIMENSIONS, Corpus, Row
 from bench.support.environment import import_from
 from bench.support.server_process import Server
 from bench.systems.servers import POSTGRES
@@ -43,7 +43,7 @@ class PostgresPeer:
 
     system = POSTGRES
 
-    def __init__(self, process: Server, port: int) -> None:
+    def __init__(self, process: Server | None, port: int) -> None:
         import_from("postgres")
         import psycopg
         from pgvector import SparseVector, Vector
@@ -61,28 +61,45 @@ class PostgresPeer:
 
     def fill(self, corpus: Corpus) -> None:
         execute, cursor = self._connection.execute, self._connection.cursor()
-        types = COLUMNS | {"vector": f"vector({corpus.vectors.shape[1]})"}
-        columns = ", ".join(f"{name} {kind}" for name, kind in types.items())
-        columns += f", words tsvector GENERATED ALWAYS AS ({_WORDS}) STORED"
-        execute(f"CREATE TABLE chunks ({columns}) WITH (toast_tuple_target = 8160)")
-        with cursor.copy(f"COPY chunks ({', '.join(COLUMNS)}) FROM STDIN (FORMAT binary)") as copy:
-            copy.set_types(list(COLUMNS.values()))
-            for row in (row for batch in corpus.build_batches() for row in batch):
-                row["vector"] = self._dense(row["vector"])
-                copy.write_row([row[name] for name in COLUMNS])
-        execute(f"CREATE INDEX ON chunks USING hnsw (vector vector_cosine_ops) {_GRAPH}")
-        for path in ("id", "tenant", "document", "source", "created", "groups", "words", *JSON_PATHS):
-            method = "gin" if path in ("groups", "words", "metadata.tags") else "btree"
-            execute(f"CREATE INDEX ON chunks USING {method} ({JSON_PATHS.get(path, path)})")
         execute(f"CREATE TABLE splade (id int8, sparse sparsevec({SPARSE_DIMENSIONS}))")
         for batch in corpus.build_sparse_batches():
             rows = [(key, self._sparse(vector, SPARSE_DIMENSIONS)) for key, vector in batch]
             cursor.executemany("INSERT INTO splade VALUES (%s, %s)", rows)
         execute(f"CREATE INDEX ON splade USING hnsw (sparse sparsevec_ip_ops) {_GRAPH}")
+        self.fill_chunks(corpus)
+
+    def fill_chunks(self, corpus: Corpus) -> None:
+        execute = self._connection.execute
+        types = COLUMNS | {"vector": f"vector({corpus.vectors.shape[1]})"}
+        columns = ", ".join(f"{name} {kind}" for name, kind in types.items())
+        columns += f", words tsvector GENERATED ALWAYS AS ({_WORDS}) STORED"
+        execute(f"CREATE TABLE chunks ({columns}) WITH (toast_tuple_target = 8160)")
+        self._insert(row for batch in corpus.build_batches() for row in batch)
+        execute(f"CREATE INDEX ON chunks USING hnsw (vector vector_cosine_ops) {_GRAPH}")
+        for path in ("id", "tenant", "document", "source", "created", "groups", "words", *JSON_PATHS):
+            method = "gin" if path in ("groups", "words", "metadata.tags") else "btree"
+            execute(f"CREATE INDEX ON chunks USING {method} ({JSON_PATHS.get(path, path)})")
         execute("VACUUM ANALYZE")
         execute("CHECKPOINT")
         execute("SET hnsw.iterative_scan = strict_order")
         execute("SET random_page_cost = 1.1")  # All pages are in memory.
+
+    def _insert(self, rows: Iterable[Row]) -> None:
+        with self._connection.cursor().copy(f"COPY chunks ({', '.join(COLUMNS)}) FROM STDIN (FORMAT binary)") as copy:
+            copy.set_types(list(COLUMNS.values()))
+            for row in rows:
+                copy.write_row([self._dense(row[name]) if name == "vector" else row[name] for name in COLUMNS])
+
+    def replace_document(self, old_keys: Sequence[str], rows: Sequence[Row]) -> None:
+        with self._connection.transaction():
+            self._connection.execute("DELETE FROM chunks WHERE id = ANY(%s)", (list(old_keys),))
+            self._insert(rows)
+
+    def upsert(self, row: Row) -> None:
+        self.replace_document([row["id"]], [row])
+
+    def count_chunks(self) -> int:
+        return int(self._fetch("SELECT count(*) FROM chunks")[0][0])
 
     def set_width(self, width: int) -> None:
         self._connection.execute(f"SET hnsw.ef_search = {width}")

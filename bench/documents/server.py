@@ -7,7 +7,7 @@ import math
 import os
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
@@ -29,11 +29,11 @@ _IDLE_CPU_MS: Final = 40
 
 
 @contextmanager
-def serve(directory: Path, memory: str = "4G") -> Iterator[Elanus]:
+def serve(directory: Path, memory: str = "4G", program: Sequence[str] = ELANUS) -> Iterator[Elanus]:
     """Run one process on a store. The slow-query log is off, since a slow call would have the next ones profiled."""
     (port,) = free_ports(1)
     flags = ("--port", str(port), "--memory", memory, "--set", "monitoring.slow_query_s=-1")
-    command = [*ELANUS, *serve_words(directory, *flags)]
+    command = [*program, *serve_words(directory, *flags)]
     with Server(command, directory.with_suffix(".log"), {}, directory.parent) as process:
         first_answer(Milvus(port), 120)
         with closing(MilvusClient(f"http://127.0.0.1:{port}")) as client:
@@ -124,7 +124,7 @@ class Elanus:
     """A running server. No collection gets a scalar index."""
 
     def __init__(self, process: Server, port: int, client: Any) -> None:
-        self.process, self._port, self.client = process, port, client
+        self.process, self.port, self.client = process, port, client
 
     def read_cpu_ms(self) -> float:
         """Return the CPU time of the server's process."""
@@ -143,6 +143,10 @@ class Elanus:
         """Store the chunks, and wait for the background work."""
         fill_chunks(self.client, corpus, partition_count, rows_per_s)
         self.wait_until_idle()
+
+    def count_chunks(self) -> int:
+        """Count the chunks, including those of every acknowledged write."""
+        return int(self.client.query(CHUNKS, "", ["count(*)"], consistency_level="Strong")[0]["count(*)"])
 
     def fill_other_vectors(self, corpus: Corpus) -> None:
         """Store the learned sparse vectors and the vector lists."""
@@ -197,7 +201,7 @@ class Elanus:
         return ()
 
     def _query_by_rest(self, **body: object) -> None:
-        with closing(HTTPConnection("127.0.0.1", self._port)) as connection:
+        with closing(HTTPConnection("127.0.0.1", self.port)) as connection:
             connection.request("POST", "/v2/vectordb/entities/query", json.dumps({"collectionName": CHUNKS, **body}))
             reply = json.load(connection.getresponse())
         if reply["code"]:

@@ -156,15 +156,17 @@ def test_stated_encodings_apply_only_to_what_is_not_unicode(tmp_path: Path) -> N
 
 
 def test_unreadable_files_say_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(extraction, "DOCUMENT_BYTES_MAX", 100)
+    monkeypatch.setattr(extraction, "DOCUMENT_BYTES_MAX", 20_000)
+    (tmp_path / "deep.html").write_text("<p>Top</p>" + "<div>" * 2000 + "lost")
     write_pdf(tmp_path / "scan.pdf", [[], []])
     write_pdf(tmp_path / "locked.pdf", [["secret"]], password="x")
-    write_pdf(tmp_path / "wordy.pdf", [["many words " * 20]])
+    write_pdf(tmp_path / "wordy.pdf", [["many words " * 2000]])
     (tmp_path / "cut.pdf").write_bytes((tmp_path / "scan.pdf").read_bytes()[:200])
     (tmp_path / "binary.txt").write_bytes(b"some bytes\0 of a program")
-    (tmp_path / "large.md").write_text("x" * 101)
+    (tmp_path / "large.md").write_text("x" * 20_001)
     (tmp_path / "app.html").write_text("<script>render()</script>")
     reasons = {"scan.pdf": "OCR", "locked.pdf": "password", "wordy.pdf": "larger than", "cut.pdf": "cannot be parsed"}
+    reasons["deep.html"] = "nested too deeply"
     reasons |= {"binary.txt": "not text", "large.md": "larger than", "app.html": "no text", "absent.md": "."}
     for name, reason in reasons.items():
         with pytest.raises(UnreadableError, match=reason):

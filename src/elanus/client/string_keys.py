@@ -45,7 +45,7 @@ class KeyFilters:
         return keys_filter(schema_dict, pks)
 
 
-class KeyIterator(_Inherited):  # type: ignore[misc]
+class KeyIterator(_Inherited):
     """pymilvus's query iterator, with its cursor escaped in filters and in checkpoint files."""
 
     _next_id: Any

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import codecs
-import os
 import shlex
 import sys
 from collections import Counter
@@ -79,7 +78,8 @@ def import_documents(args: argparse.Namespace) -> None:
         connect = cache(lambda: stack.enter_context(Connection.from_args(args, args.to).client(args.database)))
         store = None
         model = proposal.model_parameters
-        if ("://" in args.to or os.path.exists(args.to)) and connect().has_collection(proposal.collection):
+        directory = _local_store(args)
+        if (directory is None or directory.exists()) and connect().has_collection(proposal.collection):
             model = _existing_model(args, MilvusServer(connect()).describe(proposal.collection)[0])
             store = _open_store(args, connect(), proposal)
         changes = stack.enter_context(Changes())

@@ -8,7 +8,7 @@ import re
 import shutil
 import sys
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -63,7 +63,7 @@ def run_search(args: argparse.Namespace) -> None:
             _format_passage(rank, hit) if shows_passages else _format_hit(rank, hit, schema.primary.name)
             for rank, hit in enumerate(hits, 1)
         ]
-        sys.stdout.write("\n\n".join("\n".join(block) for block in blocks) + "\n")
+        _print_lines(["\n\n".join(map("\n".join, blocks))])
 
 
 def run_query(args: argparse.Namespace) -> None:
@@ -82,7 +82,7 @@ def run_query(args: argparse.Namespace) -> None:
         if args.json:
             _print_json(rows)
             return
-        sys.stdout.writelines(f"{line}\n" for line in _format_table(rows, [schema.primary.name, *body["outputFields"]]))
+        _print_lines(_format_table(rows, [schema.primary.name, *body["outputFields"]]))
         is_aggregate = body.get("groupByFields") or any("(" in name for name in body["outputFields"])
         if not is_aggregate:
             total = _count_rows(client, body)
@@ -108,10 +108,22 @@ def _readable_fields(schema: CollectionSchema) -> list[str]:
     return [field.name for field in schema.fields if not field.data_type.is_vector]
 
 
+def _prints_unicode() -> bool:
+    return (sys.stdout.encoding or "utf-8").lower().startswith("utf")
+
+
+def _print_lines(lines: Iterable[str]) -> None:
+    """Print lines, with escapes for the characters that the terminal's encoding lacks."""
+    text = "".join(f"{line}\n" for line in lines)
+    if not _prints_unicode():
+        text = text.encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding)
+    sys.stdout.write(text)
+
+
 def _print_json(rows: Sequence[Row]) -> None:
     # JSON itself escapes only the first 32 control characters.
-    lines = json.dumps(rows, indent=2, ensure_ascii=False).split("\n")
-    sys.stdout.writelines(f"{escape_controls(line)}\n" for line in lines)
+    lines = json.dumps(rows, indent=2, ensure_ascii=not _prints_unicode()).split("\n")
+    _print_lines(map(escape_controls, lines))
 
 
 def _format_passage(rank: int, hit: Row) -> Iterator[str]:

@@ -209,7 +209,10 @@ def _html_sections(html: str) -> list[Section]:
         extract_metadata=False,
     )
     source = _HtmlSource(html)
-    markdown = _normalize(convert(html, options).content or "")
+    converted = convert(html, options)
+    if any("depth" in str(warning.kind).lower() for warning in converted.warnings):
+        raise UnreadableError("its elements are nested too deeply, so some of its text would be lost")
+    markdown = _normalize(converted.content or "")
     if not markdown.strip():
         raise UnreadableError("it has no text; a page that scripts fill must be saved from a browser")
     return [

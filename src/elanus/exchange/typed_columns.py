@@ -7,18 +7,19 @@ UTC, large lists, sparse vectors (`SPARSE_TYPE`), and large binaries, which hold
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
-from datetime import datetime, timedelta
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.json_tables import DOCUMENTS_KEY, encode_documents
+from elanus.exchange.json_tables import DOCUMENTS_KEY
 from elanus.exchange.table_detection import TableChunk
 from elanus.exchange.vector_inference import VECTOR_NAME, holds_numbers
+from elanus.rows.engine_types import encode_json, extension_name, is_json, unwrap_column
 from elanus.rows.from_arrow import SPARSE_TYPE
 
 Note = Callable[[str], None]
@@ -54,9 +55,12 @@ def normalize_batch(batch: pa.RecordBatch, first_line: int, note: Note) -> Table
 
 def _normalize_field(field: pa.Field, array: pa.Array, note: Note) -> pa.Array:
     """Like `normalize_column`. Vectors that are stored as bytes become base64, and batches of one are unwrapped."""
-    unregistered_extension = (field.metadata or {}).get(b"ARROW:extension:name", b"").decode()
-    if getattr(array.type, "extension_name", unregistered_extension) == "pandas.period":
+    if extension_name(field, array) == "pandas.period":
         raise UnsupportedColumnError("it holds pandas periods; save it with to_timestamp() or astype(str)")
+    with _encoding_json():
+        array = unwrap_column(field, array)
+    if is_json(array):
+        return array.storage.cast(pa.large_binary())
     is_vector = VECTOR_NAME.search(field.name) is not None
     if is_vector and _is_list(array.type) and _is_list(array.type.value_type):
         is_batch_of_one = pc.all(pc.equal(pc.list_value_length(array), 1)).as_py()
@@ -102,7 +106,8 @@ def normalize_column(array: pa.Array, note: Note) -> pa.Array:
     if _is_list(kind) and _is_plain_element(kind.value_type):
         return _large_lists(array, note)
     if pa.types.is_nested(kind):
-        return _documents(array)
+        with _encoding_json():
+            return encode_json(array)
     raise UnsupportedColumnError(f"no field type holds a {kind}")
 
 
@@ -164,22 +169,12 @@ def _large_lists(array: pa.Array, note: Note) -> pa.Array:
     )
 
 
-def _documents(array: pa.Array) -> pa.Array:
+@contextmanager
+def _encoding_json() -> Iterator[None]:
+    """Report values that JSON cannot hold as UnsupportedColumnError."""
     try:
-        return encode_documents(_to_json_value(array.to_pylist(maps_as_pydicts="strict")))
+        yield
     except UnicodeDecodeError:
         raise UnsupportedColumnError(_NOT_TEXT) from None
-    except (KeyError, TypeError, ValueError, OverflowError) as error:  # KeyError: a map repeats a key
+    except ValueError as error:
         raise UnsupportedColumnError(f"it cannot be written as JSON ({error})") from None
-
-
-def _to_json_value(value: Any) -> Any:
-    """Replace what msgspec would refuse, or would encode as base64."""
-    if isinstance(value, dict):
-        return {_to_json_value(key): _to_json_value(member) for key, member in value.items()}
-    if isinstance(value, list):
-        return list(map(_to_json_value, value))
-    if isinstance(value, bytes):
-        return value.decode()
-    is_of_pandas = isinstance(value, (datetime, timedelta)) and type(value) not in (datetime, timedelta)
-    return value.isoformat() if is_of_pandas else value

@@ -19,6 +19,7 @@ from elanus.model.requests import IncomingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.defaults import filler
+from elanus.rows.engine_types import is_json, unwrap_column
 from elanus.rows.from_json import (
     SPARSE_ENTRY,
     WrittenValueError,
@@ -43,13 +44,16 @@ def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[Inco
     structs = {struct.name for struct in schema.structs}
     columns: list[IncomingField] = []
     others: dict[str, pa.Array] = {}
-    for name, array in zip(table.schema.names, table.columns, strict=True):
+    for arrow_field, array in zip(table.schema, table.columns, strict=True):
+        name = arrow_field.name
+        array = _unwrap(arrow_field, array, fields.get(name))
+        values = array.storage if is_json(array) else array
         if name in fields:
-            columns.append(table_column(fields[name], array))
+            columns.append(table_column(fields[name], values))
         elif name in structs:
-            columns += [_subfield(field, array) for field in schema.fields_of(name)]
+            columns += [_subfield(field, values) for field in schema.fields_of(name)]
         elif not _PANDAS_INDEX.fullmatch(name):
-            others[name] = array
+            others[name] = values if name == DYNAMIC_FIELD_NAME else array
     if schema.dynamic is None:
         reject_undeclared_keys(others)
     else:
@@ -57,12 +61,31 @@ def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[Inco
     return tuple(columns)
 
 
+def _unwrap(arrow_field: pa.Field, array: pa.Array, target: FieldSchema | None) -> pa.Array:
+    """Like `unwrap_column`. A map from integers to numbers becomes sparse vectors without the detour through JSON."""
+    is_sparse = target is not None and target.data_type is DataType.SPARSE_FLOAT_VECTOR
+    if is_sparse and pa.types.is_map(array.type) and pa.types.is_integer(array.type.key_type):
+        parts = [pa.ListArray.from_arrays(array.offsets, part) for part in array.values.flatten()]
+        return pa.StructArray.from_arrays(parts, SPARSE_TYPE.names, mask=array.is_null())
+    try:
+        return unwrap_column(arrow_field, array)
+    except ValueError as error:
+        raise WrittenValueError(f"the maps of column {arrow_field.name} cannot be written as JSON: {error}") from None
+
+
 def _dynamic(others: dict[str, pa.Array], row_count: int) -> IncomingField:
     documents = others.get(DYNAMIC_FIELD_NAME)
     if len(others) == 1 and documents is not None and _is_text(documents.type):
         return dynamic_field(from_arrow(documents.cast(pa.large_string()).cast(pa.large_binary())))
-    rows = pa.RecordBatch.from_pydict(others).to_pylist() if others else [{}] * row_count
+    values = {name: _python_values(array) for name, array in others.items()}
+    rows = [dict(zip(values, row, strict=True)) for row in zip(*values.values(), strict=True)] or [{}] * row_count
     return build_dynamic_field(rows, others.keys(), takes_meta=True)
+
+
+def _python_values(array: pa.Array) -> list[Any]:
+    if is_json(array):
+        return [None if text is None else msgspec.Raw(text) for text in array.storage.to_pylist()]
+    return list(array.to_pylist())
 
 
 def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:

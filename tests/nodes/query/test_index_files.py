@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from typing import Any
 
 import numpy as np
@@ -97,6 +99,28 @@ def test_the_first_search_verifies_only_what_it_reads(has_cold_form: bool, monke
         assert (meter.verified_bytes, meter.walks) == (0, 1)
 
     play(scenario)
+
+
+def test_a_released_graph_is_freed_without_the_cyclic_collector() -> None:
+    """A busy server runs that only every half hour."""
+
+    async def scenario(world: World) -> None:
+        client = await indexed(world)
+        assert await nearest(client, 7) == 7
+        await world.sleep(5)
+        (node,) = world.process.query.values()
+        (segment,) = node._loaded.segments.values()
+        references = [weakref.ref(segment), *(weakref.ref(file.get()) for file in segment.indexes.values())]
+        del segment
+        await client.release()
+        await world.sleep(5)
+        assert [reference() for reference in references] == [None, None]
+
+    gc.disable()
+    try:
+        play(scenario)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("damaged", ["graph", "vectors"])

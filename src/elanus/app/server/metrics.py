@@ -25,7 +25,7 @@ class ServerMetrics:
         """`fault` returns why the server cannot serve, or an empty string."""
         self.registry = Registry()
         self.fault = fault
-        self.read_count = 0
+        self.read_count = self.call_count = 0
         """The number of reads served."""
         self._calls = self.registry.counter(
             "elanus_calls_total", "Calls answered, by method and Milvus error code (0: success).", ("method", "code")
@@ -59,6 +59,7 @@ class ServerMetrics:
 
     def observe(self, method: str, code: int, seconds: float) -> None:
         """Record one completed call."""
+        self.call_count += 1
         if method in READS:
             self.read_count += 1
         found = self._children.get((method, code))

@@ -18,6 +18,7 @@ from elanus.app.server.metrics import ServerMetrics
 from elanus.app.server.telemetry import ProcessIdentity, Telemetry
 from elanus.base.errors import ElanusError, suppress_transient
 from elanus.base.jit import CompileListener
+from elanus.base.process.collector import COLLECTOR
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.process.memory_budget import RECLAIM_SHARE, MemoryBudget
 from elanus.base.process.memory_usage import HeapGrowth, server_memory_bytes
@@ -112,6 +113,7 @@ class Host:
         memory, now_s = self.runtime.memory, self.runtime.clock.monotonic_s()
         memory.start_reclaim()
         is_under_pressure = memory.used_share() > RECLAIM_SHARE
+        COLLECTOR.tick(now_s, self.metrics.call_count, is_short_of_memory=is_under_pressure)
         if self._heap.is_trim_due(memory.unexplained_bytes, now_s, is_under_pressure=is_under_pressure):
             self.runtime.tasks.spawn(self._trim_heap(), name="trim heap")
 

@@ -30,6 +30,7 @@ from elanus.base.errors import Action, ElanusError, InUseError, ReplacedError
 from elanus.base.jit import CompileListener
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.event_loop import new_event_loop
+from elanus.base.process.collector import COLLECTOR, IMPORTED_MODULES_MIN
 from elanus.objects.remote import StoreRefusesError
 
 STOP_S_MAX = 9.0
@@ -186,6 +187,7 @@ def run(start: Start, settings: Settings, hooks: ServerHooks) -> None:
     # Exempt long-lived imports from garbage collection; each full pass over them would stall all calls for 60 ms.
     gc.freeze()
     gc.callbacks.append(ImportFreezer())
+    COLLECTOR.take_over()
     CompileListener.loaded = _freeze_numba
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(serve(start, settings, hooks))
@@ -198,7 +200,7 @@ class ImportFreezer:
     It freezes only a bounded number of times, since a frozen object that becomes cyclic garbage is never freed.
     """
 
-    MODULES_MIN = 32
+    MODULES_MIN = IMPORTED_MODULES_MIN
 
     def __init__(self) -> None:
         self._module_count = len(sys.modules)

@@ -5,6 +5,7 @@ Locks are `flock`, not POSIX record locks, which a process loses when it closes 
 
 from __future__ import annotations
 
+import _thread
 import ctypes
 import errno
 import fcntl
@@ -38,6 +39,17 @@ _MAP_FIXED: Final = 0x10
 _PY_BUFFER_WORDS: Final = 11
 """Enough pointers to hold a `Py_buffer` of the stable ABI."""
 _SPAWN: Final = "import os, sys; os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)"
+LARGE_MAPPING_BYTES: Final = 32 << 20
+"""Unmapping this much takes milliseconds."""
+
+
+class _LargeRegion(mmap.mmap):
+    """A mapping that a thread of its own unmaps, without the GIL, since the last reference may be the event loop's."""
+
+    def __del__(self) -> None:
+        # Python calls this only once. `threading` would take locks, which the interrupted code may hold.
+        with suppress(RuntimeError):  # No thread can start, so it is unmapped here.
+            _thread.start_new_thread([self].clear, ())
 
 
 @cache
@@ -135,7 +147,8 @@ class Posix(System):
 
         `mmap.mmap` would duplicate the descriptor. So it only reserves, owns and later unmaps the address range, and
         libc maps the file over that range."""
-        region = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ)
+        kind = _LargeRegion if size >= LARGE_MAPPING_BYTES else mmap.mmap
+        region = kind(-1, size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ)
         address = _address_of(region)
         if libc().mmap(address, size, mmap.PROT_READ, mmap.MAP_SHARED | _MAP_FIXED, descriptor, 0) != address:
             raise last_error()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -54,6 +54,7 @@ from elanus.model.segment import DeletionVector, FileRef, IndexFile, Manifest, S
 from elanus.model.types import DataType
 from elanus.nodes.data.backfill import OutputFiller, marked_filled, stage_outputs
 from elanus.nodes.data.deletes import resolve_deletes
+from elanus.nodes.data.freeing import free_gradually
 from elanus.nodes.data.imports import Importer
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.split_output import Share, shares_of
@@ -155,9 +156,9 @@ class DataNode:
                 code_bytes=stored_code_bytes(resolved.index_type, parts),
             )
             write = write_mappable if has_blocks(index) else write_file
+            parts = list(parts)
             ref = await write(self._runtime, self._objects, key, list(parts))
-            del parts
-            await self._runtime.compute.run_io(release_memory)
+            await self._free(parts)
         return replace(index, file=ref)
 
     async def _build_postings(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> IndexFile:
@@ -174,9 +175,9 @@ class DataNode:
             else:
                 parts = await self._scalar_parts(task, field, partial(build_compressed_postings, index_type, field))
             key = paths.index(paths.directory_of(entry.scalars.key), definition.index_id, task.token, index_type)
+            parts = list(parts)
             ref = await write_mappable(self._runtime, self._objects, key, list(parts))
-            del parts
-            await self._runtime.compute.run_io(release_memory)
+            await self._free(parts)
         params = {name: str(value) for name, value in resolved.params.items()}
         index = IndexFile(
             definition.index_id, field.field_id, index_type, definition.metric_type, ref, params, COMPRESSED_VERSION
@@ -219,7 +220,15 @@ class DataNode:
         self._calibrations.put(key, read_reusable_efforts(resolved, parts))
         if isinstance(vectors, MultiVectors):
             non_null = vectors.non_null
+        garbage = [vectors]
+        del vectors
+        await self._free(garbage)
         return parts, non_null is not None
+
+    async def _free(self, garbage: list[Any]) -> None:
+        """Empty a list that has the last references to large values, and return their memory to the system."""
+        await self._runtime.compute.run_io(free_gradually, garbage)
+        await self._runtime.compute.run_io(release_memory)
 
     async def _open_base(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> BaseIndex | None:
         """Map the same index of the input with the most live rows, if one has it."""
@@ -310,8 +319,9 @@ class DataNode:
             partition_id = parts[0].entry.partition_id
             del parts
             entries = () if merged is None else await self._write(task, merged, filler, partition_id, through)
+            garbage = [] if merged is None else [column for part in merged.parts for column in part.values()]
             del merged
-            await self._runtime.compute.run_io(release_memory)
+            await self._free(garbage)
             analyzers = merged_fingerprints(inputs, task.schema)
             return tuple(replace(entry, analyzers=analyzers) for entry in entries)
 
@@ -337,7 +347,9 @@ class DataNode:
             data = await filler.filled(data, merged.rows if share.positions is None else merged.rows[share.positions])
             entry = await write_segment(self._runtime, self._objects, data, task.schema, destination)
             entry = marked_filled(entry, data, task.schema)
+            garbage = list(data.batch.columns.values())
             del data
+            await self._free(garbage)
             entries.append(share.noted(entry, task.clustered_by))
         return tuple(entries)
 

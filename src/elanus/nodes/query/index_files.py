@@ -51,7 +51,7 @@ OpenedIndex: TypeAlias = VectorIndex | ScalarIndex | ColdForm
 class _UnverifiedGraph:
     """An open graph. `blocks` guard its own file, or are None if that is verified."""
 
-    segment: SealedSegment
+    segment_id: int
     index: OpenedIndex
     blocks: BlockVerifier | None
     vector_file: CachedFile[VectorFile] | None
@@ -80,8 +80,10 @@ class IndexFiles:
         is_on_disk = not is_scalar(kind) and is_disk_index(kind)
         in_memory = in_memory and (is_on_disk or self._loaded.has_memory(index.file))
         vector_file = next((one for one in files.all if one.ref == segment.entry.vectors.get(index.field_id)), None)
+        segment_id = segment.entry.segment_id
         damage: list[ElanusError] = []
 
+        # It must refer neither to the segment nor to its own file, or only the cyclic collector would unmap them.
         async def open_index(data: memoryview, blocks: BlockVerifier | None = None) -> OpenedIndex:
             if damage:  # The read reports it to the coordinator.
                 raise damage.pop()
@@ -95,13 +97,13 @@ class IndexFiles:
                 data = await run_io(copy_to_heap, data) if in_memory else data
                 opened = await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load, data))
             if reads_whole_column(opened) and not self._loaded.file_cache.is_limited:
-                graph = self._unverified[file] = _UnverifiedGraph(segment, opened, blocks, vector_file)
-                self._runtime.tasks.spawn(self._verify_soon(file, graph, damage), name=f"verify {index.file.key}")
+                for file in (one for one in files.all if one.ref == index.file):  # None, if it was released meanwhile.
+                    graph = self._unverified[file] = _UnverifiedGraph(segment_id, opened, blocks, vector_file)
+                    self._runtime.tasks.spawn(self._verify_soon(file, graph, damage), name=f"verify {file.ref.key}")
             return opened
 
         open_lazily = open_index if has_blocks(index) and not in_memory else None
-        file = files.add(index.file, open_index, stays=in_memory and not is_on_disk, open_lazily=open_lazily)
-        return file
+        return files.add(index.file, open_index, stays=in_memory and not is_on_disk, open_lazily=open_lazily)
 
     async def verify(self, files: Iterable[CachedFile[Any]]) -> None:
         """Verify the open graphs among these files now. Raises CorruptedError and the object store's errors."""
@@ -121,7 +123,7 @@ class IndexFiles:
             if isinstance(error, CorruptedError | ObjectNotFoundError):
                 damage.append(error)
             file.close()
-            self._loaded.forget_plans(graph.segment)
+            self._forget_plans(graph)
         finally:
             del self._unverified[file]
 
@@ -137,7 +139,11 @@ class IndexFiles:
             if pending:
                 if isinstance(cold := graph.index, ColdForm):
                     await self._runtime.compute.run_io(lambda: cold.graph)
-                self._loaded.forget_plans(graph.segment)
+                self._forget_plans(graph)
+
+    def _forget_plans(self, graph: _UnverifiedGraph) -> None:
+        if (segment := self._loaded.segments.get(graph.segment_id)) is not None:
+            self._loaded.forget_plans(segment)
 
 
 async def _unverified_vectors(file: CachedFile[VectorFile]) -> list[tuple[FileRef, BlockVerifier]]:

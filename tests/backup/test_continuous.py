@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from elanus.app.admin import continuous_backup
 from elanus.app.admin.backup import back_up
 from elanus.app.admin.backup_coverage import Retention, restorable_ranges
 from elanus.app.admin.backup_location import BackupLocation, backup_in, find_damaged
@@ -18,6 +19,7 @@ from elanus.meta.records import BACKUP_POINTS
 from elanus.model.file_resources import FileResource
 from elanus.model.requests import DatabaseRequest
 from elanus.model.resource_groups import CreateResourceGroupRequest, ResourceGroupConfig
+from elanus.nodes.coordinator.backup import capture
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import Content, ObjectStore, list_sizes
 from elanus.testing.client import Client, rows
@@ -52,7 +54,9 @@ def backing_up(world: World, store: ObjectStore, period_ms: int) -> Iterator[Non
 
 
 @pytest.mark.slow
-def test_idle_rounds_extend_the_newest_backup_and_mend_it() -> None:
+def test_idle_rounds_extend_the_newest_backup_and_mend_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(continuous_backup, "IDLE_ROUNDS_MAX", 5)
+
     async def scenario(world: World) -> None:
         client, store, runtime = Client(world), MemoryObjectStore(), world.process.runtime
         await client.create()
@@ -64,8 +68,36 @@ def test_idle_rounds_extend_the_newest_backup_and_mend_it() -> None:
             await world.sleep(600)
         (backup,) = await BackupLocation(store).summaries()
         assert backup.name == early.name and backup.covers(runtime.clock.now_ms() - 1000 * INTERVAL_S)
-        assert len(await store.list(BACKUPS_PREFIX)) == 2
+        assert len(await store.list(BACKUPS_PREFIX)) <= 1 + continuous_backup.IDLE_ROUNDS_MAX
         assert await find_damaged(runtime, store, early.moment.files.values()) == []
+
+    play(scenario, Options())
+
+
+@pytest.mark.slow
+def test_idle_rounds_capture_nothing_and_miss_no_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    captures, take_store = [], capture.take_store
+    monkeypatch.setattr(capture, "take_store", lambda leader: captures.append(1) or take_store(leader))
+
+    async def scenario(world: World) -> None:
+        client, store, clock = Client(world), MemoryObjectStore(), world.process.runtime.clock
+        await client.create()
+        await client.insert(rows(range(20)))
+        with backing_up(world, store, 3_600_000):
+            for change in (
+                lambda: client.insert(rows([20])),
+                lambda: client.delete("id == 3"),
+                lambda: Client(world, "other").create(),
+            ):
+                await world.sleep(2 * INTERVAL_S)
+                captures.clear()
+                await world.sleep(4 * INTERVAL_S)
+                idle = (await BackupLocation(store).summaries())[-1]
+                assert not captures and idle.covers(clock.now_ms() - 1000 * INTERVAL_S - 1000)
+                assert (await world.proxy.status_report()).backup.age_s <= INTERVAL_S + 1
+                await change()
+                await world.sleep(INTERVAL_S + 1)
+                assert (await backup_in(store, "")).name != idle.name
 
     play(scenario, Options())
 

@@ -136,6 +136,31 @@ class BackupWriter:
         total_bytes = sum(file.size_bytes for file in point.files.values())
         return BackupReport(backup, total_bytes, len(needed), needed_bytes, capture_s)
 
+    async def extend_if_idle(self, *, is_thorough: bool) -> BackupReport | None:
+        """Extend the last backup if the store has not changed, for which the server writes nothing; else return None.
+
+        Only if `is_thorough` does this compare the file resources, look whether the backup is still there, and delete
+        its earlier extensions.
+        """
+        previous = self._previous
+        if previous is None:
+            return None
+        try:
+            point = await self._server.peek_moment(is_thorough)
+        except NotOfferedError:
+            return None
+        if point is None or point.timestamp < previous.moment.timestamp:
+            return None
+        if not is_thorough:
+            point = msgspec.structs.replace(point, file_resources=previous.moment.file_resources)
+        if _content_of(point) != _content_of(previous.moment):
+            return None
+        if is_thorough and await self._store.stat(backup_key(previous.name)) is None:
+            return None
+        self._previous = await self.location.extend(previous, point.timestamp, deletes_earlier=is_thorough)
+        await self._send_receipt(point, is_idle=True)
+        return BackupReport(self._previous, sum(file.size_bytes for file in point.files.values()), 0, 0)
+
     def _check_store(self, cluster_id: str) -> None:
         if self._cluster_id not in ("", cluster_id):
             raise OtherStoreError(
@@ -193,10 +218,13 @@ class BackupWriter:
         if self._interval_s:
             name += CONTINUOUS_ENDING
         await self._store.put(backup_key(name), data)
+        await self.location.delete_superseded()
         return Backup(name, point)
 
-    async def _send_receipt(self, point: BackupManifest) -> None:
-        receipt = BackupReceipt(cluster_id=point.cluster_id, timestamp=point.timestamp, interval_s=self._interval_s)
+    async def _send_receipt(self, point: BackupManifest, *, is_idle: bool = False) -> None:
+        receipt = BackupReceipt(
+            cluster_id=point.cluster_id, timestamp=point.timestamp, interval_s=self._interval_s, is_idle=is_idle
+        )
         try:
             await self._runtime.tasks.timeout(COURTESY_CALL_S_MAX, self._server.record_backup(receipt))
         except NotOfferedError:

@@ -20,6 +20,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.thread_pools import ThreadPool
 from elanus.client.endpoint import Endpoint, TlsSettings
 from elanus.client.route_client import RouteClient
+from elanus.meta.backup_manifest import BackupManifest
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
     BackupReceipt,
@@ -51,7 +52,7 @@ _OK: Final = 200
 _FORBIDDEN: Final = 403
 _NOT_FOUND: Final = 404
 _TOO_LARGE: Final = 413
-_OPTIONAL_CALLS: Final = ("record_backup", "copy_file")
+_OPTIONAL_CALLS: Final = ("record_backup", "copy_file", "peek_moment")
 """Servers of earlier releases lack these, which raises NotOfferedError."""
 
 
@@ -110,6 +111,9 @@ class BackupClient:
 
     async def take_moment(self) -> PinnedBackupPoint:
         return await self._call("take_moment", None, PinnedBackupPoint)
+
+    async def peek_moment(self, with_file_resources: bool) -> BackupManifest | None:
+        return await self._call("peek_moment", with_file_resources, cast("type[BackupManifest]", BackupManifest | None))
 
     async def keep_moment(self, moment_id: int) -> None:
         await self._call("keep_moment", moment_id, type(None))

@@ -106,6 +106,7 @@ class BackupLocation:
     def __init__(self, store: ObjectStore) -> None:
         self.store = store
         self._summaries: dict[str, BackupSummary] = {}
+        self._superseded_keys: list[str] = []
 
     async def check_not_live(self) -> None:
         """Raise BackupError if this is a store's own object store, where each would delete the other's files."""
@@ -160,13 +161,23 @@ class BackupLocation:
             )
         return backup.at(timestamp)
 
-    async def extend(self, backup: Backup, timestamp: int) -> Backup:
-        """Record that the store had not changed by `timestamp`, and return the extended backup."""
+    async def extend(self, backup: Backup, timestamp: int, *, deletes_earlier: bool = True) -> Backup:
+        """Record that the store had not changed by `timestamp`, and return the extended backup.
+
+        Without `deletes_earlier`, the extension that this one supersedes is left for `delete_superseded`.
+        """
         await self.store.put(_extension_key(backup.name, timestamp), b"unchanged")
         if timestamp > backup.moment.timestamp:
-            with suppress(StoreRefusesError):  # Deletes may be forbidden. Only the latest extension counts.
-                await self.store.delete(_extension_key(backup.name, backup.moment.timestamp))
+            self._superseded_keys.append(_extension_key(backup.name, backup.moment.timestamp))
+        if deletes_earlier:
+            await self.delete_superseded()
         return backup.at(timestamp)
+
+    async def delete_superseded(self) -> None:
+        """Delete the extensions that `extend` has superseded."""
+        keys, self._superseded_keys = self._superseded_keys, []
+        with suppress(StoreRefusesError):  # Deletes may be forbidden. Only the latest extension counts.
+            await delete_all(self.store, keys)
 
     # --- pruning ----------------------------------------------------------------------------------------------------
     async def wait_for_pruning(self, runtime: Runtime, print_line: PrintLine) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from elanus.app.admin.backup import BackupReport, BackupWriter, OtherStoreError
@@ -28,7 +29,12 @@ RETRY_S_MAX: Final = 30.0
 PAUSE_PER_CAPTURE: Final = 4
 """The least pause after a round, as a multiple of the time that the server took to flush for it."""
 VERIFIED_BYTES_PER_S: Final = MIB // 2
-"""The rate at which files of earlier rounds are read again."""
+"""The rate at which files of earlier rounds are read again, unless the store is idle."""
+IDLE_ROUNDS_MAX: Final = 120
+IDLE_S_MAX: Final = 6 * 3600.0
+"""After so many rounds or so long without a change, a full round looks for missing and damaged files."""
+THOROUGH_EVERY_ROUNDS: Final = 10
+"""See `BackupWriter.extend_if_idle`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,7 +73,9 @@ class ContinuousBackup:
         self._writer: BackupWriter | None = None
         self._cluster_id = ""
         """Of the store that was backed up; empty until a round succeeds."""
-        self._prune_at_s = 0.0
+        self._pruned_s = -inf
+        self._idle_rounds = 0
+        """Since the last full round."""
 
     async def run(self) -> None:
         """Run until cancelled. Raises OtherStoreError, or a mistake in the arguments that the first round finds."""
@@ -90,12 +98,19 @@ class ContinuousBackup:
     async def _run_round(self) -> BackupReport:
         schedule = self._schedule
         writer = self._writer = self._writer or await self._open_writer()
-        report = await writer.back_up(verified_bytes=VERIFIED_BYTES_PER_S * schedule.interval_s)
+        self._idle_rounds += 1
+        report = None
+        if self._idle_rounds < min(IDLE_ROUNDS_MAX, IDLE_S_MAX / schedule.interval_s):
+            report = await writer.extend_if_idle(is_thorough=self._idle_rounds % THOROUGH_EVERY_ROUNDS == 0)
+        if report is None:
+            self._idle_rounds = 0
+            report = await writer.back_up(verified_bytes=VERIFIED_BYTES_PER_S * schedule.interval_s)
         self._cluster_id = report.backup.moment.cluster_id
         self._on_backup(report)
         now_s = self._runtime.clock.monotonic_s()
-        if schedule.retention is not None and now_s >= self._prune_at_s:
-            self._prune_at_s = now_s + schedule.prune_every_s
+        prune_every_s = PRUNE_EVERY_S if self._idle_rounds else schedule.prune_every_s
+        if schedule.retention is not None and now_s >= self._pruned_s + prune_every_s:
+            self._pruned_s = now_s
             try:
                 await writer.location.prune(self._cluster_id, schedule.retention, self._runtime.random.token())
             except ElanusError as error:

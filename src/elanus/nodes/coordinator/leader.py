@@ -34,6 +34,7 @@ from elanus.meta.records import (
     Collection,
     CollectionState,
     Database,
+    LastBackup,
     LoadRecord,
     ShardPointer,
 )
@@ -142,6 +143,8 @@ class Leader:
         self.caches = CacheInvalidator(context, peers)
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.caches.announce)
         self.pins = FilePins(context, self.guard, self.collector, self.ddl_lock, self.mark)
+        self.last_backup: LastBackup | None = None
+        """The newest receipt that this leader got, which may not be stored yet."""
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
         self.announced_loads: LruCache[int, int] = LruCache(ANNOUNCED_LOADS_MAX)
         """By collection, the revision of the load record that this leader has announced to the proxies. An earlier

@@ -49,11 +49,15 @@ class ChunkRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BackupReceipt(msgspec.Struct, frozen=True, kw_only=True):
-    """Says that a backup point was copied completely. `interval_s` is that of a continuous backup, or 0."""
+    """Says that a backup point was copied completely. `interval_s` is that of a continuous backup, or 0.
+
+    `is_idle`: the store had not changed, so the server need not store this receipt at once.
+    """
 
     cluster_id: str
     timestamp: int
     interval_s: float = 0.0
+    is_idle: bool = False
 
 
 class NewCollection(msgspec.Struct, frozen=True, kw_only=True):
@@ -146,6 +150,14 @@ class CoordinatorBackupCalls(Protocol):
     @call(Effect.SAME, lasts=True)
     async def take_moment(self) -> PinnedBackupPoint:
         """Capture a backup point with every write acknowledged before the call, and none written after it returns."""
+        ...
+
+    @call(Effect.NOTHING)
+    async def peek_moment(self, with_file_resources: bool) -> BackupManifest | None:
+        """Return the backup point that `take_moment` would capture now, or None if that needs a flush.
+
+        Nothing is written or pinned, so the result can only show that an earlier backup is still current.
+        """
         ...
 
     @idempotent

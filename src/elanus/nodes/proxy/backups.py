@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from elanus.base.runtime.interfaces import Runtime
+from elanus.meta.backup_manifest import BackupManifest
 from elanus.meta.integrity import file_fault
 from elanus.model.errors import BadParameterError
 from elanus.model.health import Condition
@@ -43,6 +44,9 @@ class StoredFiles:
 
     async def take_moment(self) -> PinnedBackupPoint:
         return await self._coordinator.take_moment()
+
+    async def peek_moment(self, with_file_resources: bool) -> BackupManifest | None:
+        return await self._coordinator.peek_moment(with_file_resources)
 
     async def keep_moment(self, moment_id: int) -> None:
         await self._coordinator.keep_moment(moment_id)

@@ -51,6 +51,7 @@ class _Path(NamedTuple):
 
 PATHS: Final[Mapping[str, _Path]] = {
     "take_moment": _Path(_BACKUP, None),
+    "peek_moment": _Path(_BACKUP, bool),
     "keep_moment": _Path(_BACKUP, int),
     "end_moment": _Path(_BACKUP, int),
     "record_backup": _Path(_BACKUP, BackupReceipt),

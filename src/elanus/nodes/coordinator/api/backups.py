@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
+from typing import Final
 
 import msgspec
 
@@ -22,6 +24,9 @@ from elanus.nodes.protocols.backup import BackupReceipt, PinnedBackupPoint, Rest
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
 
+UNSTORED_RECEIPT_MS_MAX: Final = 240_000
+"""How far the stored receipt of an idle backup may lag. A new leader must not find it overdue."""
+
 
 class Backups(Service):
     """Takes backup points and commits restores."""
@@ -29,12 +34,19 @@ class Backups(Service):
     def __init__(self, ddl: DdlRunner, access: AccessControl) -> None:
         super().__init__(ddl)
         self._access = access
+        self._receipt_lock = asyncio.Lock()
 
     # --- backups ----------------------------------------------------------------------------------------------------
     async def take_moment(self) -> PinnedBackupPoint:
         await capture.flush_before(self.leader, capture.collections_of(self.leader))
         async with self.ddl.exclusive():
             return await capture.take_store(self.leader)
+
+    async def peek_moment(self, with_file_resources: bool) -> BackupManifest | None:
+        if self.ddl.lock.locked():
+            return None
+        async with self.ddl.lock:  # `exclusive` would write a catalog checkpoint.
+            return await capture.peek_store(self.leader, with_file_resources=with_file_resources)
 
     async def keep_moment(self, moment_id: int) -> None:
         await self.leader.pins.renew_backup_point(moment_id)
@@ -45,16 +57,20 @@ class Backups(Service):
     async def record_backup(self, receipt: BackupReceipt) -> None:
         if not 0 <= receipt.interval_s < math.inf:
             raise BadParameterError(f"{receipt.interval_s} s is not an interval of backups")
-        async with self.ddl.exclusive():
-            context = self.leader.context
-            cluster = await fetch(context.meta, Cluster, CLUSTER)
-            if cluster is not None and cluster.record.cluster_id != receipt.cluster_id:
-                raise BadParameterError(f"that backup is of another store, with the cluster id {receipt.cluster_id}")
-            time_ms = min(physical_ms(receipt.timestamp), context.runtime.clock.now_ms())
+        leader = self.leader
+        context = leader.context
+        cluster = await fetch(context.meta, Cluster, CLUSTER)
+        if cluster is not None and cluster.record.cluster_id != receipt.cluster_id:
+            raise BadParameterError(f"that backup is of another store, with the cluster id {receipt.cluster_id}")
+        time_ms = min(physical_ms(receipt.timestamp), context.runtime.clock.now_ms())
+        record = LastBackup(time_ms=time_ms, interval_s=receipt.interval_s)
+        async with self._receipt_lock:
             stored = await fetch(context.meta, LastBackup, LAST_BACKUP)
-            if stored is None or stored.record.time_ms < time_ms:
-                record = LastBackup(time_ms=time_ms, interval_s=receipt.interval_s)
-                await run(context.meta, create_or_replace(stored, record), (self.leader.guard,))
+            may_wait = receipt.is_idle and stored is not None and stored.record.interval_s == receipt.interval_s
+            if stored is None or stored.record.time_ms + (UNSTORED_RECEIPT_MS_MAX if may_wait else 0) < time_ms:
+                await run(context.meta, create_or_replace(stored, record), (leader.guard,))
+            if leader.last_backup is None or leader.last_backup.time_ms < time_ms:
+                leader.last_backup = record
 
     # --- restores ---------------------------------------------------------------------------------------------------
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:

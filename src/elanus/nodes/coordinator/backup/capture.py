@@ -40,7 +40,7 @@ from elanus.model.segment import Manifest
 from elanus.model.snapshots import SnapshotMetadata
 from elanus.model.timestamp import TIMESTAMP_MAX, compose, physical_ms
 from elanus.nodes.coordinator.backup.row_counts import with_row_counts
-from elanus.nodes.coordinator.backup.store_settings import with_store_settings
+from elanus.nodes.coordinator.backup.store_settings import with_resource_groups, with_store_settings
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.backup import PinnedBackupPoint
 from elanus.nodes.protocols.contracts import ShardStatus
@@ -99,12 +99,38 @@ async def take_store(leader: Leader) -> PinnedBackupPoint:
     moment_id = (await leader.ids.allocate(1)).first
     with leader.collector.suspended():
         point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections_of(leader), 0))
-        timely_from_ms = max((gap.end_ms + 1 for gap in leader.oracle.clock_gaps()), default=0)
-        point = msgspec.structs.replace(
-            point, complete_from_ms=leader.ddl.last_drop_ms + 1, timely_from_ms=timely_from_ms, records_past=True
-        )
-        point = await with_row_counts(leader, point)
+        point = await with_row_counts(leader, _as_whole_store(leader, point))
         return await leader.pins.keep(moment_id, await with_store_settings(leader, point))
+
+
+async def peek_store(leader: Leader, *, with_file_resources: bool) -> BackupManifest | None:
+    """Return what `take_store` would capture, or None if that needs a flush. The caller must hold the DDL lock.
+
+    It writes nothing, so no channel advances: the point has every write that got its timestamp before the call, but an
+    owner whose clock is behind may still give a later write a timestamp below the point's.
+    """
+    collections = collections_of(leader)
+    timestamp = compose(leader.context.runtime.clock.now_ms()) - 1
+    await _pass_timestamp(leader, 0)
+    vchannels = [vchannel for collection in collections for vchannel in collection.vchannels]
+    for start in range(0, len(vchannels), SHARDS_AT_ONCE):
+        some = vchannels[start : start + SHARDS_AT_ONCE]
+        statuses = await asyncio.gather(*map(leader.placement.owner_status, some))
+        if any(status.flushed_timestamp < status.last_timestamp for status in statuses):
+            return None
+    point = _as_whole_store(
+        leader, await _with_timeout(leader, TAKE_S_MAX, _read_point(leader, collections, timestamp))
+    )
+    point = await with_store_settings(leader, point) if with_file_resources else with_resource_groups(leader, point)
+    await leader.confirm()
+    return point
+
+
+def _as_whole_store(leader: Leader, point: BackupManifest) -> BackupManifest:
+    timely_from_ms = max((gap.end_ms + 1 for gap in leader.oracle.clock_gaps()), default=0)
+    return msgspec.structs.replace(
+        point, complete_from_ms=leader.ddl.last_drop_ms + 1, timely_from_ms=timely_from_ms, records_past=True
+    )
 
 
 def describe_snapshot(leader: Leader, record: Collection, name: str, description: str) -> SnapshotMetadata:
@@ -142,6 +168,10 @@ async def _capture(leader: Leader, collections: Sequence[Collection], as_of: int
     now = await _advance_channels(leader, as_of)
     timestamp = as_of or now
     await _flush(leader, collections, timestamp)
+    return await _read_point(leader, collections, timestamp)
+
+
+async def _read_point(leader: Leader, collections: Sequence[Collection], timestamp: int) -> BackupManifest:
     captured = await _capture_collections(leader, collections, timestamp)
     cluster = await fetch(leader.context.meta, Cluster, CLUSTER)
     access = await fetch(leader.context.meta, AccessRecord, ACCESS)
@@ -176,17 +206,19 @@ async def _advance_channels(leader: Leader, at_least: int) -> int:
 
     It is the last timestamp of its millisecond, because channels count independently within a millisecond.
     """
-
-    async def call_owner(timestamp: int) -> list[int]:
-        def passed(pchannel: str) -> Awaitable[int]:
-            return leader.channels.call_owner(pchannel, lambda node: node.pass_timestamp(pchannel, timestamp))
-
-        return list(await asyncio.gather(*map(passed, leader.pchannels)))
-
-    highest = max(at_least, await leader.oracle.next(), *await call_owner(0))
+    highest = max(at_least, await leader.oracle.next(), *await _pass_timestamp(leader, 0))
     timestamp = compose(physical_ms(highest) + 1) - 1
-    await call_owner(timestamp)
+    await _pass_timestamp(leader, timestamp)
     return timestamp
+
+
+async def _pass_timestamp(leader: Leader, timestamp: int) -> list[int]:
+    """Make every channel pass a timestamp, and return the highest of each once its records are applied."""
+
+    def passed(pchannel: str) -> Awaitable[int]:
+        return leader.channels.call_owner(pchannel, lambda node: node.pass_timestamp(pchannel, timestamp))
+
+    return list(await asyncio.gather(*map(passed, leader.pchannels)))
 
 
 async def _flush(leader: Leader, collections: Sequence[Collection], timestamp: int) -> None:

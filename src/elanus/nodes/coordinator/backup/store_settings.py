@@ -35,9 +35,13 @@ async def with_store_settings(leader: Leader, point: BackupManifest) -> BackupMa
             continue  # removed since it was listed
         except msgspec.DecodeError as error:
             leader.context.events.error("file.damaged", kind="file_resource", error=f"{key}: {error}")
+    return msgspec.structs.replace(with_resource_groups(leader, point), file_resources=tuple(resources))
+
+
+def with_resource_groups(leader: Leader, point: BackupManifest) -> BackupManifest:
+    """Add the resource groups to a backup point."""
     stored = leader.catalog.stored_configs
-    groups = {} if stored is None else stored.record.configs
-    return msgspec.structs.replace(point, resource_groups=groups, file_resources=tuple(resources))
+    return msgspec.structs.replace(point, resource_groups={} if stored is None else stored.record.configs)
 
 
 def without_denials(properties: Mapping[str, str]) -> dict[str, str]:

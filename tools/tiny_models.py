@@ -58,8 +58,11 @@ def write_bert(directory: Path, architecture: str = "BertModel") -> None:
     write_safetensors(directory / "model.safetensors", arrays)
 
 
-def write_lookup(directory: Path, seed: int = 0) -> np.ndarray:
-    """Write an ONNX model whose hidden state for each token is its row of the returned table."""
+def write_lookup(directory: Path, seed: int = 0, *, has_pooling: bool = False) -> np.ndarray:
+    """Write an ONNX model whose hidden state for each token is its row of the returned table.
+
+    With `has_pooling`, the graph also has the output `sentence_embedding`: the maximum over the tokens.
+    """
     _write_config(directory)
     table = np.random.default_rng(seed).normal(size=(len(WORDS), WIDTH)).astype(np.float32)
     float32, int64 = 1, 7  # These and the field numbers are those of onnx.proto.
@@ -70,6 +73,13 @@ def write_lookup(directory: Path, seed: int = 0) -> np.ndarray:
         for name, element in ((b"input_ids", int64), (b"last_hidden_state", float32))
     )
     graph = _message((1, node), (2, b"lookup"), (5, tensor), (11, ids), (12, hidden))
+    if has_pooling:
+        axes, keeps_axis = _message((1, b"axes"), (8, 1), (20, 7)), _message((1, b"keepdims"), (3, 0), (20, 2))
+        pool = _message(
+            (1, b"last_hidden_state"), (2, b"sentence_embedding"), (4, b"ReduceMax"), (5, axes), (5, keeps_axis)
+        )
+        pooled = _message((1, b"sentence_embedding"), (2, _message((1, _message((1, float32))))))
+        graph += _message((1, pool), (12, pooled))
     (directory / "model.onnx").write_bytes(_message((1, 8), (7, graph), (8, _message((2, 13)))))
     return table
 

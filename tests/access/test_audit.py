@@ -70,6 +70,7 @@ def test_default_log_has_edits_by_filter_one_line_for_a_backup_and_reasons(log: 
             call(server, "entities/delete", collectionName="books", filter=text)
         for is_dry_run in (True, False):
             call(server, "/elanus/update", collectionName="books", filter="id < 9", set={"a": 1}, dryRun=is_dry_run)
+        call(server, "/elanus/update", collectionName="books", filter="id in [1]", set={"a": 2})
         backup = servers.elanus("backup", "--from", server.uri, "--token", ROOT, str(log.parent / "backups"))
         assert backup.returncode == 0, backup.stderr
         post(server, "collections/list", "ada:wrong")

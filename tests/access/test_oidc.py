@@ -101,7 +101,7 @@ def test_reason_reaches_the_log_always_and_the_caller_of_a_genuine_credential(se
     for reason, token in (genuine | unproven).items():
         message = post(server, "collections/list", token)["message"]
         assert f"({reason})" in message if reason in genuine else message == "user hasn't authenticated"
-        assert any("access.login_failed" in line and reason in line for line in server.errors().splitlines())
+        assert any("login.failed" in line and reason in line for line in server.errors().splitlines())
         with pytest.raises(MilvusException, match="auth check failure") as refusal:
             elanus.connect(server.uri, token=token)
         assert (reason in refusal.value.message) == (reason in genuine)

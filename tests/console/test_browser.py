@@ -583,6 +583,7 @@ def test_signing_in_with_an_api_key(guarded: str, open_tab: OpenTab) -> None:
     tab.field("API key or OIDC token").fill(key["token"] + "x")
     tab.button("Sign in").click()
     tab.shows("does not know this key")
+    assert "401" in tab.errors.pop()
     tab.check_accessible()
     tab.field("API key or OIDC token").fill(f" {key['token']} ")
     tab.button("Sign in").click()

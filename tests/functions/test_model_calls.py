@@ -85,15 +85,15 @@ def test_transient_errors_are_retried(server: ModelServer, fault: Fault) -> None
 
 
 def test_persistent_errors_are_reported_with_a_remedy(server: ModelServer) -> None:
-    server.faults += [Fault(500, '{"error": {"message": "out of order"}}')] * 4
+    server.faults += [Fault(500, '{"error": {"message": "out of order"}}')] * 8  # The probe text fails too.
     refused(FunctionUnavailableError, f"openai at {server.origin}: 500 out of order", server)
-    assert len(server.calls) == 4
+    assert len(server.calls) == 8
     server.faults += [Fault(429, "too many", {"Retry-After": "31"})]
     refused(OverloadedError, "429 too many", server)
-    assert len(server.calls) == 5
+    assert len(server.calls) == 9
     server.faults += [Fault(400, json.dumps({"detail": f"no model m for {KEY}"}))]
     refused(RequestError, r"400 no model m for \*\*\*", server)
-    assert len(server.calls) == 6
+    assert len(server.calls) == 10
 
 
 def test_slow_response_times_out(server: ModelServer) -> None:
@@ -276,3 +276,26 @@ def test_the_proxy_gets_its_password(server: ModelServer, monkeypatch: pytest.Mo
     (call,) = server.calls
     assert call.path == "http://provider.invalid/v1/embeddings"
     assert call.headers["proxy-authorization"] == "Basic " + base64.b64encode(b"ann:p@ss").decode()
+
+
+@pytest.mark.parametrize("status", [400, 500])
+def test_text_that_is_always_rejected_is_named_or_skipped(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    texts = pa.array(
+        ["twice", "twice", *(f"text {number}" for number in range(8)), "too long", "last"], pa.large_string()
+    )
+    with serving(OPENAI) as server:
+        answer = server.answer
+
+        def reject(path: str, headers: dict[str, str], body: Any) -> Fault:
+            return Fault(status, "context length") if "too long" in body["input"] else answer(path, headers, body)
+
+        async def work(models: Models) -> None:
+            embedder = models.embedder({"provider": "openai", "model_name": "m", "url": server.origin}, VECTOR)
+            assert np.flatnonzero(~(await embedder.embed_accepted(texts)).valid).tolist() == [10]
+            with pytest.raises(RequestError, match=r"context length.*row 10"):
+                await embedder.embed(texts)
+            server.faults.extend([Fault(500)] * 5)  # An outage that ends during the probe blames no text.
+            assert (await embedder.embed_accepted(texts[11:])).valid is None
+
+        monkeypatch.setattr(server, "answer", reject)
+        with_models(work, server.origin)

@@ -9,14 +9,19 @@ from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import msgspec
 import numpy as np
 import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient, MilvusException
-from tools.tiny_models import WIDTH, write_bert, write_lookup
+from tools.tiny_models import WIDTH, write_bert, write_json, write_lookup
 
 from elanus.app import cli
 from elanus.app.config.settings import AccessSettings, ServerSettings, Settings
 from elanus.app.server.roles import _is_shared
+from elanus.functions.encoders.config import Encoding
+from elanus.functions.providers.local import EMBEDDINGS, ArrayReply, Task
+from elanus.functions.providers.worker import ModelWorker
+from tests.access.served import call
 from tests.functions.test_encoders import load, token_rows
 from tests.support.servers import LocalServer
 
@@ -33,6 +38,7 @@ class MockHub(ThreadingHTTPServer):
         self.tables = {commit: write_lookup(root / commit, seed) for seed, commit in enumerate((FIRST, SECOND))}
         self.claimed_sizes: dict[str, int] = {}
         self.downloads: list[str] = []
+        self.paths: list[str] = []
 
 
 class HubHandler(BaseHTTPRequestHandler):
@@ -40,6 +46,7 @@ class HubHandler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         hub, path = self.server, self.path.partition("?")[0]
+        hub.paths.append(path)
         commit = next((commit for commit in hub.tables if commit in path), hub.main)
         if "/team/lookup" not in path:
             self.send_error(404)
@@ -119,6 +126,68 @@ def test_revision_outlasts_the_branch(
     ((hit,),) = MilvusClient(serve().uri).search("notes", ["owl"], output_fields=["vector"])
     np.testing.assert_allclose(hit["vector"], stored, atol=1e-5)
     assert hit["distance"] == pytest.approx(np.square(stored - query).sum(), abs=1e-4)
+
+
+@pytest.mark.extended
+def test_cached_model_needs_no_hub_and_sends_no_telemetry(hub: MockHub, serve: Serve) -> None:
+    server = serve()
+    create(MilvusClient(server.uri), "team/lookup")
+    assert all("team/lookup" in path for path in hub.paths)
+    server.kill()
+    hub.paths.clear()
+    MilvusClient(serve().uri).insert("notes", [{"id": 1, "text": "owl"}])
+    assert hub.paths == []
+
+
+@pytest.mark.extended
+def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> None:
+    server = serve()
+    client = MilvusClient(server.uri)
+    rows = token_rows(write_lookup(tmp_path / "export", has_pooling=True), "owl kite")
+    export, plain, described = (str(tmp_path / name) for name in ("export", "plain", "described"))
+    for directory in (plain, described):
+        write_lookup(Path(directory))
+    write_json(Path(described, "modules.json"), [{"path": "1_Pooling", "type": "sentence_transformers.models.Pooling"}])
+    write_json(Path(described, "1_Pooling/config.json"), {"pooling_mode_cls_token": True})
+
+    def check(model: str, vector: np.ndarray, warning: str, **params: str) -> dict[str, str]:
+        """Create the collection twice, alter its function, and return the recorded parameters."""
+        client.drop_collection("notes")
+        for _ in range(2):
+            create(client, model, **params)
+        client.alter_collection_function("notes", "embed", function(model, search_prompt="query "))
+        client.insert("notes", [{"id": 1, "text": "owl kite"}])
+        np.testing.assert_allclose(client.get("notes", [1])[0]["vector"], vector, atol=1e-5)
+        warnings = [one for one in call(server, "/elanus/status")["warnings"] if one["kind"] == "model_pooling"]
+        assert [warning in one["message"] for one in warnings] == [True] * bool(warning)
+        return client.describe_collection("notes")["functions"][0]["params"]
+
+    recorded = check(export, rows.max(axis=0), "")
+    assert (recorded["pooling"], recorded["pooling_source"]) == ("sentence_embedding", "graph")
+    check(export, rows[[0, 1, 3]].mean(axis=0), "", pooling="mean", max_tokens="3")
+    assert check(described, rows[0], "")["pooling"] == "cls"
+    assumed = check(plain, rows.mean(axis=0), "does not say how")
+    assert check(plain, rows.mean(axis=0), "does not say how", **assumed) == assumed
+    # This is all that a function of 0.3.0, or its copy, has.
+    assert "pooling" not in check(export, rows.mean(axis=0), "not the model's own", revision=recorded["revision"])
+
+
+def test_long_texts_stay_within_the_budget(tmp_path: Path) -> None:
+    write_lookup(tmp_path)
+    write_json(
+        tmp_path / "config.json", {"model_type": "bert", "max_position_embeddings": 8192, "num_attention_heads": 16}
+    )
+    bytes_max = 12 * 16 * 100**2
+
+    def run(task: Task, encoding: Encoding) -> ArrayReply:
+        worker = ModelWorker(EMBEDDINGS, str(tmp_path), "", bytes_max, encoding)
+        return msgspec.msgpack.decode(worker.handle(msgspec.msgpack.encode(task)), type=ArrayReply)
+
+    encoding = run(Task([]), Encoding()).encoding
+    assert encoding.tokens_max == 100
+    assert run(Task(["owl " * 500]), encoding).data == run(Task(["owl " * 98]), Encoding()).data
+    assert not run(Task(["owl " * 150]), Encoding()).refusal
+    assert run(Task(["owl " * 500]), Encoding()).is_too_long
 
 
 @pytest.mark.extended

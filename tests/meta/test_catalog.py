@@ -31,7 +31,7 @@ from elanus.meta.memory import open_memory
 from elanus.meta.records import (
     COLLECTIONS,
     INTENTS,
-    ROW_POLICIES_VERSION,
+    POOLING_VERSION,
     AccessRecord,
     Alias,
     Balancing,
@@ -139,7 +139,7 @@ def test_records_round_trip(record: CatalogRecord) -> None:
     with pytest.raises(CorruptedError, match="here"):
         decode(Manifest, data, "here")
     version, kind, fields = msgspec.msgpack.decode(data)
-    newest = ROW_POLICIES_VERSION if isinstance(record, Collection) else version
+    newest = POOLING_VERSION if isinstance(record, Collection) else version
     newer = msgspec.msgpack.encode((newest + 1, kind, fields))
     with pytest.raises(NewerFormatError, match="here"):
         decode(type(record), newer, "here")

@@ -24,6 +24,7 @@ settings:
 logLevel: info
 
 # Each pod has one ephemeral writable directory. `cacheSize` limits it; `cacheBytesMax` limits the object cache in it.
+# Local models are downloaded there too. To reserve the space on a node, add `ephemeral-storage` to the resources' requests.
 cacheSize: 20Gi
 cacheBytesMax: 16000000000
 

@@ -1,42 +1,74 @@
-"""Records in a new function which revision of its local model it uses, so that every node loads the same weights."""
+"""Records in a new function the revision and pooling of its local model, so that all nodes give the same vectors."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from elanus.functions.encoders.config import Encoding
 from elanus.functions.encoders.names import is_directory_name, is_hub_name
 from elanus.functions.parameters import Parameters, lowercase_keys
-from elanus.functions.providers.models import INGESTION_PROMPT, LOCAL, REVISION, SEARCH_PROMPT, Models
+from elanus.functions.providers.models import INGESTION_PROMPT, LOCAL, REVISION, SEARCH_PROMPT, Models, read_encoding
+from elanus.model import pooling
+from elanus.model.errors import RequestError
 from elanus.model.schema import FunctionSchema
 from elanus.model.types import FunctionType
 
 
 def uses_custom_model(function: FunctionSchema) -> bool:
-    """Return whether the function embeds with a model from the hub or a directory, or gives a local model prompts."""
+    """Return whether the function embeds with a model from the hub or a directory, or configures a local model."""
     parameters = Parameters(function.params)
     if function.function_type != FunctionType.TEXT_EMBEDDING or parameters.text("provider").lower() != LOCAL:
         return False
     name = _model_name(function)
-    has_prompt = bool(parameters.text(INGESTION_PROMPT) or parameters.text(SEARCH_PROMPT))
-    return has_prompt or is_hub_name(name) or is_directory_name(name)
+    is_configured = any(map(parameters.text, (INGESTION_PROMPT, SEARCH_PROMPT, pooling.POOLING, pooling.MAX_TOKENS)))
+    return is_configured or is_hub_name(name) or is_directory_name(name)
 
 
-async def pin_revision(function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models) -> FunctionSchema:
-    """Return a function that `uses_custom_model` with the parameter `revision` set to a commit or a digest.
+async def pin_revision(
+    function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models, *, may_record: bool = True
+) -> FunctionSchema:
+    """Return a function that `uses_custom_model` with its `revision`, a commit or a digest, and its `model.pooling`.
 
-    A function that names no revision keeps that of its namesake in `existing`, so that neither repeating a collection's
-    creation nor altering a prompt changes the weights. Raises RequestError if the model cannot be used.
+    What a function does not name, it keeps of its namesake in `existing`, so that neither repeating a collection's
+    creation nor altering a prompt changes the vectors. So does the copy of an earlier release's function, which names
+    its exact revision and nothing more. Without `may_record`, some node would ignore the pooling. Raises RequestError.
     """
-    name, revision = _model_name(function), Parameters(function.params).text(REVISION)
-    for other in existing:
-        if not revision and other.name == function.name and _model_name(other) == name:
-            revision = Parameters(other.params).text(REVISION)
-    revision = await models.local.resolve_revision(name, revision)
-    if not revision:
+    name, params = _model_name(function), lowercase_keys(function.params)
+    namesakes = (other for other in existing if other.name == function.name and _model_name(other) == name)
+    original = next(
+        (lowercase_keys(other.params) for other in namesakes), params if pooling.is_recorded(params) else {}
+    )
+    was_recorded = pooling.is_recorded(original)
+    was_ignored = bool(original) and not was_recorded and _same_encoding(params, original)
+    named = Encoding() if was_ignored else read_encoding(params)
+    if named != Encoding() and not may_record:
+        raise RequestError("pooling and max_tokens can be used once the cluster's rolling upgrade is complete")
+    kept = read_encoding(original) if was_recorded else Encoding()
+    encoding = Encoding(named.pooling or kept.pooling, named.tokens_max or kept.tokens_max)
+    revision = params.get(REVISION) or original.get(REVISION, "")
+    model = await models.local.inspect(name, revision, encoding)
+    if model is None:
         return function
-    return msgspec.structs.replace(function, params={**lowercase_keys(function.params), REVISION: revision})
+    params[REVISION] = model.revision
+    is_unrecorded = bool(original) or model.revision == revision or not may_record
+    if is_unrecorded and encoding == Encoding():
+        return msgspec.structs.replace(function, params=params)
+
+    is_confirmed = pooling.SOURCE not in params or named.pooling != kept.pooling
+    if named.pooling and is_confirmed:
+        modes, source = named.pooling, pooling.PARAMETER
+    elif original:
+        modes, source = kept.pooling, original.get(pooling.SOURCE, pooling.MODULES)
+    else:
+        modes, source = model.encoding.pooling, model.pooling_source
+    params |= {pooling.POOLING: modes, pooling.MAX_TOKENS: str(model.encoding.tokens_max), pooling.SOURCE: source}
+    return msgspec.structs.replace(function, params=params)
+
+
+def _same_encoding(params: Mapping[str, str], other: Mapping[str, str]) -> bool:
+    return all(params.get(key) == other.get(key) for key in (pooling.POOLING, pooling.MAX_TOKENS))
 
 
 def _model_name(function: FunctionSchema) -> str:

@@ -64,7 +64,7 @@ class EmbeddedText:
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
         texts = inputs[self.input_ids[0]].values
-        _refuse_empty(texts, "input data")
+        _refuse_empty(texts, "input data", "row")
         return {self.output_ids[0]: Column(await self._embedder.embed(texts))}
 
     async def outputs_or_nulls(self, inputs: Mapping[int, Column]) -> Column:
@@ -79,12 +79,14 @@ class EmbeddedText:
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
         column = pa.array(texts, pa.large_string())
-        _refuse_empty(column, "queries")
+        _refuse_empty(column, "queries", "query")
         return await self._embedder.embed_queries(column)
 
 
-def _refuse_empty(texts: pa.Array, where: str) -> None:
-    if pc.any(pc.equal(pc.binary_length(texts), 0)).as_py():
+def _refuse_empty(texts: pa.Array, where: str, item: str) -> None:
+    position = pc.index(pc.binary_length(texts), 0).as_py()
+    if position >= 0:
         raise RequestError(
-            f"there is an empty string in the {where}, TextEmbedding function does not support empty text"
+            f"there is an empty string in the {where}, TextEmbedding function does not support empty text "
+            f"({item} {position})"
         )

@@ -17,7 +17,6 @@ import msgspec
 from elanus.base.errors import CorruptedError
 from elanus.meta.records import (
     DELETION_VECTORS_VERSION,
-    ROW_POLICIES_VERSION,
     AccessRecord,
     Collection,
     Database,
@@ -116,8 +115,7 @@ def encode_backup_manifest(point: BackupManifest) -> bytes:
     """Encode a backup manifest as the MessagePack array [format version, kind, manifest]."""
     has_vectors = any(manifest.deletion_vectors for one in point.collections for manifest in one.manifests)
     version = DELETION_VECTORS_VERSION if has_vectors else FORMAT_VERSION
-    if any(one.collection.has_row_security for one in point.collections):
-        version = ROW_POLICIES_VERSION
+    version = max([version, *(entry.collection.format_version for entry in point.collections)])
     return msgspec.msgpack.encode((max(version, point.segment_format), _KIND, point))
 
 

@@ -20,6 +20,7 @@ from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB
 from elanus.index.scalars.default_indexes import define_default_indexes
 from elanus.index.scalars.text_index import word_indexes
+from elanus.model import pooling
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.erasure import ErasurePoint
 from elanus.model.history import ClockGap, ReaderLease
@@ -40,6 +41,8 @@ R = TypeVar("R", bound=msgspec.Struct)
 FORMAT_VERSION: Final = 1
 DELETION_VECTORS_VERSION: Final = 3
 """The format of a manifest that has deletion vectors. An older release would ignore them and show the deleted rows."""
+POOLING_VERSION: Final = 5
+"""Of a collection whose function records its pooling, which an earlier release would ignore."""
 ROW_POLICIES_VERSION: Final = 3
 """The format of a collection with row-level security. An older release would ignore it and serve every row."""
 CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
@@ -327,6 +330,13 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     def has_row_security(self) -> bool:
         """Whether the collection is protected, or has policies for when it is."""
         return self.schema.is_protected or bool(self.row_policies)
+
+    @property
+    def format_version(self) -> int:
+        """The oldest format version whose readers obey all of this record."""
+        if any(pooling.is_recorded(function.params) for function in self.schema.functions):
+            return POOLING_VERSION
+        return ROW_POLICIES_VERSION if self.has_row_security else FORMAT_VERSION
 
     @property
     def key(self) -> str:
@@ -764,7 +774,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Manifest: "manifest",
     CatalogCheckpoint: "catalog_snapshot",
 }
-_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: COMMIT_TIMESTAMP_FORMAT, Collection: ROW_POLICIES_VERSION}
+_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: COMMIT_TIMESTAMP_FORMAT, Collection: POOLING_VERSION}
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 
@@ -773,8 +783,8 @@ def encode(record: msgspec.Struct) -> bytes:
     version = DELETION_VECTORS_VERSION if isinstance(record, Manifest) and record.deletion_vectors else FORMAT_VERSION
     if isinstance(record, Manifest):
         version = max(version, record.segment_format)
-    if isinstance(record, Collection) and record.has_row_security:
-        version = ROW_POLICIES_VERSION
+    if isinstance(record, Collection):
+        version = record.format_version
     return msgspec.msgpack.encode((version, _KINDS[type(record)], record))
 
 

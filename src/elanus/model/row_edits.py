@@ -50,3 +50,5 @@ class EditReply(msgspec.Struct, frozen=True, kw_only=True):
     timestamp: int
     as_of: str = ""
     """The time of an undelete, also if the request gave a duration."""
+    is_by_keys: bool = False
+    """Whether the filter was only a list of primary keys."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import isqrt
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -20,12 +21,30 @@ POOLING_MODES: Final = {
 """The modes by the flags of older files, in the order in which their outputs are concatenated."""
 TOKENS_MAX: Final = 8192
 """Texts are truncated to this even if the model takes more: the memory of attention grows with the square."""
+GRAPH_POOLING: Final = "sentence_embedding"
+"""The output in which an ONNX export has the model's own pooling and dense layers."""
+ATTENTION_BYTES: Final = 12
+"""Memory for one pair of tokens in one head: three arrays of float32."""
 _OFFSET_POSITIONS: Final = ("roberta", "xlm-roberta", "camembert", "mpnet")
 """Model types whose first two position embeddings belong to no token."""
 
 
 class UnusableModelError(ValueError):
     """A model does not exist or cannot be run, and retrying will not help."""
+
+
+class TextTooLongError(ValueError):
+    """A text needs more memory than the budget has. The model stays usable."""
+
+
+class Encoding(NamedTuple):
+    """What a function fixes beside its model's files: comma-separated modes of pooling, and the length of texts.
+
+    The defaults are those of `modules.json` or else the mean, and the model's own length.
+    """
+
+    pooling: str = ""
+    tokens_max: int = 0
 
 
 class Architecture(msgspec.Struct, frozen=True):
@@ -81,6 +100,19 @@ class ModelConfig:
     normalizes: bool = False
     document_prompt: str = ""
     query_prompt: str = ""
+    names_pooling: bool = False
+    """Whether `pooling` is from the model's files, and not assumed."""
+
+    def with_encoding(self, encoding: Encoding) -> ModelConfig:
+        """Return the configuration with a function's choices."""
+        pooling = tuple(encoding.pooling.split(",")) if encoding.pooling else self.pooling
+        return replace(self, pooling=pooling, tokens_max=min(self.tokens_max, encoding.tokens_max or self.tokens_max))
+
+    def fitting_tokens(self, bytes_max: int) -> int:
+        """Return the length of the longest text whose attention takes at most this much memory (0: no limit)."""
+        if not bytes_max:
+            return TOKENS_MAX
+        return isqrt(bytes_max // (ATTENTION_BYTES * max(1, self.architecture.num_attention_heads)))
 
 
 def read_config(files: Mapping[str, Path]) -> ModelConfig:
@@ -130,6 +162,7 @@ def _read_modules(files: Mapping[str, Path]) -> dict[str, Any]:
         if kind == "Pooling":
             pooling = _read_json(files, f"{path}/config.json")
             fields["pooling"] = _pooling_modes(pooling)
+            fields["names_pooling"] = True
             fields["pools_prompt"] = bool(pooling.get("include_prompt", True))
         elif kind == "Dense" and not fields["normalizes"]:
             fields["dense_layers"] += (_read_dense_layer(files, path),)

@@ -11,7 +11,7 @@ import numpy as np
 from elanus.base.runtime.core_reservation import available_cores
 from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.functions.encoders.bert import BertNetwork, Floats, read_safetensors
-from elanus.functions.encoders.config import ModelConfig, UnusableModelError
+from elanus.functions.encoders.config import GRAPH_POOLING, ModelConfig, TextTooLongError, UnusableModelError
 from elanus.functions.encoders.model_files import ModelFiles, fetch_model
 from elanus.functions.encoders.names import DEFAULT_EMBEDDING, DEFAULT_RERANKER
 from elanus.functions.encoders.onnx_network import OnnxNetwork
@@ -23,6 +23,10 @@ PADDING_TOKENS_MAX: Final = 8
 """More padding in a batch costs more than another call of the network."""
 CONCURRENT_ATTENTION_MAX: Final = 4096**2
 """Bounds the squared lengths of the inputs that run at once, and so the memory of their attention scores."""
+REFUSED_ATTENTION_FACTOR: Final = 3
+"""A text is refused if its attention exceeds the usual limit this many times, which is most of the memory budget."""
+SAME_COSINE_MIN: Final = 0.999
+_SAMPLE_TEXT: Final = "A red fox crosses the quiet road at night."
 _EPSILON: Final = 1e-12
 
 
@@ -41,7 +45,10 @@ class Network(Protocol):
 
 
 class Encoder:
-    """A loaded embedding or reranking model. `dense_weights` has the tensors of each of its dense layers."""
+    """A loaded embedding or reranking model. `dense_weights` has the tensors of each of its dense layers.
+
+    `attention_bytes_max` limits the memory of the texts that run at once (0: no limit).
+    """
 
     def __init__(
         self,
@@ -49,7 +56,11 @@ class Encoder:
         tokenizer: Tokenizer,
         network: Network,
         dense_weights: Sequence[Mapping[str, Floats]] = (),
+        attention_bytes_max: int = 0,
     ) -> None:
+        self._graph = network if isinstance(network, OnnxNetwork) and network.has_pooling else None
+        self._attention_max = min(CONCURRENT_ATTENTION_MAX, config.fitting_tokens(attention_bytes_max) ** 2)
+        self._tolerated_tokens = config.fitting_tokens(REFUSED_ATTENTION_FACTOR * attention_bytes_max)
         self._config = config
         self._tokenizer = tokenizer
         self._network = network
@@ -74,7 +85,33 @@ class Encoder:
             raise UnusableModelError(f"it has {logits.shape[1]} labels, and a reranker has one")
         return logits[:, 0]
 
+    @property
+    def has_graph_pooling(self) -> bool:
+        """Whether the model's ONNX export has its own pooling."""
+        return self._graph is not None
+
+    def differs_from_graph(self) -> bool:
+        """Return whether the export has its own pooling, and this encoder's gives other vectors."""
+        if self._graph is None or self._config.pooling == (GRAPH_POOLING,):
+            return False
+        batch = self._tokenizer.pad(self._tokenizer.encode([_SAMPLE_TEXT]))
+        (own,), (authors,) = self._embed_batch(0, batch), self._graph.embed_texts(batch)
+        if own.shape != authors.shape:
+            return True
+        return bool(own @ authors < SAME_COSINE_MIN * np.linalg.norm(own) * np.linalg.norm(authors))
+
     def _embed_batch(self, skipped_tokens: int, batch: TokenBatch) -> Floats:
+        if self._config.pooling != (GRAPH_POOLING,):
+            vectors = self._pool_and_project(skipped_tokens, batch)
+        elif self._graph is not None:
+            vectors = self._graph.embed_texts(batch)
+        else:
+            raise UnusableModelError(f"the pooling {GRAPH_POOLING} needs onnxruntime, and an export with that output")
+        if self._config.normalizes:
+            vectors = vectors / np.maximum(np.linalg.norm(vectors, axis=1, keepdims=True), _EPSILON)
+        return vectors
+
+    def _pool_and_project(self, skipped_tokens: int, batch: TokenBatch) -> Floats:
         hidden = self._network.embed_tokens(batch)
         mask = batch.attention_mask.astype(np.float32)
         mask[:, :skipped_tokens] = 0
@@ -83,13 +120,16 @@ class Encoder:
             vectors = vectors @ weights["linear.weight"].T + weights.get("linear.bias", 0)
             if layer.has_tanh:
                 vectors = np.tanh(vectors)
-        if self._config.normalizes:
-            vectors /= np.maximum(np.linalg.norm(vectors, axis=1, keepdims=True), _EPSILON)
         return vectors
 
     def _map_batches(self, inputs: Sequence[Tokens], compute: Callable[[TokenBatch], Floats]) -> Floats:
         """Return the rows that `compute` gives, in the order of the inputs."""
         lengths = [max(1, len(tokens.ids)) for tokens in inputs]
+        if max(lengths) > self._tolerated_tokens:
+            raise TextTooLongError(
+                f"a text has {max(lengths)} tokens, and the memory budget allows {self._tolerated_tokens}; shorten it, "
+                "give the function a lower max_tokens, or raise memory.limit (--memory)"
+            )
         batches = group_by_length(lengths)
         pending = iter(batches)  # shared by the threads
         rows: dict[int, Floats] = {}
@@ -99,7 +139,7 @@ class Encoder:
                 batch = self._tokenizer.pad([inputs[position] for position in positions])
                 rows.update(zip(positions, compute(batch), strict=True))
 
-        threads = min(self._cores, len(batches), CONCURRENT_ATTENTION_MAX // max(lengths) ** 2)
+        threads = min(self._cores, len(batches), self._attention_max // max(lengths) ** 2)
         run_in_threads([work] * max(1, threads))
         return np.stack([rows[position] for position in range(len(inputs))])
 
@@ -135,7 +175,7 @@ def _pool(mode: str, hidden: Floats, mask: Floats) -> Floats:
     return np.asarray(np.einsum("it,itw->iw", weights, hidden) / divisor)
 
 
-def load_encoder(files: ModelFiles) -> Encoder:
+def load_encoder(files: ModelFiles, attention_bytes_max: int = 0) -> Encoder:
     """Load a model. Raises UnusableModelError if one of its files is damaged or of an unknown form."""
     config, weights = files.config, files.paths[files.weights]
     try:
@@ -150,7 +190,7 @@ def load_encoder(files: ModelFiles) -> Encoder:
         raise
     except Exception as error:  # The errors of ONNX Runtime and tokenizers have no narrower base class.
         raise UnusableModelError(f"its {files.weights} or {files.tokenizer} cannot be loaded: {error}") from error
-    return Encoder(config, tokenizer, network, dense_weights)
+    return Encoder(config, tokenizer, network, dense_weights, attention_bytes_max)
 
 
 class SentenceEmbeddings:

@@ -25,9 +25,12 @@ from elanus.functions.encoders.names import (
     is_directory_name,
 )
 from elanus.functions.encoders.repositories import (
+    MODULE_SETTINGS,
+    MODULES,
     DirectoryRepository,
     HubRepository,
     Repository,
+    knows_file,
     knows_modules,
     list_snapshots,
     open_cached,
@@ -37,6 +40,7 @@ VOCABULARY: Final = "vocab.txt"
 CONFIG_BYTES_MAX: Final = 16 * MIB
 _TOKENIZERS: Final = ("tokenizer.json", VOCABULARY)
 _EXPORTS: Final = (ONNX_EXPORT, "model.onnx")
+_COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 _CONFIG_FILE: Final = re.compile(
     r"(config|modules|sentence_bert_config|config_sentence_transformers|tokenizer_config|\d+_\w+/config)\.json"
 )
@@ -59,22 +63,39 @@ class ModelFiles:
 def fetch_model(name: str, revision: str = "", *, is_reranker: bool = False, bytes_max: int = 0) -> ModelFiles:
     """Return the files of a built-in model, a directory or a repository on the hub.
 
-    The hub's cache is used if the hub fails. Raises UnusableModelError, before any weights are downloaded, if the model
-    cannot be run or exceeds `bytes_max` (0: no limit), and OSError if a download fails.
+    The hub is asked only to resolve an embedding model's branch, or for what its cache lacks; if it fails, the cache
+    serves. Raises UnusableModelError, before any weights are downloaded, if the model cannot be run or exceeds
+    `bytes_max` (0: no limit), and OSError if a download fails.
     """
     if name in BUILTINS:
         return _fetch_builtin(BUILTINS[name], revision)
     if is_directory_name(name):
         return _open_directory(Path(name), revision, is_reranker, bytes_max)
-    try:
-        repository = HubRepository(name, revision)
-    except (OSError, UnusableModelError):
+    files = None
+    if (is_reranker or _COMMIT.fullmatch(revision)) and _is_cached_whole(name, revision):
         files = _find_cached(name, revision, is_reranker)
-        if files is None:
-            raise
-        _check_size(files.size_bytes, bytes_max)
-        return files
-    return _fetch_files(repository, is_reranker, bytes_max)
+    if files is None:
+        try:
+            repository = HubRepository(name, revision)
+        except (OSError, UnusableModelError):
+            files = _find_cached(name, revision, is_reranker)
+            if files is None:
+                raise
+        else:
+            return _fetch_files(repository, is_reranker, bytes_max)
+    _check_size(files.size_bytes, bytes_max)
+    return files
+
+
+def _is_cached_whole(name: str, revision: str) -> bool:
+    """Return whether the hub could add no optional file to the cache. Other programs download only some."""
+    cached = open_cached(name, revision)
+    if cached is None:
+        return False
+    optional = list(MODULE_SETTINGS) if MODULES in cached.names else []
+    if onnx_network.is_available() and cached.names.isdisjoint(_EXPORTS):
+        optional.append(ONNX_EXPORT)
+    return all(knows_file(name, cached, file) for file in optional)
 
 
 def _find_cached(name: str, revision: str, is_reranker: bool) -> ModelFiles | None:

@@ -10,7 +10,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from elanus.functions.encoders.config import UnusableModelError
+from elanus.functions.encoders.config import GRAPH_POOLING, UnusableModelError
 from elanus.functions.encoders.tokenizer import TokenBatch
 
 _INPUTS: Final = frozenset({"input_ids", "token_type_ids", "attention_mask", "position_ids"})
@@ -44,6 +44,7 @@ class OnnxNetwork:
         options = runtime.SessionOptions()
         options.intra_op_num_threads = 1
         options.enable_mem_pattern = False  # It would keep a plan for every shape of a batch.
+        options.enable_cpu_mem_arena = False  # It would keep the memory of the longest text.
         options.log_severity_level = _LOG_ERRORS_ONLY
         self._session = runtime.InferenceSession(str(path), options, providers=["CPUExecutionProvider"])
         self._input_types = {
@@ -55,6 +56,15 @@ class OnnxNetwork:
 
     def embed_tokens(self, batch: TokenBatch) -> npt.NDArray[np.float32]:
         return self._run(batch, ("last_hidden_state", "token_embeddings"), rank=3)
+
+    @property
+    def has_pooling(self) -> bool:
+        """Whether the graph has the model's own pooling."""
+        return GRAPH_POOLING in self._outputs
+
+    def embed_texts(self, batch: TokenBatch) -> npt.NDArray[np.float32]:
+        """Return the output of the graph's own pooling, with shape (inputs, dimensions)."""
+        return self._run(batch, (GRAPH_POOLING,), rank=2)
 
     def classify(self, batch: TokenBatch) -> npt.NDArray[np.float32]:
         return self._run(batch, ("logits",), rank=2)

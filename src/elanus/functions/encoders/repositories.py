@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
 from elanus.functions.encoders.config import UnusableModelError
+from elanus.functions.encoders.names import ONNX_EXPORT
 
 HUB_TIMEOUT_S: Final = 15.0
 """For a listing or a file's size. After it, the hub counts as unreachable and the cache is used."""
 MODULES: Final = "modules.json"
+MODULE_SETTINGS: Final = ("sentence_bert_config.json", "config_sentence_transformers.json")
+
+os.environ["HF_HUB_DISABLE_TELEMETRY"] = "1"  # The hub's library reads it on import, which this module does first.
 
 
 class Repository(Protocol):
@@ -65,8 +70,8 @@ class HubRepository:
         records = {}
         if reference != self.revision:
             records[root / "refs" / reference] = self.revision
-        if MODULES not in self.names:
-            records[root / ".no_exist" / self.revision / MODULES] = ""
+        for name in {MODULES, *MODULE_SETTINGS, ONNX_EXPORT} - self.names:
+            records[root / ".no_exist" / self.revision / name] = ""
         with suppress(OSError):  # A read-only cache may still hold the files.
             (root / "snapshots" / self.revision).mkdir(parents=True, exist_ok=True)
             for path, text in records.items():
@@ -133,4 +138,9 @@ def knows_modules(repository: str, cached: Repository) -> bool:
 
     Other programs download a model without that file, and default pooling would then give other vectors.
     """
-    return MODULES in cached.names or (_cache_directory(repository) / ".no_exist" / cached.revision / MODULES).exists()
+    return knows_file(repository, cached, MODULES)
+
+
+def knows_file(repository: str, cached: Repository, name: str) -> bool:
+    """Return whether the cache has a file, or records that the revision has none."""
+    return name in cached.names or (_cache_directory(repository) / ".no_exist" / cached.revision / name).exists()

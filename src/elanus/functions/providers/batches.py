@@ -34,6 +34,11 @@ def plan_batches(texts: pa.Array, texts_max: int, tokens_max: int) -> list[slice
     return batches
 
 
+def may_concern_text(refusal: ProviderRefusedError) -> bool:
+    """Return whether a provider might accept fewer or other texts."""
+    return refusal.http_status in _MAY_BE_TOO_LARGE
+
+
 async def split_on_refusal(
     send: Callable[[slice], Awaitable[None]], batch: slice, skip: Callable[[int], Awaitable[None]] | None = None
 ) -> None:
@@ -47,7 +52,7 @@ async def split_on_refusal(
         return
     except ProviderRefusedError as refusal:
         is_single = batch.stop - batch.start == 1
-        if (is_single and skip is None) or refusal.http_status not in _MAY_BE_TOO_LARGE:
+        if (is_single and skip is None) or not may_concern_text(refusal):
             raise
     if is_single and skip is not None:
         await skip(batch.start)

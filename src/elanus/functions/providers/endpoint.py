@@ -16,6 +16,7 @@ from elanus.model.errors import RequestError
 
 API_KEY: Final = "apikey"
 """Name of the only part of most keys in the operator's keys file."""
+_MISSING_KEY: Final = "missing credentials config or configure the {} environment variable in the Milvus service"
 _HOST_PART: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 
 
@@ -42,6 +43,7 @@ class ProviderConfig:
         self.provider = provider
         self.params = Parameters(params)
         self._allowance = allowance
+        self._key_variable = ""
 
     @property
     def model(self) -> str:
@@ -58,7 +60,13 @@ class ProviderConfig:
         return self._key({API_KEY: f"MILVUS_{self.provider.upper()}_API_KEY"})[API_KEY]
 
     def key(self, variable: str) -> str:
-        """Return the provider's API key from the keys file, or else from the environment `variable`."""
+        """Return the provider's API key from the keys file, or else from the environment `variable`.
+
+        A configured endpoint may be the user's own server, which needs none.
+        """
+        self._key_variable = variable
+        if self.named_address:
+            return self._key({API_KEY: variable})[API_KEY]
         return self.key_parts({API_KEY: variable})[API_KEY]
 
     def key_parts(self, parts: Mapping[str, str]) -> dict[str, str]:
@@ -66,9 +74,7 @@ class ProviderConfig:
         found = self._key(parts)
         for part, variable in parts.items():
             if not found[part]:
-                raise RequestError(
-                    f"missing credentials config or configure the {variable} environment variable in the Milvus service"
-                )
+                raise RequestError(_MISSING_KEY.format(variable))
         return found
 
     def _key(self, parts: Mapping[str, str]) -> dict[str, str]:
@@ -97,7 +103,8 @@ class ProviderConfig:
     def endpoint(self, address: Address, batch: int, key: str, tokens_max: int = 0) -> Endpoint:
         """Return an endpoint that sends the key as a bearer token."""
         headers = {"Authorization": f"Bearer {key}"} if key else {}
-        provider = Provider(self.provider, address.origin, (key,) if key else ())
+        missing_key_text = _MISSING_KEY.format(self._key_variable) if self._key_variable and not key else ""
+        provider = Provider(self.provider, address.origin, (key,) if key else (), missing_key_text)
         return Endpoint(provider, address.url, self.batch_size(batch), headers, tokens_max=tokens_max)
 
 

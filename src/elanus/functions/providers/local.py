@@ -12,9 +12,11 @@ instantiated once, without arguments.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
+from http import HTTPStatus
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final, NamedTuple
 
@@ -27,6 +29,7 @@ from elanus.base.platform.interpreter import module_command
 from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, RpcSubprocess
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
+from elanus.functions.encoders.config import Encoding
 from elanus.functions.encoders.names import (
     BUILTINS,
     DEFAULT_EMBEDDING,
@@ -36,7 +39,8 @@ from elanus.functions.encoders.names import (
     is_revision,
 )
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.model.errors import FunctionUnavailableError, RequestError
+from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError
+from elanus.model.pooling import ASSUMED
 
 EMBEDDINGS: Final = "elanus.embeddings"
 RERANKERS: Final = "elanus.rerankers"
@@ -52,7 +56,11 @@ BUSY_MODELS_MAX: Final = 16
 RESOLUTIONS_MAX: Final = 2
 """Concurrent processes that look up the revision for a new function."""
 WEIGHTS_SHARE: Final = 0.25
-"""The share of the memory budget that models' files may have. Each of a model's two processes holds a copy."""
+"""The share of the memory budget that models' files may have. Each of a model's two processes holds a copy.
+
+The attention over one text may have as much.
+"""
+MISREAD_MODELS_MAX: Final = 256
 BUILTIN_MODELS: Final[Mapping[tuple[str, str], str]] = {
     (EMBEDDINGS, DEFAULT_EMBEDDING): "elanus.functions.encoders.encoder:SentenceEmbeddings",
     (RERANKERS, DEFAULT_RERANKER): "elanus.functions.encoders.encoder:PairScores",
@@ -73,7 +81,11 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
-    """A serialized array: its shape, dtype and bytes. With a `refusal`, the model cannot be used."""
+    """A serialized array: its shape, dtype and bytes. With a `refusal`, the model cannot be used.
+
+    With `is_too_long`, the refusal is of one text. `differs_from_graph`: the export's own pooling gives other vectors.
+    The reply to a task without texts has the `encoding` for a new function, and its `pooling_source`.
+    """
 
     shape: tuple[int, ...]
     dtype: str
@@ -82,6 +94,10 @@ class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
     engine: str = ""
     revision: str = ""
     model_bytes: int = 0
+    is_too_long: bool = False
+    differs_from_graph: bool = False
+    encoding: Encoding = Encoding()
+    pooling_source: str = ""
 
 
 @cache
@@ -119,6 +135,7 @@ class _ModelKey(NamedTuple):
     group: str
     name: str
     revision: str
+    encoding: Encoding = Encoding()
 
 
 @dataclass(slots=True)
@@ -143,6 +160,11 @@ class LocalModels:
         self._encoders: dict[_ModelKey, _RunningModel] = {}
         """Least recently used first."""
         self._resolutions = asyncio.Semaphore(RESOLUTIONS_MAX)
+        self._misread: deque[tuple[str, str, str]] = deque(maxlen=MISREAD_MODELS_MAX)
+
+    def list_misread(self) -> tuple[tuple[str, str, str], ...]:
+        """Return the name, revision and pooling of each model that has run with a pooling other than its export's."""
+        return tuple(self._misread)
 
     async def call(
         self,
@@ -151,13 +173,14 @@ class LocalModels:
         task: Task,
         read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]],
         revision: str = "",
+        encoding: Encoding | None = None,
     ) -> npt.NDArray[Any]:
         """Run the model and return `read` applied to its output, a float32 or int8 array with a row per text.
 
         `read` raises ValueError for invalid output. Raises RequestError if the model is unknown, unusable or not
         allowed, and CompanionError or FunctionUnavailableError if it fails.
         """
-        key, is_plugin = await self._resolve(_ModelKey(group, name, revision))
+        key, is_plugin = await self._resolve(_ModelKey(group, name, revision, encoding or Encoding()))
         try:
             if is_plugin:
                 return read(await self._call_plugin(key, task))
@@ -167,13 +190,27 @@ class LocalModels:
 
     async def resolve_revision(self, name: str, revision: str) -> str:
         """Fetch an embedding model, and return its commit or digest; "" for a built-in model or a plug-in."""
-        key, is_plugin = await self._resolve(_ModelKey(EMBEDDINGS, name, revision))
-        if is_plugin or key.name in BUILTINS:
-            return ""
+        reply = await self.inspect(name, revision, Encoding())
+        return "" if reply is None else reply.revision
+
+    async def inspect(self, name: str, revision: str, encoding: Encoding) -> ArrayReply | None:
+        """Fetch an embedding model, and return its revision and how a new function runs it.
+
+        Return None for a plug-in, and for a built-in model that runs as usual.
+        """
+        key, is_plugin = await self._resolve(_ModelKey(EMBEDDINGS, name, revision, encoding))
+        if is_plugin or (key.name in BUILTINS and encoding == Encoding()):
+            return None
         async with self._resolutions:
             process = self._create_process(key)
             try:
-                return (await _request(process, key, Task([]))).revision
+                reply = await _request(process, key, Task([]))
+                if reply.pooling_source == ASSUMED and not encoding.pooling:
+                    note = (
+                        "the model does not say how to pool its tokens; if not by their mean, set the parameter pooling"
+                    )
+                    self._events.warning("model.pooling_assumed", model=key.name, note=note)
+                return reply
             finally:
                 await process.close()
 
@@ -193,7 +230,7 @@ class LocalModels:
     def _create_process(
         self, key: _ModelKey, niceness: int = 0, response_s_max: float = RESPONSE_S_MAX
     ) -> RpcSubprocess:
-        arguments = (*key, str(self._bytes_max), str(niceness))
+        arguments = (key.group, key.name, key.revision, *map(str, (self._bytes_max, niceness, *key.encoding)))
         command = module_command("elanus.functions.providers.worker", *arguments)
         return RpcSubprocess(self._runtime, f"local model {key.name}", command, response_s_max=response_s_max)
 
@@ -221,8 +258,15 @@ class LocalModels:
             if not model.size_bytes:
                 self._events.info("model.loaded", model=key.name, revision=reply.revision, engine=reply.engine)
                 model.size_bytes = reply.model_bytes
+            if (
+                reply.differs_from_graph
+                and (misread := (key.name, key.revision, key.encoding.pooling)) not in self._misread
+            ):
+                self._misread.append(misread)
             await self._unload_idle(MODELS_MAX)
             return reply
+        except ProviderRefusedError:
+            raise
         except RequestError:
             if model.calls_in_flight == 1:
                 await self._unload(key)
@@ -250,6 +294,10 @@ class LocalModels:
 
 async def _request(process: RpcSubprocess, key: _ModelKey, task: Task) -> ArrayReply:
     reply = msgspec.msgpack.decode(await process.call(msgspec.msgpack.encode(task)), type=ArrayReply)
+    if reply.is_too_long:
+        refusal = ProviderRefusedError(f"local model [{key.name}]: {reply.refusal}")
+        refusal.http_status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+        raise refusal
     if reply.refusal:
         raise RequestError(f"local model [{key.name}] cannot be used: {reply.refusal}")
     return reply

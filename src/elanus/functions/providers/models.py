@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from http import HTTPStatus
 from typing import Final
 
 import msgspec
@@ -23,10 +24,11 @@ from elanus.base.runtime.core_reservation import available_cores
 from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.base.runtime.offload import BYTE_US, run_or_offload
 from elanus.base.telemetry.events import QUIET, Events
+from elanus.functions.encoders.config import GRAPH_POOLING, POOLING_MODES, Encoding
 from elanus.functions.parameters import Parameters, lowercase_keys
 from elanus.functions.providers import embedding, rerank
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.functions.providers.batches import plan_batches, split_on_refusal
+from elanus.functions.providers.batches import may_concern_text, plan_batches, split_on_refusal
 from elanus.functions.providers.endpoint import ProviderConfig
 from elanus.functions.providers.local import (
     BATCH,
@@ -46,9 +48,10 @@ from elanus.functions.providers.responses import (
     validate_scores,
     validate_vectors,
 )
-from elanus.functions.providers.retries import ProviderCalls, run_bounded
+from elanus.functions.providers.retries import ProviderCalls, ProviderFailedError, run_bounded
+from elanus.model import pooling
 from elanus.model.columns import NUMPY_DTYPES, Column
-from elanus.model.errors import FunctionUnavailableError, RequestError
+from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
@@ -60,6 +63,8 @@ EMBEDDING_PROVIDERS: Final = (*embedding.FORMS, LOCAL)
 RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
 PROBE_TEXT: Final = "check"
 """A text that every model accepts."""
+TOKENS_MIN: Final = 3
+"""The least `max_tokens`: one token between the two that a tokenizer adds."""
 FINISHED_BYTES_MAX: Final = 128 * MIB
 """The size of the cache of finished batches."""
 
@@ -117,6 +122,24 @@ class Embedder:
                 raise FunctionUnavailableError("an embedded store calls no model while it has no client")
             return await self.call(batch, are_queries)
 
+        async def call_or_blame(batch: list[str]) -> Vectors:
+            """Some servers answer 500 to a text that is too long. That is a refusal if they keep serving others."""
+            try:
+                return await call(batch)
+            except ProviderFailedError as error:
+                if are_queries or batch == [PROBE_TEXT]:
+                    raise
+                failure = error
+            await call([PROBE_TEXT])
+            if len(batch) == 1:
+                try:
+                    return await call(batch)  # An outage may have ended just before the probe.
+                except ProviderFailedError:
+                    await call([PROBE_TEXT])
+            refusal = ProviderRefusedError(failure.message)
+            refusal.http_status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+            raise refusal
+
         async def skip(position: int) -> None:
             await call([PROBE_TEXT])  # A wrong model or parameter is refused with the same statuses as a wrong text.
             vectors[position], accepted[position] = 0, False
@@ -126,7 +149,14 @@ class Embedder:
             key = (self.identity, are_queries, hashlib.sha256(msgspec.msgpack.encode(batch)).digest())
             found = finished.find(key)
             if found is None:
-                found = await call(batch)
+                try:
+                    found = await call_or_blame(batch)
+                except ProviderRefusedError as refusal:
+                    if len(batch) == 1 and len(texts) > 1 and may_concern_text(refusal):
+                        row = pc.index(texts, words[part.start]).as_py()
+                        refusal.message += f" (for the text of {'query' if are_queries else 'row'} {row})"
+                        refusal.args = (refusal.message,)
+                    raise
                 finished.keep(key, found, "")
             vectors[part] = found
             keys.append(key)
@@ -251,11 +281,13 @@ class Models:
         self, params: Mapping[str, str], field: FieldSchema
     ) -> Callable[[list[str], bool], Awaitable[Vectors]]:
         name, revision = Parameters(params).text("model_name"), Parameters(params).text(REVISION)
+        encoding = read_encoding(params) if pooling.is_recorded(params) else Encoding()
 
         async def call(texts: list[str], are_queries: bool) -> Vectors:
             prompt = lowercase_keys(params).get(SEARCH_PROMPT if are_queries else INGESTION_PROMPT)
             task = Task(texts, are_queries=are_queries, prompt=prompt)
-            return await self.local.call(EMBEDDINGS, name, task, partial(validate_vectors, field=field), revision)
+            read = partial(validate_vectors, field=field)
+            return await self.local.call(EMBEDDINGS, name, task, read, revision, encoding)
 
         return call
 
@@ -282,6 +314,19 @@ class Models:
             return await self.local.call(RERANKERS, name, Task(texts, query), validate_scores, revision)
 
         return call
+
+
+def read_encoding(params: Mapping[str, str]) -> Encoding:
+    """Return the pooling and the length that a local model's parameters name. Raises RequestError."""
+    parameters = Parameters(params)
+    modes = parameters.text(pooling.POOLING).lower()
+    if modes not in ("", GRAPH_POOLING) and not set(modes.split(",")) <= set(POOLING_MODES.values()):
+        choices = "/".join((GRAPH_POOLING, *POOLING_MODES.values()))
+        raise RequestError(f"[{pooling.POOLING} param's value: {modes}] is invalid, only supports [{choices}]")
+    tokens_max = parameters.count(pooling.MAX_TOKENS, TOKENS_MIN) if parameters.text(pooling.MAX_TOKENS) else 0
+    if 0 < tokens_max < TOKENS_MIN:
+        raise RequestError(f"[{pooling.MAX_TOKENS} param's value: {tokens_max}] must be at least {TOKENS_MIN}")
+    return Encoding(modes, tokens_max)
 
 
 def embedding_provider(params: Mapping[str, str]) -> str:

@@ -45,6 +45,10 @@ _REFUSED_KEY: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _RETRY_DELAY: Final = re.compile(r'"retryDelay"\s*:\s*"(\d+(?:\.\d+)?)s"')
 
 
+class ProviderFailedError(FunctionUnavailableError):
+    """A provider has answered every attempt with a server error. The cause may be one of the texts."""
+
+
 @dataclass(frozen=True, slots=True)
 class Provider:
     """A provider as error messages name it, and the secrets to redact from them."""
@@ -52,6 +56,8 @@ class Provider:
     name: str
     origin: str
     secrets: tuple[str, ...] = field(default=(), repr=False)
+    missing_key_text: str = ""
+    """What to say if it demands a key, and none was sent."""
 
     def __str__(self) -> str:
         return f"{self.name} at {self.origin}"
@@ -131,8 +137,11 @@ class ProviderCalls:
                 pause_s = max(pause_s, min(requested_s, RETRY_AFTER_S_MAX))  # some send 0 and then reject again
                 line.resumes_s = clock.monotonic_s() + pause_s
             if tries == TRIES_MAX or clock.monotonic_s() + pause_s >= deadline_s:
-                kind = OverloadedError if response.status == HTTPStatus.TOO_MANY_REQUESTS else FunctionUnavailableError
-                raise kind(failure(provider, response))
+                if response.status == HTTPStatus.TOO_MANY_REQUESTS:
+                    raise OverloadedError(failure(provider, response))
+                if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR and requested_s is None:
+                    raise ProviderFailedError(failure(provider, response))
+                raise FunctionUnavailableError(failure(provider, response))
             await clock.sleep(pause_s)
 
 
@@ -161,6 +170,8 @@ def _retry_delay_in(body: str) -> float | None:
 
 def failure(provider: Provider, response: HttpResult[Any]) -> str:
     """Return the error message for the caller. The body of an auth error is omitted, as it may quote the key."""
+    if response.status in _REFUSED_KEY and provider.missing_key_text:
+        return f"call service failed, {provider} needs a key ({response.status}): {provider.missing_key_text}"
     if response.status in _REFUSED_KEY:
         return f"call service failed, {provider} refuses the server's key ({response.status})"
     message = _message(response.text)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
+from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
@@ -15,16 +16,23 @@ import numpy as np
 
 from elanus.base.platform import SYSTEM
 from elanus.base.process.subprocess_rpc import serve_requests
-from elanus.functions.encoders.config import UnusableModelError
+from elanus.functions.encoders.config import GRAPH_POOLING, Encoding, TextTooLongError, UnusableModelError
 from elanus.functions.encoders.encoder import Encoder, load_encoder
 from elanus.functions.encoders.model_files import ModelFiles, fetch_model
 from elanus.functions.providers.local import RERANKERS, ArrayReply, Task, find_model, resolve_name
+from elanus.model import pooling
 
 
 class ModelWorker:
-    """Runs a local model: takes a `Task` and returns an `ArrayReply`. `bytes_max` limits the size of its files."""
+    """Runs a local model: takes a `Task` and returns an `ArrayReply`.
 
-    def __init__(self, group: str, name: str, revision: str = "", bytes_max: int = 0) -> None:
+    `bytes_max` limits the size of its files, and the memory of its attention.
+    """
+
+    def __init__(
+        self, group: str, name: str, revision: str = "", bytes_max: int = 0, encoding: Encoding | None = None
+    ) -> None:
+        self._encoding = encoding or Encoding()
         self._group = group
         self._name = name
         self._revision = revision
@@ -37,6 +45,8 @@ class ModelWorker:
             reply = self._run_encoder(task) if self._plugin is None else self._run_plugin(task)
         except UnusableModelError as error:
             reply = _to_reply([], refusal=str(error))
+        except TextTooLongError as error:
+            reply = _to_reply([], refusal=str(error), is_too_long=True)
         return msgspec.msgpack.encode(reply)
 
     @cached_property
@@ -54,7 +64,23 @@ class ModelWorker:
 
     @cached_property
     def _encoder(self) -> Encoder:
-        return load_encoder(self._files)
+        config, encoding = self._files.config, self._encoding
+        if self._group == RERANKERS:  # No stored value depends on where its texts are cut.
+            encoding = Encoding(tokens_max=config.fitting_tokens(self._bytes_max))
+        return load_encoder(replace(self._files, config=config.with_encoding(encoding)), self._bytes_max)
+
+    @cached_property
+    def _differs_from_graph(self) -> bool:
+        return self._group != RERANKERS and self._encoder.differs_from_graph()
+
+    def _propose_encoding(self) -> ArrayReply:
+        """Return how a new function runs the model, and where the model names that pooling."""
+        config = self._files.config
+        modes, source = ",".join(config.pooling), pooling.MODULES if config.names_pooling else pooling.ASSUMED
+        if self._encoder.has_graph_pooling:
+            modes, source = GRAPH_POOLING, pooling.GRAPH
+        tokens_max = min(config.tokens_max, self._encoding.tokens_max or config.fitting_tokens(self._bytes_max))
+        return _to_reply([], revision=self._files.revision, encoding=Encoding(modes, tokens_max), pooling_source=source)
 
     def _run_plugin(self, task: Task) -> ArrayReply:
         if self._group == RERANKERS:
@@ -65,12 +91,18 @@ class ModelWorker:
     def _run_encoder(self, task: Task) -> ArrayReply:
         files = self._files
         if not task.texts:
-            return _to_reply([], revision=files.revision)
+            return self._propose_encoding()
         if self._group == RERANKERS:
             values = self._encoder.score(task.query, task.texts)
         else:
             values = self._encoder.embed(task.texts, are_queries=task.are_queries, prompt=task.prompt)
-        return _to_reply(values, engine=self._encoder.engine, revision=files.revision, model_bytes=files.size_bytes)
+        return _to_reply(
+            values,
+            engine=self._encoder.engine,
+            revision=files.revision,
+            model_bytes=files.size_bytes,
+            differs_from_graph=self._differs_from_graph,
+        )
 
 
 def _to_reply(output: Any, **details: Any) -> ArrayReply:
@@ -80,12 +112,20 @@ def _to_reply(output: Any, **details: Any) -> ArrayReply:
     return ArrayReply(values.shape, values.dtype.str, values.tobytes(), **details)
 
 
-def main(group: str, name: str, revision: str = "", bytes_max: str = "0", niceness: str = "0") -> None:
+def main(
+    group: str,
+    name: str,
+    revision: str = "",
+    bytes_max: str = "0",
+    niceness: str = "0",
+    modes: str = "",
+    tokens_max: str = "0",
+) -> None:
     """Serve one model until standard input ends."""
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")  # Standard error is the server's log.
     if int(niceness):
         SYSTEM.lower_process_priority(int(niceness))
-    serve_requests(ModelWorker(group, name, revision, int(bytes_max)).handle)
+    serve_requests(ModelWorker(group, name, revision, int(bytes_max), Encoding(modes, int(tokens_max))).handle)
 
 
 if __name__ == "__main__":

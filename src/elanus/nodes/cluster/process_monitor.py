@@ -43,6 +43,7 @@ class ProcessMonitor:
         """The progress of the data node's builds, if the process has one."""
         self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
         """A proxy registers its measurements here when it is created."""
+        self.misread_models: Callable[[], tuple[tuple[str, str, str], ...]] = tuple
         self.purge_cache: Callable[[], Awaitable[None]] | None = None
 
     @property
@@ -60,6 +61,7 @@ class ProcessMonitor:
             warnings=(*report.warnings, *_memory_warnings(memory)),
             requests=self.requests(),
             built_rows=self.built_rows(),
+            misread_models=self.misread_models(),
         )
 
     async def ping(self) -> None:

@@ -30,6 +30,7 @@ class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
     """What a process knows about itself. `mode` is `standalone`, `embedded` or `cluster`.
 
     `built_rows`: by index id, about how many rows its running builds have indexed.
+    `misread_models`: the name, revision and pooling of local models whose export pools in another way.
     """
 
     node: NodeSummary = NodeSummary()
@@ -37,6 +38,7 @@ class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[StatusWarning, ...] = ()
     requests: dict[str, MethodCounts] = {}
     built_rows: dict[int, int] = {}
+    misread_models: tuple[tuple[str, str, str], ...] = ()
 
 
 class ShardUsage(msgspec.Struct, frozen=True, kw_only=True):

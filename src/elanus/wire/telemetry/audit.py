@@ -134,7 +134,7 @@ class AuditLog:
                 event["reason"] = reason
                 details = {name: event[name] for name in ("reason", "user", "key_id", "address") if name in event}
                 with suppress(OSError):  # A full disk must not change the caller's answer.
-                    self._events.warning("access.login_failed", **details)
+                    self._events.warning("login.failed", **details)
             self._logins.put(source, _Login(event))
             if AuditClass.LOGIN in self._classes:
                 self._enqueue(event)

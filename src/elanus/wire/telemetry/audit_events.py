@@ -96,7 +96,7 @@ def is_edit_by_filter(request: Any, reply: Any, error: BaseException | None) -> 
         return False
     if isinstance(request, EditRequest) and request.is_dry_run:
         return False
-    return not getattr(reply, "is_by_keys", False)
+    return reply is None or not reply.is_by_keys
 
 
 def describe_request(request: Any) -> dict[str, Any]:

@@ -32,6 +32,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
+from elanus.nodes.coordinator.status.models import warn_of_pooling
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
@@ -79,6 +80,7 @@ class StoreMonitor(Service):
             *warnings.of_processes(reports),
             *warnings.of_backup(backup),
             *warn_of_protections(leader, records),
+            *warn_of_pooling(records, reports.values(), leader.catalog.database_name),
             *(warning for one in collections for warning in one.warnings()),
         ]
         return StatusReport(
@@ -176,10 +178,12 @@ class StoreMonitor(Service):
         with suppress(UnavailableError, TimeoutError):  # The report must not need the meta store. The age then grows.
             stored = await self.leader.tasks.timeout(MANIFESTS_S_MAX, fetch(context.meta, LastBackup, LAST_BACKUP))
             self._last_backup = None if stored is None else stored.record
-        if self._last_backup is None:
+        receipts = filter(None, (self._last_backup, self.leader.last_backup))
+        newest = max(receipts, key=lambda receipt: receipt.time_ms, default=None)
+        if newest is None:
             return None
-        age_ms = max(0, context.runtime.clock.now_ms() - self._last_backup.time_ms)
-        return BackupStatus(age_s=age_ms / 1000, interval_s=self._last_backup.interval_s)
+        age_ms = max(0, context.runtime.clock.now_ms() - newest.time_ms)
+        return BackupStatus(age_s=age_ms / 1000, interval_s=newest.interval_s)
 
     def _node(self, node_id: int, report: ProcessReport | None, loaded: NodeStatus | None) -> NodeSummary:
         peers = self.leader.peers

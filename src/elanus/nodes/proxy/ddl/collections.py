@@ -35,7 +35,12 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
-from elanus.nodes.cluster.protocol_version import KEEPS_COMBINING_MARKS, LOADS_CUSTOM_MODELS, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import (
+    KEEPS_COMBINING_MARKS,
+    LOADS_CUSTOM_MODELS,
+    RECORDS_POOLING,
+    ClusterProtocol,
+)
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
@@ -121,7 +126,8 @@ class CollectionDdl:
             return function
         if self._protocol is not None:
             self._protocol.require(LOADS_CUSTOM_MODELS, "a local model from the hub or a directory, or with a prompt")
-        return await pin_revision(function, existing, self._services.models)
+        may_record = self._protocol is None or self._protocol.active >= RECORDS_POOLING
+        return await pin_revision(function, existing, self._services.models, may_record=may_record)
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):

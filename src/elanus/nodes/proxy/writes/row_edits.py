@@ -45,7 +45,7 @@ from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.as_of import readable_timestamp
-from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, pinned_partitions
+from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, listed_keys, pinned_partitions
 from elanus.nodes.proxy.reads.pinned import PinnedReader
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.reduce import merge_parts
@@ -144,6 +144,7 @@ class _Edit:
     matched_count: int = 0
     written_count: int = 0
     written_at: int = 0
+    is_by_keys: bool = False
 
     @property
     def action(self) -> str:
@@ -213,7 +214,11 @@ class RowEditor:
             progress = f"the {edit.action} has written at least {edit.written_count} rows, and is safe to repeat"
             raise error.with_message(f"{error.message}; {progress}") from error
         return EditReply(
-            matched_count=edit.matched_count, written_count=edit.written_count, timestamp=edit.written_at, as_of=as_of
+            matched_count=edit.matched_count,
+            written_count=edit.written_count,
+            timestamp=edit.written_at,
+            as_of=as_of,
+            is_by_keys=edit.is_by_keys,
         )
 
     async def _run_on_target(self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
@@ -244,6 +249,7 @@ class RowEditor:
         bound = await checked_filter_offloaded(compute, entry, request.filter, request.templates, entry.timezone)
         if bound.elements is not None or (bound.root is not None and not is_exact(bound.root)):
             raise BadParameterError(f"an {edit.action} must match whole rows exactly: use no element or bloom filter")
+        edit.is_by_keys = listed_keys(entry, bound, exact=True) is not None
         edit.unsampled_filter = request.filter if bound.sample is None else _without_sample(request.filter)
         scope = delete_scope(entry, request.partition)
         partition_ids: tuple[int, ...] | None = (scope,) if scope else None

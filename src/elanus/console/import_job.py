@@ -64,7 +64,11 @@ class ImportJob:
             examples={name: list(values) for name, values in proposals.examples_of(proposal, found).items()},
             # The page shows the analyzer in a control, not in a note.
             notes=proposals.notes_on(
-                msgspec.structs.replace(proposal, words=""), found, sources, is_there=schema is not None
+                msgspec.structs.replace(proposal, words=""),
+                found,
+                sources,
+                is_there=schema is not None,
+                schema=existing,
             ),
             row_count=checked.row_count,
             fault_count=checked.fault_count,

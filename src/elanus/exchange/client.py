@@ -104,6 +104,14 @@ class MilvusServer:
             schema = msgspec.structs.replace(schema, fields=(*schema.fields, dynamic))
         return schema, int(reply.collectionID)
 
+    def is_elanus(self) -> bool:
+        """Return whether the server is Elanus, later than 0.3."""
+        try:
+            reply = messages().ConnectResponse.FromString(self.call("Connect", b""))
+        except call_errors():  # Older servers lack the call, and any other fault recurs in the next one.
+            return False
+        return bool(reply.server_info.git_commit.startswith("elanus "))
+
     def remember_write(self, collection: str, timestamp: int) -> None:
         """Record a write timestamp so that the client's Session-level reads see the write."""
         from pymilvus.client import ts_utils

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 
 from elanus.base.limits import JSON_BYTES_MAX, TEXT_BYTES_MAX
 from elanus.exchange.proposal import PLACEHOLDER, FieldProposal, Proposal
+from elanus.exchange.stored_state import without_hidden_keys
 from elanus.exchange.table_detection import RowFault, TableChunk
 from elanus.exchange.value_parsing import ParseConventions, ParsedColumn, convert, documents, flag_rows, trim
 from elanus.exchange.vector_inference import holds_numbers
@@ -95,7 +96,8 @@ def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatc
                 row[name] = msgspec.Raw(value.encode()) if is_document else value
     columns = {name: batch[name] for name in batch.schema.names if name not in fields}
     texts = [msgspec.json.encode(row).decode() for row in rows]
-    return pa.RecordBatch.from_pydict({**columns, DYNAMIC_FIELD_NAME: pa.array(texts, pa.large_string())})
+    packed = pa.RecordBatch.from_pydict({**columns, DYNAMIC_FIELD_NAME: pa.array(texts, pa.large_string())})
+    return without_hidden_keys(packed, columns.keys())[0] if DYNAMIC_FIELD_NAME in fields else packed
 
 
 def _are_objects(values: pa.Array) -> Mask:

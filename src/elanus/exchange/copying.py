@@ -18,10 +18,25 @@ import pyarrow as pa
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer, call_errors, key_values
 from elanus.exchange.reading import read
+from elanus.exchange.stored_state import (
+    declared_limits,
+    embedding_functions,
+    lift_limits,
+    restore_properties,
+    without_hidden_keys,
+)
 from elanus.exchange.writing import write
-from elanus.model.properties import DELETION_PROTECTION_PROPERTY, ROW_SECURITY_PROPERTY, is_enabled
-from elanus.model.schema import DEFAULT_PARTITION, CollectionSchema
+from elanus.model.index import JSON_PATH, flatten_params
+from elanus.model.properties import (
+    DELETION_PROTECTION_PROPERTY,
+    ROW_SECURITY_PROPERTY,
+    SKIP_FUNCTION_CHECK_PROPERTY,
+    SUPPLIED_OUTPUTS_PROPERTY,
+    is_enabled,
+)
+from elanus.model.schema import DEFAULT_PARTITION, DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
+from elanus.quotas.rates import RATE_LIMIT_PROPERTIES
 from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 from elanus.wire.proto.messages import messages
 
@@ -29,6 +44,8 @@ TEMPORARY_PREFIX: Final = "_elanus_copy_"
 ROW_SECURITY_FAULT: Final = "has row-level security, which a copy of its rows would lose: restore it from a backup"
 _NOT_LOADED: Final = "NotLoad"
 _AUTOMATIC_KEYS_VERSION: Final = [2, 6, 3]
+_SET_LAST: Final = RATE_LIMIT_PROPERTIES | {DELETION_PROTECTION_PROPERTY}
+"""These properties would get in the way of the copy."""
 
 Progress = Callable[[int], None]
 
@@ -64,8 +81,8 @@ def accepts_automatic_keys(client: Any) -> bool:
 class CollectionCopy:
     """The copy of one collection between two pymilvus clients.
 
-    Each partition is read as of the time that its copy starts. Primary keys are preserved, and function outputs are
-    recomputed.
+    Each partition is read as of the time that its copy starts. Primary keys are preserved. So are embeddings and values
+    above a lowered limit, if the target is Elanus. `notes` says what a run has left out.
     """
 
     def __init__(self, source: Any, target: Any, name: str, new_name: str, shard_count: int = 0) -> None:
@@ -80,14 +97,17 @@ class CollectionCopy:
         self._properties = source.describe_collection(name).get("properties", {})
         self._partitions = [] if self._schema.partition_key is not None else source.list_partitions(name)
         """Empty if a partition key routes the rows."""
+        self._takes_stored_state = MilvusServer(target).is_elanus()
+        self._embeddings = list(embedding_functions(self._schema)) if self._takes_stored_state else []
+        self.notes: list[str] = []
 
     def run(self, progress: Progress) -> RowCounts:
         """Copy the collection, or compare its rows if the target has it. Raises CopyError or MilvusException."""
         if is_enabled(self._properties, ROW_SECURITY_PROPERTY):
             raise CopyError(f"{self._name} {ROW_SECURITY_FAULT}")
         counts = self._compare(progress) if self._target.has_collection(self._new_name) else self._copy(progress)
-        if protection := self._properties.get(DELETION_PROTECTION_PROPERTY):
-            self._target.alter_collection_properties(self._new_name, {DELETION_PROTECTION_PROPERTY: protection})
+        if last := {key: value for key, value in self._properties.items() if key in _SET_LAST}:
+            self._target.alter_collection_properties(self._new_name, last)
         return counts
 
     def _copy(self, progress: Progress) -> RowCounts:
@@ -111,7 +131,7 @@ class CollectionCopy:
 
     @contextmanager
     def _created(self) -> Iterator[None]:
-        """Create the temporary collection, which accepts the source's automatic keys within the block."""
+        """Create the temporary collection, which accepts the source's stored rows within the block."""
         request = messages().DescribeCollectionRequest(collection_name=self._name)
         reply = MilvusServer(self._source).call("DescribeCollection", request.SerializeToString())
         described = messages().DescribeCollectionResponse.FromString(reply)
@@ -119,20 +139,22 @@ class CollectionCopy:
         fields = [field for field in described.schema.fields if not field.is_dynamic]  # The server adds that one.
         described.schema.ClearField("fields")
         described.schema.fields.extend(fields)
-        properties = {pair.key: pair.value for pair in described.properties if pair.key != DELETION_PROTECTION_PROPERTY}
-        needs_permission = self._schema.primary.auto_id and not is_enabled(properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
-        if self._schema.primary.auto_id and not accepts_automatic_keys(self._target):
-            needs_permission = described.schema.autoID = False
+        properties = {pair.key: pair.value for pair in described.properties if pair.key not in _SET_LAST}
+        permissions = [SUPPLIED_OUTPUTS_PROPERTY, SKIP_FUNCTION_CHECK_PROPERTY] if self._embeddings else []
+        if self._schema.primary.auto_id and accepts_automatic_keys(self._target):
+            permissions.append(ALLOW_INSERT_AUTO_ID_PROPERTY)
+        else:
+            described.schema.autoID = False
             for field in described.schema.fields:
                 field.autoID = False
-        if needs_permission:
-            properties[ALLOW_INSERT_AUTO_ID_PROPERTY] = "true"
+        if self._takes_stored_state:
+            lift_limits(described.schema)
         request = messages().CreateCollectionRequest(
             collection_name=self._temporary_name,
             schema=described.schema.SerializeToString(),
             shards_num=self._shard_count or described.shards_num,
             consistency_level=described.consistency_level,
-            properties=key_values(properties),
+            properties=key_values(properties | dict.fromkeys(permissions, "true")),
             num_partitions=0 if self._partitions else described.num_partitions,
         )
         MilvusServer(self._target).call("CreateCollection", request.SerializeToString())
@@ -140,15 +162,16 @@ class CollectionCopy:
             if partition != DEFAULT_PARTITION:
                 self._target.create_partition(self._temporary_name, partition)
         yield
-        if needs_permission:
-            self._target.drop_collection_properties(self._temporary_name, [ALLOW_INSERT_AUTO_ID_PROPERTY])
+        restore_properties(self._target, self._temporary_name, permissions, properties)
+        for name, limits in declared_limits(self._schema).items() if self._takes_stored_state else ():
+            self._target.alter_collection_field(self._temporary_name, name, limits)
 
     def _copy_rows(self, progress: Progress) -> RowCounts:
         counter = _RowCounter(progress)
         with _loaded(self._source, self._name, self._partitions):
             before = _count_visible(self._source, self._name)
             for partition in self._partitions or [""]:
-                batches = counter.count(self._read(self._source, self._name, partition))
+                batches = counter.count(self._read(self._source, self._name, partition, self._embeddings))
                 write(self._target, self._temporary_name, batches, partition=partition)
             after = _count_visible(self._source, self._name)
         stored = _count_stored(self._target, self._temporary_name)
@@ -156,29 +179,53 @@ class CollectionCopy:
             raise CopyError(f"{counter.total:,} rows were written, but the target has {stored:,}")
         return RowCounts(after, stored, max(0, after - before))
 
-    def _read(self, client: Any, name: str, partition: str) -> pa.RecordBatchReader:
-        return read(client, name, columns=_sent_names(self._schema), partitions=[partition] if partition else [])
+    def _read(self, client: Any, name: str, partition: str, outputs: Sequence[str] = ()) -> Iterator[pa.RecordBatch]:
+        """Yield the rows as a write takes them, with these function `outputs`."""
+        columns = [*_sent_names(self._schema), *outputs]
+        field_names = {field.name for field in self._schema.fields}
+        for batch in read(client, name, columns=columns, partitions=[partition] if partition else []):
+            visible, hidden = without_hidden_keys(batch, field_names)
+            notes = (
+                f"the dynamic key {key} is left out, because a field of that name hides it" for key in sorted(hidden)
+            )
+            self.notes += [note for note in notes if note not in self.notes]
+            yield visible
 
     def _copy_indexes(self) -> None:
         request = messages().DescribeIndexRequest(collection_name=self._name)
         reply = MilvusServer(self._source).call("DescribeIndex", request.SerializeToString())
         for index in messages().DescribeIndexResponse.FromString(reply).index_descriptions:
+            if self._is_of_hidden_key(index):
+                self.notes.append(f"the index {index.index_name} is left out: {index.field_name} is no JSON path now")
+                continue
             request = messages().CreateIndexRequest(
                 collection_name=self._temporary_name,
                 field_name=index.field_name,
-                index_name=index.index_name,
+                index_name="" if "/" in index.index_name else index.index_name,  # Only a server may choose that.
                 extra_params=index.params,
             )
             MilvusServer(self._target).call("CreateIndex", request.SerializeToString())
+
+    def _is_of_hidden_key(self, index: Any) -> bool:
+        """Return whether an index has a path that its field lacks, as when a field has taken a dynamic key's name."""
+        field = self._schema.field(index.field_name)
+        if field is None or field.is_dynamic:
+            return False
+        if field.data_type is DataType.JSON:
+            return bool(index.index_name.startswith(f"{DYNAMIC_FIELD_NAME}/"))
+        params = flatten_params({pair.key: pair.value for pair in index.params})
+        is_scalar_index = not params.get("metric_type")
+        return is_scalar_index and ("json_cast_type" in params or JSON_PATH in params)
 
     def _copy_load_state(self) -> None:
         if _is_released(self._source, self._name):
             return
         loaded = [name for name in self._partitions if not _is_released(self._source, self._name, name)]
+        options = _load_options(self._target, self._temporary_name)
         if loaded == self._partitions:
-            self._target.load_collection(self._temporary_name)
+            self._target.load_collection(self._temporary_name, **options)
         else:
-            self._target.load_partitions(self._temporary_name, loaded)
+            self._target.load_partitions(self._temporary_name, loaded, **options)
 
     def _compare(self, progress: Progress) -> RowCounts:
         """Return the counts if the target's collection has the source's rows. Raises CopyError otherwise."""
@@ -243,15 +290,29 @@ def _is_released(client: Any, name: str, partition: str = "") -> bool:
     return bool(client.get_load_state(name, partition)["state"].name == _NOT_LOADED)
 
 
+def _load_options(client: Any, name: str) -> dict[str, Any]:
+    """Return the arguments that load a collection although a vector field, which was added later, has no index."""
+    schema, _ = MilvusServer(client).describe(name)
+    if len(schema.vector_fields) < 2:
+        return {}
+    indexed = {client.describe_index(name, index)["field_name"] for index in client.list_indexes(name)}
+    unindexed = {field.name for field in schema.vector_fields} - indexed
+    if not indexed or not unindexed:
+        return {}
+    return {
+        "load_fields": [field.name for field in schema.fields if not field.is_dynamic and field.name not in unindexed]
+    }
+
+
 @contextmanager
 def _loaded(client: Any, name: str, partitions: Sequence[str]) -> Iterator[None]:
     """Load all of the collection, and restore its load state afterwards."""
     with ExitStack() as restore:
         if _is_released(client, name):
-            client.load_collection(name)
+            client.load_collection(name, **_load_options(client, name))
             restore.callback(client.release_collection, name)
         elif released := [partition for partition in partitions if _is_released(client, name, partition)]:
-            client.load_partitions(name, released)
+            client.load_partitions(name, released, **_load_options(client, name))
             restore.callback(client.release_partitions, name, released)
         yield
 

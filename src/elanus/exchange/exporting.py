@@ -15,6 +15,7 @@ import pyarrow.csv as pa_csv
 import pyarrow.parquet as pq
 
 from elanus.base.errors import ElanusError
+from elanus.exchange.export_origin import encode_origin, start_digests
 from elanus.exchange.value_parsing import FORMULA_START
 from elanus.expr.operators.time_zones import to_texts
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
@@ -44,7 +45,7 @@ def export(reader: pa.RecordBatchReader, schema: CollectionSchema, path: str, pr
 
     unfinished = f"{path}.unfinished"
     try:
-        writers[ending](counted(), reader.schema, _documents(schema), unfinished)
+        writers[ending](counted(), reader.schema, schema, unfinished)
         os.replace(unfinished, path)
     finally:
         if os.path.exists(unfinished):
@@ -57,28 +58,32 @@ def _documents(schema: CollectionSchema) -> frozenset[str]:
     return frozenset(field.name for field in schema.fields if field.data_type is DataType.JSON)
 
 
-def _parquet(batches: Iterator[pa.RecordBatch], schema: pa.Schema, documents: frozenset[str], path: str) -> None:
+def _parquet(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: CollectionSchema, path: str) -> None:
+    digests = start_digests(collection, schema.names)
     with pq.ParquetWriter(path, schema, compression="zstd") as writer:
         for batch in batches:
             writer.write_batch(batch)
+            for digest in digests.values():
+                digest.update(batch[digest.input_name])
+        writer.add_key_value_metadata(encode_origin(digests))
 
 
-def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, documents: frozenset[str], path: str) -> None:
-    """Write JSON Lines, with the keys of the dynamic field at the top level."""
+def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: CollectionSchema, path: str) -> None:
+    """Write JSON Lines, with the keys of the dynamic field at the top level, unless a field hides them."""
     decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
     with open(path, "wb") as file:
         for batch in batches:
             columns: dict[str, list[Any]] = {name: batch[name].to_pylist() for name in schema.names}
-            for name in documents & columns.keys():
+            for name in _documents(collection) & columns.keys():
                 columns[name] = [None if text is None else msgspec.Raw(text.encode()) for text in columns[name]]
             undeclared = columns.pop(DYNAMIC_FIELD_NAME, None)
             rows = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
             for row, others in zip(rows, undeclared or (), strict=False):
-                row |= decode(others)
+                row |= {key: value for key, value in decode(others).items() if key not in row}
             file.write(b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
 
 
-def _csv(batches: Iterator[pa.RecordBatch], schema: pa.Schema, documents: frozenset[str], path: str) -> None:
+def _csv(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: CollectionSchema, path: str) -> None:
     """Write CSV for spreadsheets: a UTF-8 BOM, lists as JSON, and an apostrophe before formula-like strings."""
     with open(path, "wb") as file:
         file.write(codecs.BOM_UTF8)

@@ -25,6 +25,7 @@ from elanus.exchange.array_files import ARRAY_EXTENSIONS, open_arrays
 from elanus.exchange.columnar_files import read_arrow, read_parquet
 from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
 from elanus.exchange.dimension_columns import join_dimensions
+from elanus.exchange.export_origin import ExportOrigin, read_origin
 from elanus.exchange.json_tables import batch_of, rows_of_document
 from elanus.exchange.lancedb_chroma import stored_table
 from elanus.exchange.shards import Shard, find_shards, has_shards, partition_types
@@ -73,6 +74,8 @@ class TableSource(NamedTuple):
     is_json: bool = False
     metric: str = ""
     array_rows: int = 0
+    origin: ExportOrigin | None = None
+    """Set for a Parquet file of `elanus export`."""
 
 
 @contextmanager
@@ -167,7 +170,7 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         source = _typed_source(path, table.batches, table.notes)
         return source._replace(metric=table.metric, array_rows=table.row_count)
     if name.endswith(_PARQUET):
-        return _typed_source(path, partial(read_parquet, path), notes)
+        return _typed_source(path, partial(read_parquet, path), notes)._replace(origin=read_origin(path))
     if name.endswith(_ARROW):
         return _typed_source(path, partial(read_arrow, path), notes)
     if name.endswith(_OBJECTS):

@@ -10,7 +10,7 @@ import os
 import re
 import tomllib
 import unicodedata
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -292,6 +292,9 @@ def propose(
     if DYNAMIC_FIELD_NAME in kinds and kinds[DYNAMIC_FIELD_NAME].data_type is DataType.JSON:
         names[DYNAMIC_FIELD_NAME] = DYNAMIC_FIELD_NAME
     fields = {names[name]: _field(name, names[name], one, found.columns[name]) for name, one in kinds.items()}
+    for column, name in names.items():
+        if has_later_types and is_exported(sources, found.columns[column]):  # Its null vectors are no mistake.
+            fields[name] = msgspec.structs.replace(fields[name], nullable=found.columns[column].has_nulls)
     metric = metric or next((source.metric for source in sources if source.metric), "")
     fields = {name: msgspec.structs.replace(one, metric=metric) if one.dim else one for name, one in fields.items()}
     key = next((names[name] for name in _key_order(kinds) if _is_key(kinds[name], found.columns[name])), "")
@@ -312,6 +315,11 @@ def propose(
         raise ProposalError("--analyzer is for full-text search: name its column with --words")
     analyzer = texts.analyzer or (suggest_analyzers(proposal, found)[words] if words else STANDARD)
     return convert_proposal(msgspec.to_builtins(msgspec.structs.replace(proposal, analyzer=analyzer)))
+
+
+def is_exported(sources: Sequence[TableSource], column: ColumnSurvey) -> bool:
+    """Return whether `elanus export` is known to have written a column, as Parquet or CSV."""
+    return column.is_verbatim or all(source.origin is not None for source in sources)
 
 
 def _surveys(proposal: Proposal, found: SurveyResult) -> dict[str, ColumnSurvey]:
@@ -364,9 +372,14 @@ def _is_required(field: FieldSchema) -> bool:
 
 
 def notes_on(
-    proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False
+    proposal: Proposal,
+    found: SurveyResult,
+    sources: Sequence[TableSource],
+    *,
+    is_there: bool = False,
+    schema: CollectionSchema | None = None,
 ) -> list[str]:
-    """Return what the user should know before importing. `is_there` means that the collection exists."""
+    """Return what the user should know before importing. `is_there` means that the collection exists, with `schema`."""
     surveys = _surveys(proposal, found)
     left_out = [name for name, column in found.columns.items() if column not in surveys.values()]
     paths: dict[str, list[str]] = {}
@@ -374,7 +387,14 @@ def notes_on(
         for note in source.notes:
             paths.setdefault(note, []).append(source.path)
     notes = [f"{list_names(files)}: {note}" for note, files in paths.items()]
-    notes += [f"{proposal.collection} exists already; rows with the same keys are replaced"] if is_there else []
+    if is_there:
+        has_keys = any(field.key for field in proposal.fields.values())
+        outcome = "rows with the same keys are replaced" if has_keys else "the rows are added, with new keys"
+        notes.append(f"{proposal.collection} exists already; {outcome}")
+    stored_fields = schema.fields if schema is not None else ()
+    generated = {stored.name.lower(): stored for stored in stored_fields if stored.auto_id or stored.is_function_output}
+    notes += [describe_generated(generated[name.lower()]) for name in left_out if name.lower() in generated]
+    left_out = [name for name in left_out if name.lower() not in generated]
     notes += _describe_unsupported(found.unsupported)
     notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
     for name, field in proposal.fields.items():
@@ -394,6 +414,13 @@ def notes_on(
         if name == proposal.words:
             notes.append(describe_choice(name, proposal.analyzer, column.sample))
     return notes
+
+
+def describe_generated(field: FieldSchema) -> str:
+    """Return the note on a column whose field the collection fills itself."""
+    if field.auto_id:
+        return f"the keys in {field.name} are not kept, unless the collection's property allow_insert_auto_id is true"
+    return f"{field.name} is computed again by the collection's function"
 
 
 def examples_of(proposal: Proposal, found: SurveyResult) -> dict[str, Sequence[str]]:
@@ -466,10 +493,13 @@ def _longest_text_field(
     return best if best and mean[best] >= _WORDY_BYTES else ""
 
 
-def adapt_proposal(schema: CollectionSchema, guessed: Proposal, *, keeps_names: bool = False) -> Proposal:
+def adapt_proposal(
+    schema: CollectionSchema, guessed: Proposal, *, keeps_names: bool = False, supplied: Collection[str] = ()
+) -> Proposal:
     """Adapt a proposal to an existing collection: its own fields, plus dynamic fields if it allows them.
 
-    With `keeps_names`, dynamic fields keep the file's column names.
+    With `keeps_names`, dynamic fields keep the file's column names. The `supplied` fields are taken from the file
+    although the collection generates them.
     """
     known = {field.name.lower(): field for field in schema.fields if not field.is_dynamic and not field.struct_name}
     structs = {struct.name for struct in schema.structs}
@@ -489,12 +519,13 @@ def adapt_proposal(schema: CollectionSchema, guessed: Proposal, *, keeps_names: 
                 fields[called] = msgspec.structs.replace(guess, **changes)
             continue
         limits = {"max_length": field.max_length, "max_capacity": field.max_capacity}
-        if not guess.auto and not field.is_function_output and not field.auto_id:
+        is_generated = (field.is_function_output or field.auto_id) and field.name not in supplied
+        if not guess.auto and not is_generated:
             fields[field.name] = FieldProposal(
                 field.data_type.name,
                 source=column if column != field.name else "",
                 key=field.is_primary,
-                nullable=field.nullable or field.default is not None,
+                nullable=field.nullable or field.default is not None or field.holds_embeddings,
                 dim=field.dimension,
                 element=field.element_type.name if field.data_type is DataType.ARRAY else "",
                 element_nullable=field.element_nullable,

@@ -161,7 +161,7 @@ def _requests(schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *
     for chunk in split_chunks(batches_of(table, schema), needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
         stop = start + chunk.num_rows
         try:
-            rows = _last_of_each(chunk, schema.primary.name) if upsert else chunk
+            rows = last_of_each(chunk, schema.primary.name) if upsert else chunk
             yield _Request(start, stop, _encode(schema, rows, head))
         except ElanusError as error:
             yield _Request(start, stop, error)
@@ -169,7 +169,7 @@ def _requests(schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *
         start = stop
 
 
-def _last_of_each(chunk: pa.RecordBatch, key: str) -> pa.RecordBatch:
+def last_of_each(chunk: pa.RecordBatch, key: str) -> pa.RecordBatch:
     """Keep only the last row of each key, because Milvus rejects duplicate keys in an upsert."""
     if key not in chunk.schema.names:
         return chunk
@@ -192,7 +192,7 @@ def _outgoing(schema: CollectionSchema, sent: IncomingField) -> OutgoingField:
     field = schema.dynamic if sent.is_dynamic else schema.field(sent.name)
     assert field is not None
     column = sent.column
-    if column.valid is not None and not field.nullable and field.default is None:
+    if column.valid is not None and not field.nullable and field.default is None and not field.holds_embeddings:
         if not column.valid.all():
             row = int(np.argmin(column.valid))
             raise ElanusError(f"field {field.name} takes no nulls, and row {row} of these is null")

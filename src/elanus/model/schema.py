@@ -72,6 +72,11 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.is_function_output and self.data_type is DataType.BINARY_VECTOR
 
     @property
+    def holds_embeddings(self) -> bool:
+        """Whether a model fills the field. It is null where the model has refused the text, or has not yet read it."""
+        return self.is_function_output and not self.holds_terms and not self.holds_signatures
+
+    @property
     def dimension(self) -> int:
         """The `dim` of a dense vector field; 0 for other fields."""
         return int(self.type_params.get("dim", 0))

@@ -115,7 +115,7 @@ def _validate(field: FieldSchema, incoming: IncomingField, row_count: int, zone:
     valid = column.valid
     if valid is not None and field.is_dynamic:
         column = fill_nulls(field, column, EMPTY_OBJECT)
-    elif valid is not None and not field.nullable and field.default is None:
+    elif valid is not None and not field.nullable and field.default is None and not field.holds_embeddings:
         raise BadParameterError(
             f"the length of valid_data of field({field.name}) is wrong", expected=0, actual=len(valid)
         )

@@ -141,6 +141,7 @@ class StoreCopy:
         with self._progress_bar(f"Copying {title}", collection.row_count) as progress:
             counts = self._counts[title] = copy.run(progress)
         sys.stderr.write(f"{counts.target:,} rows are in {title}.\n")
+        sys.stderr.writelines(f"In {title}, {note}.\n" for note in copy.notes)
         if self._is_lite and target.list_indexes(new_name):  # Its load states do not outlast its process.
             target.load_collection(new_name)
         for alias in self._aliases(collection):

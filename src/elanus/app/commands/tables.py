@@ -32,7 +32,15 @@ from elanus.base.platform import SYSTEM
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import TableSource, TextFileOptions, open_sources
-from elanus.exchange.importing import BadRowsError, check_rows, fill, fitted_batches, has_later_types
+from elanus.exchange.importing import (
+    BadRowsError,
+    accepting_supplied,
+    check_rows,
+    fill,
+    find_supplied,
+    fitted_batches,
+    has_later_types,
+)
 from elanus.exchange.proposal import (
     Proposal,
     SurveyResult,
@@ -124,12 +132,14 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         schema = None
         if ("://" in args.to or os.path.exists(args.to)) and connect_once().has_collection(proposal.collection):
             schema, _ = MilvusServer(connect_once()).describe(proposal.collection)
-            proposal = _adapt(args, sources, proposal, schema)
+            proposal = _adapt(args, sources, proposal, schema, find_supplied(connect_once(), schema, found, sources))
         row_count = _review(args, sources, found, proposal, schema)
         if args.dry_run:
             return
         if not args.yes and not confirm_import(f"Write {row_count:,} rows to {args.to}?"):
             return
+        if schema is not None:
+            proposal = stack.enter_context(accepting_supplied(connect_once(), proposal, print_note))
         _import_to(connect_once(), args, sources, proposal, row_count, is_there=schema is not None)
 
 
@@ -157,14 +167,18 @@ def _copy(args: argparse.Namespace, location: str) -> None:
 
 
 def _adapt(
-    args: argparse.Namespace, sources: Sequence[TableSource], proposal: Proposal, schema: CollectionSchema
+    args: argparse.Namespace,
+    sources: Sequence[TableSource],
+    proposal: Proposal,
+    schema: CollectionSchema,
+    supplied: set[str],
 ) -> Proposal:
     """Adapt the proposal to the existing collection. Raises ElanusError if an option needs a new one."""
     for option in ("embed", "words", "analyzer", "metric"):
         if getattr(args, option):
             raise ElanusError(f"{proposal.collection} exists already: --{option} is for a new collection, see --into")
     is_of_programs = not args.schema and not any(source.is_text for source in sources)
-    return adapt_proposal(schema, proposal, keeps_names=is_of_programs)
+    return adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied)
 
 
 def _review(
@@ -179,7 +193,7 @@ def _review(
     Raises ProposalError if a required column is missing, and BadRowsError if invalid rows would stop the import.
     """
     require_columns(proposal, found, schema)
-    notes = notes_on(proposal, found, sources, is_there=schema is not None)
+    notes = notes_on(proposal, found, sources, is_there=schema is not None, schema=schema)
     sys.stdout.write(format_proposal(proposal, examples_of(proposal, found), notes))
     sys.stdout.flush()
     if schema is None and not args.schema and has_proved(found, proposal, sources):

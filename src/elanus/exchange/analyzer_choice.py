@@ -57,9 +57,7 @@ def choose_analyzer(texts: Sequence[str]) -> str:
     best = _best_analyzer(texts)
     if best not in ("japanese", "korean", "icu"):
         return best
-    if find_spec("icu4py"):
-        return "icu"
-    return {"japanese": "chinese", "korean": STANDARD, "icu": UNICODE}[best]
+    return "icu" if find_spec("icu4py") else "chinese" if best == "japanese" else STANDARD
 
 
 def describe_choice(field: str, analyzer: str, texts: Sequence[str]) -> str:

@@ -24,13 +24,16 @@ import pyarrow.compute as pc
 
 from bench.support.server_process import Server
 from bench.systems.servers import SERVERS
+from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.model.channel import ORIGIN
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.model.types import DataType
-from elanus.search.masks import MaskCache, MaskContext, row_mask
+from elanus.search.masks import MaskContext
+from elanus.search.selection import Selection
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.formats.files import ScalarFile, SegmentData, encode_segment
 from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.reader import Visibility
@@ -135,6 +138,14 @@ def sealed_file(columns: dict[str, Any], schema: CollectionSchema = SCHEMA) -> m
     return memoryview(encode_segment(SegmentData(batch, np.full(count, 10, np.uint64), None), schema).scalars)
 
 
+def select(selection: Selection, segment: SealedSegment) -> Any:
+    """Return the selection's mask. With an unlimited budget, it has no steps."""
+    try:
+        next(selection.select(segment, LoopBudget(float("inf"))))
+    except StopIteration as end:
+        return end.value
+
+
 def opened(file: memoryview, row_count: int, schema: CollectionSchema = SCHEMA) -> SealedSegment:
     """Return a freshly loaded segment."""
     entry = SegmentEntry(1, 1, row_count, 0, ORIGIN, 10, 10, FileRef("scalars", len(file), 0))
@@ -173,9 +184,9 @@ def measured(columns: dict[str, Any], cases: list[Case]) -> dict[str, Figures]:
             segment = opened(file, len(columns["id"]))
             for field_id in filter_.field_ids:
                 segment.column(field_id)
-            masking = MaskContext(MaskCache(), Chance())
+            masking = MaskContext(DerivedCache(), Chance())
 
-            request = partial(row_mask, segment, filter_, Visibility(20), masking)
+            request = partial(select, Selection(filter_, Visibility(20), masking, is_repeated=True), segment)
 
             firsts.append(milliseconds(request))
             agains.append(best(request))

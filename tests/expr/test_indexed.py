@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from importlib import import_module
 from typing import Any
-from unittest.mock import patch
 
 import numpy as np
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from elanus.expr import Lookup, evaluate, parse_filter, select_rows
+from elanus.expr import Lookup, evaluate, parse_filter
 from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
+from elanus.expr.column_source import Scope
+from elanus.expr.evaluate import plan_listing
 from elanus.index.registry import build_scalar, load_scalar, resolve
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.model.index import IndexDefinition
@@ -96,9 +96,8 @@ def _check(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: An
         parsed = parse_filter(case.text, SCHEMA)
         requested = [case.truth(row) is True for row in rows]
         assert evaluate(parsed, source).tolist() == requested
-        with patch.multiple(import_module("elanus.expr.evaluate"), LISTED_ROWS_MIN=0, LISTED_SHARE=0):
-            listed = select_rows(parsed, source)
-        assert listed is None or listed.tolist() == np.flatnonzero(requested).tolist()
+        listing = parsed.root and plan_listing(parsed.root, Scope(source, None), len(rows) * 100)
+        assert not listing or listing.run().tolist() == np.flatnonzero(requested).tolist()
         assert evaluate(parsed, source, chosen).tolist() == [requested[row] for row in chosen.tolist()]
 
 

@@ -14,12 +14,13 @@ from elanus.model.channel import ORIGIN
 from elanus.model.columns import STRING, Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.search.masks import MaskCache, cache_mask, filter_mask, uncached_mask
+from elanus.search.masks import MaskContext, filter_mask
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.sealed import SealedSegment
 from tests.expr.mixed_documents import SCHEMA, build_batch, draw_case, draw_documents
-from tests.segment.segment_worlds import sealed_of
+from tests.segment.segment_worlds import sealed_of, select
 
 
 def seal(batch: Batch, schema: CollectionSchema) -> SealedSegment:
@@ -46,7 +47,8 @@ def test_a_chain_of_or_is_one_scan(term: str) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_filters_follow_a_growing_segment(seed: int) -> None:
-    rng, segment, cache = random.Random(seed), GrowingSegment(1, SCHEMA), MaskCache()
+    rng, segment = random.Random(seed), GrowingSegment(1, SCHEMA)
+    masking = MaskContext(DerivedCache(), rng)
     documents, cases, readers = draw_documents(rng, 150), [draw_case(rng) for _ in range(20)], []
     while (start := segment.row_count) < len(documents):
         batch = build_batch(documents[start : start + rng.choice([1, 3, 40])])
@@ -54,10 +56,8 @@ def test_filters_follow_a_growing_segment(seed: int) -> None:
         readers.append(segment.reader())
         for case in rng.sample(cases, 6):
             filter_, expected = parse_filter(case.text, SCHEMA), case.expected(documents[: segment.row_count])
-            if (tail := uncached_mask(readers[-1], filter_, cache)) is not None:
-                mask = tail.compute(filter_)
-                assert np.asarray(mask).tolist() == expected[tail.start :], case.text
-                cache_mask(tail, mask, cache)
+            mask = select(readers[-1], filter_, masking=masking)
+            assert (np.ones(segment.row_count, bool) if mask is None else mask.keep).tolist() == expected, case.text
             earlier = rng.choice(readers)
             assert evaluate(filter_, earlier).tolist() == expected[: earlier.row_count], case.text
 

@@ -29,6 +29,7 @@ from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import CompactTask, DeleteRange
+from elanus.nodes.protocols.local_segments import LocalSegments
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.recovery import ChannelRecovery
@@ -280,6 +281,8 @@ class Forgetful(QueryNode):
 class Deaf(QueryNode):
     """Acknowledges deletes without applying them."""
 
+    apply_deletes_now = LocalSegments.apply_deletes_now
+
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         nothing = msgspec.structs.replace(
             deletes,
@@ -293,6 +296,8 @@ class Deaf(QueryNode):
 class Blind(QueryNode):
     """Ignores the deletes attached to a read."""
 
+    apply_deletes_now = LocalSegments.apply_deletes_now
+
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         return
 
@@ -305,8 +310,8 @@ class Blind(QueryNode):
 class Timeless(QueryNode):
     """Ignores the read timestamp and reads the latest state."""
 
-    def start_read(self, read: Any, filter_: Any, visibility: Any, budget: Any) -> Any:
-        return super().start_read(read, filter_, dataclasses.replace(visibility, timestamp=TIMESTAMP_MAX), budget)
+    def start_read(self, read: Any, filter_: Any, visibility: Any, *rest: Any) -> Any:
+        return super().start_read(read, filter_, dataclasses.replace(visibility, timestamp=TIMESTAMP_MAX), *rest)
 
     async def query(self, read: Any) -> Any:
         late = msgspec.structs.replace(read.read, at_timestamp=TIMESTAMP_MAX)

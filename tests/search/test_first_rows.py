@@ -10,15 +10,15 @@ import pyarrow as pa
 import pytest
 
 from elanus.base.runtime.offload import LoopBudget
+from elanus.base.thresholds import Thresholds
 from elanus.expr import evaluate, parse_filter
 from elanus.model.columns import Batch, Column, to_arrow
 from elanus.model.reads import OrderKey, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.search import key_order_scan, masks
+from elanus.search import key_order_scan, locations, masks
 from elanus.search.execute import SegmentExecutor
-from elanus.search.plan import first_rows, late_fetch, queries
-from elanus.search.plan.filtering import take_fields
+from elanus.search.locations import take_fields
 from elanus.segment.deletes import RowDeletes
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.min_max_stats import value_ranges
@@ -54,7 +54,9 @@ class Segments:
         numbers = rng.permutation(count * SEGMENT_ROWS) if interleaved else np.arange(count * SEGMENT_ROWS)
         parts = np.sort(numbers.reshape(count, -1))[rng.permutation(count)]
         self.readers = [self._seal(rng, part, number, text_keys) for number, part in enumerate(parts, 1)]
-        self.executor = SegmentExecutor(None, random.Random(0), 1)
+        self.executor = SegmentExecutor(
+            None, random.Random(0), 1, thresholds=Thresholds(probed_rows_min=0, listed_rows_max=0)
+        )
 
     def _seal(self, rng: np.random.Generator, numbers: np.ndarray, segment_id: int, text_keys: bool) -> SealedSegment:
         valid = rng.random(len(numbers)) >= rng.choice([0, 0.02])
@@ -92,7 +94,6 @@ def values_of(found: QueryResult, limit: int) -> dict[int, list[Any]]:
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_order_scan, "LISTED_ROWS_MIN", 0)
     monkeypatch.setattr(key_order_scan, "FIRST_WINDOW_ROWS", 8)
 
 
@@ -130,8 +131,5 @@ def test_output_fields_are_fetched_for_the_result_alone(monkeypatch: pytest.Monk
         fetched.append(len(rows) * (PAYLOAD in field_ids))
         return take_fields(reader, field_ids, rows)
 
-    for module in (late_fetch, queries):
-        monkeypatch.setattr(module, "take_fields", count_payloads)
+    monkeypatch.setattr(locations, "take_fields", count_payloads)
     assert segments.query("", (), 100).row_count == sum(fetched) == 100
-    monkeypatch.setattr(first_rows, "SEGMENTS_MIN", 7)
-    assert segments.query("", (), 100).row_count == 100 and sum(fetched) == 700

@@ -248,9 +248,9 @@ def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.Monk
             on_threads.extend(call.func.__name__ for call in calls)
             return await run_plainly(function, calls)
 
-        def counted(plan: Any, reader: Any, target: Any, queries: np.ndarray, k: int) -> Any:
-            looked_at.append(k * len(queries))
-            return find_nearest(plan, reader, target, queries, k)
+        def counted(plan: Any, source: Any, request: Any, budget: Any) -> Any:
+            looked_at.append(request.k * len(request.queries))
+            return find_nearest(plan, source, request, budget)
 
         monkeypatch.setattr(SegmentSearchPlan, "_find_nearest", counted)
         runtime.compute.run = noted  # type: ignore[method-assign]

@@ -4,7 +4,7 @@ import numpy as np
 
 from elanus.base.process.memory_budget import Consumer
 from elanus.model.schema import CollectionSchema
-from elanus.search.growing_caches import GrowingCaches
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.growing import GrowingSegment
 from elanus.testing.client import FIELDS, Client, row
 from elanus.testing.harness.standalone import Options, World, play
@@ -23,13 +23,13 @@ def test_parsed_json_is_charged_to_the_budget() -> None:
 
 
 def test_caches_leave_by_eviction_or_with_their_segment() -> None:
-    caches = GrowingCaches()
+    caches = DerivedCache()
     segments = [GrowingSegment(number, CollectionSchema("c", FIELDS)) for number in range(3)]
     for number in (0, 1, 2, 0):
         segments[number].texts.put(("path",), np.zeros(100, np.uint8))
         caches.note(segments[number])
     assert caches.count_bytes() == 300
     assert caches.evict(1) == 100
-    assert [segment.cached_bytes for segment in segments] == [100, 0, 100]
+    assert [segment.derived_bytes for segment in segments] == [100, 0, 100]
     del segments[0]
     assert caches.count_bytes() == 100

@@ -19,9 +19,9 @@ from elanus.model.columns import Batch, Column
 from elanus.model.reads import Hits, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType, Metric
+from elanus.search import locations
 from elanus.search.execute import SegmentExecutor
-from elanus.search.plan import late_fetch, searches
-from elanus.search.plan.filtering import take_fields
+from elanus.search.locations import take_fields
 from elanus.segment.deletes import RowDeletes
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.open_files import ResidentFile
@@ -114,10 +114,9 @@ def test_output_fields_are_fetched_for_the_final_hits_alone(monkeypatch: pytest.
     readers, fetched = [segment(number, "IVF_SQ8", "IP") for number in range(SEGMENTS)], []
 
     def count_rows(reader: SealedSegment, field_ids: Sequence[int], rows: np.ndarray) -> dict[int, Column]:
-        fetched.append(len(rows))
+        fetched.append(len(rows) * (list(field_ids) != [reader.primary_id]))
         return take_fields(reader, field_ids, rows)
 
-    for module in (late_fetch, searches):
-        monkeypatch.setattr(module, "take_fields", count_rows)
+    monkeypatch.setattr(locations, "take_fields", count_rows)
     assert len(search(readers, "", PARAMS, on_disk=False).scores) == sum(fetched) == K * len(QUERIES)
     assert not len(search(readers, "", {"radius": 1e9}, on_disk=False).scores)

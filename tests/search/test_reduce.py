@@ -13,18 +13,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from elanus.expr import parse_filter
+from elanus.index.contract import RowMask
 from elanus.model.channel import ORIGIN
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.types import ConsistencyLevel
 from elanus.search.execute import SegmentExecutor
-from elanus.search.masks import MaskCache, MaskContext, matching_rows
+from elanus.search.masks import MaskContext
 from elanus.search.merging.reduce import key_ranks, merge_found, merge_hits
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.merge import sealed_rows
 from elanus.segment.reader import Visibility
 from elanus.testing.fakes.virtual_time import InlineCompute, SeededRandom
-from tests.segment.segment_worlds import batch_of, deletes_of, position, schema_of, sealed_of
+from tests.segment.segment_worlds import batch_of, deletes_of, position, schema_of, sealed_of, select
 from tests.support.seeded_random import short_lists
 
 HIT = st.sampled_from([(key, score) for key in range(9) for score in (0.0, 0.5, 1.0, 2.0)])
@@ -124,7 +126,8 @@ def test_cached_masks_match_fresh_ones(strings: bool, parts: list[list[int]], st
     data = sealed_rows([growing.reader()], 1, schema, len(parts), 0)
     assert data is not None
     segment = sealed_of(data, schema, 1, 1)
-    cache = MaskContext(MaskCache(), SeededRandom(0))
+    everything = RowMask.of(np.ones(segment.row_count, np.bool_))
+    cache = MaskContext(DerivedCache(), SeededRandom(0))
     filters = [parse_filter(text, schema, {}) for text in ("", 'name like "n1%"', "name is null")]
     now = len(parts)
     for kind, what in steps:
@@ -134,9 +137,9 @@ def test_cached_masks_match_fresh_ones(strings: bool, parts: list[list[int]], st
             continue
         visibility = Visibility(min(what, now))
         for one in filters:
-            fresh = MaskContext(MaskCache(), SeededRandom(0))
-            retained = matching_rows(segment, one, visibility, schema, cache)
-            assert retained.tolist() == matching_rows(segment, one, visibility, schema, fresh).tolist()
+            fresh = MaskContext(DerivedCache(), SeededRandom(0))
+            retained = (select(segment, one, visibility, cache) or everything).rows
+            assert retained.tolist() == (select(segment, one, visibility, fresh) or everything).rows.tolist()
 
 
 @pytest.mark.extended

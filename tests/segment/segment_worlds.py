@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import random
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
+from elanus.base.runtime.offload import LoopBudget
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
+from elanus.expr import Filter
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, SegmentEntry
+from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import DataType
+from elanus.search.masks import MaskContext
+from elanus.search.plan.drivers import Steps
+from elanus.search.selection import Selection
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.files import ScalarFile, SegmentData, encode_segment, open_vectors
 from elanus.segment.formats.open_files import ResidentFile, VectorFile
+from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 VECTOR = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "2"})
@@ -120,3 +129,25 @@ class Reference:
 
 def position(number: int) -> Position:
     return Position(1, number, 0)
+
+
+def run_steps(steps: Steps[Any]) -> tuple[Any, int]:
+    """Return the result of a plan's steps, and how many there were."""
+    result, count = None, 0
+    while True:
+        try:
+            _, call = steps.send(result)
+        except StopIteration as end:
+            return end.value, count
+        result, count = call(), count + 1
+
+
+def select(
+    reader: SegmentReader, filter_: Filter, visibility: Visibility | None = None, masking: MaskContext | None = None
+) -> Any:
+    """Return the mask of the visible rows that match, or None for all. With `masking`, it is cached."""
+    context = masking or MaskContext(DerivedCache(), random.Random(0))
+    selection = Selection(
+        filter_, visibility or Visibility(TIMESTAMP_MAX - 1), context, bool(masking and filter_.cache_key) or None
+    )
+    return run_steps(selection.select(reader, LoopBudget(-1.0)))[0]

@@ -1,7 +1,5 @@
 """Scalar files of many blocks: reads and filters decode only the blocks that they need, and give the same results."""
 
-from importlib import import_module
-
 import msgspec
 import numpy as np
 import pyarrow as pa
@@ -20,7 +18,7 @@ from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.min_max_stats import value_ranges
 from elanus.segment.sealed import BuiltScalar, SealedSegment
-from tests.segment.segment_worlds import in_blocks_of, sealed_of
+from tests.segment.segment_worlds import in_blocks_of, sealed_of, select
 
 ROWS, BLOCK_ROWS = 4000, 50
 SCHEMA = CollectionSchema(
@@ -59,14 +57,12 @@ DATA = make_data()
 
 
 @pytest.fixture
-def segment(monkeypatch: pytest.MonkeyPatch) -> SealedSegment:
-    for module in (masks, import_module("elanus.expr.evaluate")):
-        monkeypatch.setattr(module, "LISTED_ROWS_MIN", 0)
+def segment() -> SealedSegment:
     made = sealed_of(DATA, SCHEMA, 1, 1, in_blocks_of(BLOCK_ROWS))
     made.entry = msgspec.structs.replace(
         made.entry, ranges=value_ranges(DATA.batch, SCHEMA), scalar_bytes=DATA.batch.nbytes
     )
-    made.forget_decoded()
+    made.forget_derived()
     assert len(made.block_bounds) == ROWS // BLOCK_ROWS + 1
     return made
 
@@ -81,14 +77,14 @@ def test_any_rows_are_taken_as_from_the_whole_column(segment: SealedSegment, fie
             assert str(to_arrow(found).to_pylist()) == str(to_arrow(whole).to_pylist())
         assert np.array_equal(segment.timestamps_at(rows), DATA.timestamps[rows])
         if count <= 3:
-            assert segment.decoded_bytes < (expected.nbytes + DATA.timestamps.nbytes) / 8
+            assert segment.derived_bytes < (expected.nbytes + DATA.timestamps.nbytes) / 8
 
 
 def test_sizes_are_known_without_decoding_the_column(segment: SealedSegment) -> None:
     rows, names = np.array([3999, 1, 2, 88]), DATA.batch.columns[102]
     cold_us = segment.decode_us([102], ROWS)
     assert taken_bytes(segment, [102], rows) == sum(len(names.values[row].as_py().encode()) for row in rows)
-    assert segment.value_bytes(106) == 8 and segment.decoded_bytes < names.nbytes / 8
+    assert segment.value_bytes(106) == 8 and segment.derived_bytes < names.nbytes / 8
     assert 0 < segment.decode_us([102], 1) < cold_us / 8
     assert len(segment.column(102).values) == ROWS and segment.decode_us([102], ROWS) == 0
 
@@ -129,5 +125,5 @@ def test_an_indexed_selective_filter_makes_no_dense_mask(segment: SealedSegment,
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("elanus.index.scalars.postings.Postings.mask", lambda *_: pytest.fail("a mask was built"))
-        mask = masks.filter_mask(segment, filter_)
+        mask = select(segment, filter_)
     assert not mask.is_dense and np.array_equal(mask.rows, expected) and len(expected)

@@ -1,20 +1,25 @@
 """A large JSON field is filtered chunk by chunk, with the results of a whole scan and without holding its documents."""
 
 import json
+import random
 
 import numpy as np
 import pyarrow as pa
 import pytest
 
+from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import evaluate, parse_filter
+from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.search.ttl import LiveRowCache
+from elanus.search.masks import MaskContext
+from elanus.search.selection import Selection
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.formats import column_chunks
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.reader import Visibility
-from tests.segment.segment_worlds import in_blocks_of, sealed_of
+from tests.segment.segment_worlds import in_blocks_of, run_steps, sealed_of
 
 ROWS = 1000
 KEY = FieldSchema(100, "id", DataType.INT64, is_primary=True)
@@ -53,18 +58,18 @@ def test_chunks_give_the_result_of_a_whole_scan(text: str, monkeypatch: pytest.M
     assert len(segment.chunks(101)) == 9 and expected.any()
     assert np.array_equal(evaluate(filter_, segment), expected)
     if text.startswith(('meta["a"] ==', "exists")):
-        assert 0 < segment.decoded_bytes < data.batch.columns[101].nbytes / 4
+        assert 0 < segment.derived_bytes < data.batch.columns[101].nbytes / 4
     for rows in (np.array([999, 3, 121, 120]), np.arange(ROWS)[::-2], np.arange(0)):
         assert np.array_equal(evaluate(filter_, segment, rows), expected[rows])
-        segment.forget_decoded()
-    assert not segment.decoded_bytes
+        segment.forget_derived()
+    assert not segment.derived_bytes
 
 
 def test_a_ttl_mask_has_a_cost_until_it_is_cached() -> None:
-    segment, cache = sealed_of(make_data(), SCHEMA, 1, 1), LiveRowCache()
-    assert not cache.pending_us(segment, Visibility(ROWS, expire_before=1))
-    for expire_before in (10, 11):
-        visibility = Visibility(ROWS, expire_before=expire_before)
-        assert cache.pending_us(segment, visibility)
-        cache.prepare(segment, visibility)
-        assert not cache.pending_us(segment, visibility)
+    segment, masking = sealed_of(make_data(), SCHEMA, 1, 1), MaskContext(DerivedCache(), random.Random(0))
+
+    def count_steps(expire_before: int) -> int:
+        selection = Selection(MATCH_ALL, Visibility(ROWS, expire_before=expire_before), masking)
+        return run_steps(selection.select(segment, LoopBudget()))[1]
+
+    assert [count_steps(time) for time in (1, 10, 10, 11, 11)] == [0, 1, 0, 1, 0]

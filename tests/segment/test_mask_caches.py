@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import numpy as np
@@ -12,8 +13,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.expr import evaluate, parse_filter
-from elanus.search.masks import CACHE_ENTRIES_MAX, MaskCache, MaskContext, matching_rows, row_mask
-from elanus.segment.growing import PREFIX_MASKS_MAX, GrowingSegment, PrefixMasks
+from elanus.search import masks
+from elanus.search.masks import MaskContext
+from elanus.segment.cache import derived
+from elanus.segment.cache.derived import DerivedCache
+from elanus.segment.growing import GrowingSegment
 from elanus.segment.merge import sealed_rows
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
@@ -27,6 +31,7 @@ from tests.segment.segment_worlds import (
     position,
     schema_of,
     sealed_of,
+    select,
 )
 from tests.support.seeded_random import short_lists
 
@@ -61,7 +66,7 @@ class World:
     """One growing segment, what was flushed from it, and the reference; timestamps are 10, 20, 30 …"""
 
     def __init__(self) -> None:
-        self.masking = MaskContext(MaskCache(), SeededRandom(5))
+        self.masking = MaskContext(DerivedCache(), SeededRandom(5))
         self.growing = GrowingSegment(1, SCHEMA)
         self.sealed: list[SealedSegment] = []
         self.reference = Reference()
@@ -93,21 +98,20 @@ class World:
         filter_ = parse_filter(text, SCHEMA)
         keys: list[int] = []
         for reader in (*self.sealed, self.growing.reader()):
-            mask = row_mask(reader, filter_, Visibility(self.end), self.masking)
+            mask = select(reader, filter_, Visibility(self.end), self.masking)
             assert mask is not None
             keys += np.asarray(reader.keys)[mask.rows].tolist()
         return keys
 
     def found(self, text: str, at: int) -> list[int]:
-        """Return the matching keys, checking both read paths."""
+        """Return the matching keys, checking the cache against a new one."""
         filter_ = parse_filter(text, SCHEMA)
         visibility = Visibility(at, None, (), self.expire_before)
         readers: list[SegmentReader] = [*self.sealed, *([self.growing.reader()] if self.growing.row_count else [])]
         keys: list[int] = []
         for reader in readers:
-            rows = matching_rows(reader, filter_, visibility, SCHEMA, self.masking)
-            mask = row_mask(reader, filter_, visibility, self.masking)
-            masked = np.arange(reader.row_count) if mask is None else mask.rows
+            masks = (select(reader, filter_, visibility, masking) for masking in (self.masking, None))
+            rows, masked = (np.arange(reader.row_count) if mask is None else mask.rows for mask in masks)
             assert rows.tolist() == masked.tolist()
             keys += np.asarray(reader.keys)[rows].tolist()
         return sorted(keys)
@@ -143,38 +147,29 @@ def test_random_sample_draws_from_visible_rows() -> None:
         assert len({tuple(sample) for sample in samples}) > 1
 
 
-def test_masks_of_prefixes_are_evaluated_once_and_bounded() -> None:
-    """Only new rows are evaluated, and the least recently used mask is evicted."""
-    masks, request = PrefixMasks(), []
-
-    def evaluated(total: int) -> Any:
-        def of(start: int) -> np.ndarray:
-            request.append((start, total))
-            return np.asarray(np.arange(start, total) % 3 == 0)
-
-        return of
-
-    for total in (4, 4, 10, 7):
-        assert masks.of("f", total, evaluated(total)).tolist() == [row % 3 == 0 for row in range(total)]
-    assert request == [(0, 4), (4, 10)]
-    for number in range(PREFIX_MASKS_MAX):
-        masks.of(f"g{number}", 1, evaluated(1))
-    masks.of("f", 4, evaluated(4))
-    assert request[-1] == (0, 4)
+def test_a_growing_segment_evaluates_only_its_new_rows() -> None:
+    world, counts = World(), []
+    for keys in ([1, 2, 3, 4], [], [5, 6]):
+        if keys:
+            world.step("insert", keys)
+        with patch.object(masks, "evaluate", wraps=evaluate) as spy:
+            assert world.found_once("id % 2 == 0") == [2, 4, 6][: world.growing.row_count // 2]
+        counts.append([call.args[1].row_count for call in spy.call_args_list])
+    assert counts == [[4], [], [2]]
 
 
-@pytest.mark.extended
-def test_the_cache_is_bounded() -> None:
+def test_the_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """The entry count is bounded, and releasing a segment removes its entries."""
+    monkeypatch.setattr(derived, "ENTRIES_MAX", 15)
     world = World()
     world.step("insert", [1, 2, 3])
     world.step("flush", None)
     segment = world.sealed[0]
-    for number in range(CACHE_ENTRIES_MAX + 5):
+    for number in range(20):
         filter_ = parse_filter(f"id > {number}", SCHEMA)
-        row_mask(segment, filter_, Visibility(world.end), world.masking)
+        select(segment, filter_, Visibility(world.end), world.masking)
         assert evaluate(filter_, segment).sum() == sum(key > number for key in (1, 2, 3))
     cache = world.masking.cache
-    assert cache.entry_count <= CACHE_ENTRIES_MAX
-    cache.forget_segment(segment.entry.segment_id)
+    assert cache.entry_count == 15
+    cache.forget(segment.entry.segment_id)
     assert (cache.entry_count, cache.nbytes) == (0, 0)

@@ -4,14 +4,16 @@ Trees are in negation normal form, so the TRUE rows of `And` and `Or` follow fro
 children run first, then the others from cheapest to most expensive. Once few rows are undecided, the next child is
 evaluated on those rows only.
 
-If indexes narrow a large source down to a few rows, `select_rows` returns them without any mask over all rows.
+If lookups narrow a source down to a few rows, a `Listing` returns them without any mask over all rows.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
@@ -19,9 +21,22 @@ from elanus.base.chunked_numpy import distinct, repeat_in_chunks
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Random
 from elanus.base.telemetry.profile import Span, stage
-from elanus.expr.binding.bound_tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost, operands
+from elanus.base.thresholds import DEFAULT_THRESHOLDS
+from elanus.expr.binding.bound_tree import (
+    Always,
+    And,
+    Compare,
+    Filter,
+    Leaf,
+    MatchElements,
+    Not,
+    Or,
+    Tree,
+    cost,
+    operands,
+)
 from elanus.expr.column_source import PlannedLookups, Scope, Source
-from elanus.expr.execution.index_lookup import INDEXED, Lookup, lookup_of, normalize_for_lookup, run_lookup, scan_leaf
+from elanus.expr.execution.index_lookup import INDEXED, Lookup, lookup_of, run_lookup, scan_leaf
 from elanus.expr.execution.predicates import Truth, count_unparsed_rows
 from elanus.expr.execution.struct_elements import ElementSource, satisfies_quantifier
 from elanus.model.columns import Mask, Rows
@@ -29,10 +44,8 @@ from elanus.model.columns import Mask, Rows
 _CHEAP: Final = 2
 _CHEAP_SHARE: Final = 16
 _EXPENSIVE_SHARE: Final = 2
-LISTED_ROWS_MIN: Final = 1 << 14
-"""In a smaller source, a mask costs no more than a list of rows."""
-LISTED_SHARE: Final = 64
-"""A list is used if it has at most one row in this many."""
+LISTED_SHARE: Final = 16
+"""Rows are listed if they are at most one in this many, or few in any case."""
 _LISTED_COST: Final = 16
 """Cost of sorting or fetching one listed row, in numeric comparisons."""
 _SHREDDED_SHARE: Final = 0.2
@@ -62,7 +75,7 @@ def evaluate(
     if filter.sample is None:
         return mask
     check(rng is not None, "random_sample needs a random number generator")
-    return _sample(mask, filter, rng) if rng is not None else mask
+    return sample_rows(mask, filter, rng) if rng is not None else mask
 
 
 def effort(
@@ -70,23 +83,23 @@ def effort(
     source: Source,
     decode_cost: DecodeCost = lambda field_id, row_count: 0.0,
     lookups: PlannedLookups | None = None,
+    few_rows: int = DEFAULT_THRESHOLDS.listed_rows_max,
 ) -> float:
     """Estimate the cost of `select_rows`, or else of `evaluate` over all rows, in numeric comparisons."""
     if filter.root is None:
         return 0.0
     scope = Scope(source, None, lookups=lookups)
-    listing = _listing(filter.root, scope) if scope.count >= LISTED_ROWS_MIN else None
-    if listing is None:
-        return _effort(filter.root, scope, decode_cost)
-    count = listing.row_estimate
-    tests = (_LISTED_COST * cost(one) * count + _decoding(one, count, decode_cost) for one in listing.tested)
-    return _LISTED_COST * count + sum(tests)
+    listing = plan_listing(filter.root, scope, few_rows)
+    return (
+        estimate_mask_cost(filter.root, scope, decode_cost) if listing is None else listing.estimate_cost(decode_cost)
+    )
 
 
-def _effort(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> float:
+def estimate_mask_cost(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> float:
+    """Estimate the cost of evaluating the tree on the whole scope, in numeric comparisons."""
     match tree:
         case And(children) | Or(children):
-            return sum(_effort(child, scope, decode_cost) for child in children)
+            return sum(estimate_mask_cost(child, scope, decode_cost) for child in children)
     lookup = lookup_of(tree, scope)
     if lookup is not None:
         return lookup.cost
@@ -96,81 +109,92 @@ def _effort(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> float:
 
 
 def _decoding(tree: Tree, row_count: int, decode_cost: DecodeCost) -> float:
-    return sum(decode_cost(operand.field_id, row_count) for operand in operands(tree))
+    total = 0.0
+    for operand in operands(tree):
+        total += decode_cost(operand.field_id, row_count)
+    return total
 
 
 def select_rows(filter: Filter, source: Source, lookups: PlannedLookups | None = None) -> Rows | None:
     """Return the ascending rows where `filter` is TRUE if indexes show that they are few, and otherwise None."""
-    if filter.root is None or filter.sample is not None or source.row_count < LISTED_ROWS_MIN:
+    if filter.root is None or filter.sample is not None:
         return None
-    listing = _listing(filter.root, Scope(source, None, lookups=lookups))
+    listing = plan_listing(filter.root, Scope(source, None, lookups=lookups), DEFAULT_THRESHOLDS.listed_rows_max)
     return None if listing is None else listing.run()
 
 
-class _Listing(NamedTuple):
-    """A plan to list the TRUE rows of a tree. Indexes name about `row_estimate`, on which `tested` are evaluated."""
+class Listing(msgspec.Struct, frozen=True):
+    """A plan to list the TRUE rows of a tree. Lookups name about `row_estimate`, on which `tested` are evaluated."""
 
     row_estimate: int
     run: Callable[[], Rows]
     tested: tuple[Tree, ...] = ()
 
+    def estimate_cost(self, decode_cost: DecodeCost) -> float:
+        """Estimate the cost of `run`, in numeric comparisons."""
+        count = self.row_estimate
+        total: float = _LISTED_COST * count
+        for tree in self.tested:
+            total += _LISTED_COST * cost(tree) * count + _decoding(tree, count, decode_cost)
+        return total
 
-def _listing(tree: Tree, scope: Scope) -> _Listing | None:
+
+def plan_listing(tree: Tree, scope: Scope, few_rows: int) -> Listing | None:
     """Return a plan that starts from few rows of the whole source, or None if there is none."""
-    match tree:
-        case And(children):
-            listing = _list_all(children, scope)
-        case Or(children):
-            listing = _list_any(children, scope)
-        case Always() | Not():
-            return None
-        case _:
-            listing = _list_leaf(tree, scope)
-    return listing if listing is not None and listing.row_estimate * LISTED_SHARE <= scope.count else None
-
-
-def _list_leaf(leaf: Leaf, scope: Scope) -> _Listing | None:
-    lookup = lookup_of(leaf, scope)
-    if lookup is None or lookup.rows is None or not lookup.is_exact or normalize_for_lookup(leaf).negated:
+    listing = None
+    if isinstance(tree, And):
+        listing = _list_all(tree.children, scope, few_rows)
+    elif isinstance(tree, Or):
+        listing = _list_any(tree.children, scope, few_rows)
+    elif not isinstance(tree, Always | Not) and not (isinstance(tree, Compare) and tree.operator == "!="):
+        lookup = lookup_of(tree, scope)
+        if lookup is not None and lookup.rows is not None and lookup.is_exact:
+            listing = Listing(lookup.row_estimate, partial(_list_leaf, tree, lookup, scope.count))
+    if listing is None or listing.row_estimate > max(few_rows, scope.count // LISTED_SHARE):
         return None
-    list_rows = lookup.rows
-
-    def run() -> Rows:
-        with stage("predicate") as span:
-            INDEXED.inc()
-            rows = list_rows()
-            if span is not None:
-                _note_predicate(span, leaf, lookup, scope.count, len(rows))
-        return rows
-
-    return _Listing(lookup.row_estimate, run)
+    return listing
 
 
-def _list_all(children: tuple[Tree, ...], scope: Scope) -> _Listing | None:
+def _list_leaf(leaf: Leaf, lookup: Lookup, row_count: int) -> Rows:
+    assert lookup.rows is not None
+    with stage("predicate") as span:
+        INDEXED.value += 1
+        rows = lookup.rows()
+        if span is not None:
+            note_predicate(span, leaf, lookup.index_type, row_count, len(rows))
+    return rows
+
+
+def _list_all(children: tuple[Tree, ...], scope: Scope, few_rows: int) -> Listing | None:
     """List the most selective child, and evaluate the others on its rows."""
-    found = {position: one for position, child in enumerate(children) if (one := _listing(child, scope)) is not None}
-    if not found:
+    best, others = None, children
+    for position, child in enumerate(children):
+        listing = plan_listing(child, scope, few_rows)
+        if listing is not None and (best is None or listing.row_estimate < best.row_estimate):
+            best, others = listing, children[:position] + children[position + 1 :]
+    if best is None:
         return None
-    first = min(found, key=lambda position: found[position].row_estimate)
-    others = children[:first] + children[first + 1 :]
-
-    def run() -> Rows:
-        rows = found[first].run()
-        return rows[_all(others, scope.narrow(rows))] if len(rows) and others else rows
-
-    return _Listing(found[first].row_estimate, run, found[first].tested + others)
+    return Listing(best.row_estimate, partial(_test_listed, best, others, scope), best.tested + others)
 
 
-def _list_any(children: tuple[Tree, ...], scope: Scope) -> _Listing | None:
-    found = []
+def _test_listed(listing: Listing, others: tuple[Tree, ...], scope: Scope) -> Rows:
+    rows = listing.run()
+    if not len(rows):
+        return rows
+    narrowed = scope.narrow(rows)
+    return rows[_true_rows(others[0], narrowed) if len(others) == 1 else _all(others, narrowed)]
+
+
+def _list_any(children: tuple[Tree, ...], scope: Scope, few_rows: int) -> Listing | None:
+    listings = []
     for child in children:
-        if (listing := _listing(child, scope)) is None:
+        if (listing := plan_listing(child, scope, few_rows)) is None:
             return None
-        found.append(listing)
-    return _Listing(
-        sum(one.row_estimate for one in found),
-        lambda: distinct(np.concatenate([one.run() for one in found])),
-        tuple(tree for one in found for tree in one.tested),
+        listings.append(listing)
+    return Listing(
+        sum(one.row_estimate for one in listings),
+        lambda: distinct(np.concatenate([one.run() for one in listings])),
+        tuple(tree for one in listings for tree in one.tested),
     )
 
 
@@ -190,16 +214,16 @@ def _predicate(tree: Leaf | Not, lookup: Lookup | None, scope: Scope) -> Mask:
     with stage("predicate") as span:
         mask = _scan(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
         if span is not None:
-            _note_predicate(span, tree, lookup, len(mask), int(mask.sum()))
+            note_predicate(span, tree, "scan" if lookup is None else lookup.index_type, len(mask), int(mask.sum()))
     return mask
 
 
-def _note_predicate(span: Span, tree: Leaf | Not, lookup: Lookup | None, row_count: int, passed: int) -> None:
+def note_predicate(span: Span, tree: Leaf | Not, method: str, row_count: int, passed: int) -> None:
     """Describe a predicate in the profile, without its constants."""
     leaf = tree.leaf if isinstance(tree, Not) else tree
     operand = operands(leaf)[0]
     span.note(field=operand.name, **({"path": list(operand.path)} if operand.path else {}), test=type(leaf).__name__)
-    span.note(method="scan" if lookup is None else lookup.index_type, rows=row_count, passed=passed)
+    span.note(method=method, rows=row_count, passed=passed)
 
 
 def _scan(tree: Leaf | Not, scope: Scope) -> Mask:
@@ -292,7 +316,7 @@ def _share(child: Tree) -> int:
     return _CHEAP_SHARE if cost(child) <= _CHEAP else _EXPENSIVE_SHARE
 
 
-def _sample(mask: Mask, filter: Filter, rng: Random) -> Mask:
+def sample_rows(mask: Mask, filter: Filter, rng: Random) -> Mask:
     """Keep max(1, floor(n * p)) of the n TRUE rows.
 
     If there is no other predicate and p > 0.5, drop max(1, floor(n * (1 - p))) rows instead.

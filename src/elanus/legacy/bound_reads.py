@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import repeat
 from math import inf, isfinite
@@ -16,12 +15,14 @@ from msgspec.structs import replace
 
 from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.index.contract import BestRows
+from elanus.legacy.row_masks import lists_keys_only, rows_with_keys, run_steps
 from elanus.model.columns import Column, Values, concatenate, values_at
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardRoute
-from elanus.search.masks import lists_keys_only, rows_with_keys
-from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, take_fields
+from elanus.search.locations import LOCATIONS_ID, take_fields
+from elanus.search.plan.drivers import SEGMENT_US
+from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.reader import SegmentReader
 
@@ -103,18 +104,12 @@ class BoundSearch:
 
     def _search(self, reader: SegmentReader, queries: np.ndarray) -> BestRows:
         vector = replace(self._plan.vector, queries=queries)
-        plan: Any = replace(self._plan, readers=[reader], parts={}, vector=vector, shape=None)
-        plan._positions = {reader: 0}  # The hits' only column then holds their rows.
-        steps = plan.read_segment(0, LoopBudget(inf))
-        result = None
-        with suppress(StopIteration):
-            while steps is not None:
-                _, call = steps.send(result)
-                result = call()
-        if not plan.parts:
+        plan: Any = replace(self._plan, readers=[reader], parts={}, vector=vector, _candidates=[], _estimates={})
+        run_steps(plan.read_segment(0, LoopBudget(inf)))
+        if not (plan.parts or plan._candidates or plan._estimates):
             return BestRows(np.empty((1, 0), np.float32), np.empty((1, 0), np.int64))
-        (rows,) = plan.parts[0].fields.values()
-        return BestRows(plan.parts[0].scores[None], rows.values[None])
+        hits = plan.parts.get(0) or run_steps(plan._collect())
+        return BestRows(hits.scores[None], hits.fields[LOCATIONS_ID].values[None])
 
     def locate(self, queries: np.ndarray, results: Iterator[BestRows] | None = None) -> list[Location]:
         """Return each segment's nearest rows. `results` are those of `kernels`, if the caller has run them."""
@@ -153,7 +148,7 @@ def _locate_rows(reader: SegmentReader, rows: list[int], scores: list[float]) ->
 
 def cache_targets(self: SegmentSearchPlan, budget: LoopBudget) -> list[tuple[SegmentReader, dict[object, Any]]]:
     """Return the segments with their caches, which the first search fills."""
-    return [(reader, reader.plans or {}) for reader in self.readers]
+    return [(reader, reader.prepared) for reader in self.readers]
 
 
 def bind_plan(plan: FilteredPlan[Any], budget: LoopBudget) -> BoundPlan | None:

@@ -15,17 +15,21 @@ from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
 from elanus.expr import effort
 from elanus.index.contract import BestRows, RowMask
+from elanus.legacy import row_masks
+from elanus.legacy.read_plans import apply_boosts, take_keys
 from elanus.model.reads import Hits, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
-from elanus.model.types import ConsistencyLevel, Metric
+from elanus.model.types import Metric
 from elanus.nodes.streaming import shard_reader
 from elanus.search import masks
 from elanus.search.fulltext.bm25_stats import plan_term_count
 from elanus.search.key_order_scan import scan_in_key_order
-from elanus.search.merging.reduce import merging_us
+from elanus.search.locations import take_fields
+from elanus.search.masks import without_nulls
+from elanus.search.merging.reduce import merge_hits, merging_us
 from elanus.search.plan import searches
-from elanus.search.plan.filtering import without_nulls
+from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.sizing import CHUNK_BYTES, SMALL_ROWS, check_response_size
-from elanus.segment.reader import SegmentReader, Visibility
+from elanus.segment.reader import SegmentReader
 
 P = TypeVar("P", Hits, QueryResult)
 
@@ -50,7 +54,11 @@ class SegmentSearch(NamedTuple):
     @property
     def first_k(self) -> int:
         """The number of nearest rows to fetch in the first round."""
-        return _target_of(self).first_k
+        return int(min(self.vector.k + self._orders_ties, self.passing))
+
+    @property
+    def _orders_ties(self) -> bool:
+        return self.reader.may_repeat_keys and self.vector.boosting is None and self.vector.segment_chain is None
 
     def of_queries(self, queries: np.ndarray) -> SegmentSearch:
         """Return the same search for other queries."""
@@ -60,47 +68,38 @@ class SegmentSearch(NamedTuple):
         """Return k for the next round, or 0 if `hits`, made from the `k` nearest rows, are final."""
         if not self.reader.may_repeat_keys or k >= self.passing:
             return 0
-        may_miss = searches._may_miss_hits(_target_of(self), self.vector.k, nearest, hits)
+        last = np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
+        is_open = (hits.counts < self.vector.k) | (self._orders_ties & (nearest.scores[:, -1] == last))
+        may_miss = (is_open & (nearest.rows[:, -1] >= 0)).any()
         return min(searches.GROWTH * k, self.passing) if may_miss else 0
 
     def hits(self, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
         """Convert the nearest rows to hits."""
-        return _plan_of(self, field_ids, timestamp, None)._fetch_hits(self.reader, _target_of(self), nearest)
-
-
-def _target_of(search: SegmentSearch) -> searches.SearchTarget:
-    vector = search.vector
-    repeats = search.reader.may_repeat_keys
-    orders_ties = repeats and vector.boosting is None and vector.segment_chain is None
-    k = min(vector.k + orders_ties, search.passing)
-    return searches.SearchTarget(
-        None, search.metric, search.vectors, search.mask, search.lists, search.passing, repeats, orders_ties, 0.0, k
-    )
-
-
-def _plan_of(
-    search: SegmentSearch, field_ids: Sequence[int], timestamp: int, masking: Any
-) -> searches.SegmentSearchPlan:
-    """Return a plan that only converts rows to hits, and so needs no schema or filter."""
-    unused: Any = None
-    plan = searches.SegmentSearchPlan(
-        [search.reader],
-        read=ShardRead(vchannel="", level=ConsistencyLevel.EVENTUALLY, output_field_ids=tuple(field_ids)),
-        schema=unused,
-        filter=unused,
-        visibility=Visibility(timestamp),
-        masking=masking,
-        vector=msgspec.structs.replace(search.vector, boosting=None, queries=np.empty((0, 0), np.float32)),
-        threads=1,
-    )
-    plan.vector = search.vector
-    plan._boosts = search.boosts
-    return plan
+        found = nearest.rows >= 0
+        rows, elements = nearest.rows[found], None
+        if self.lists is not None:
+            rows, elements = self.lists.rows_of(rows), rows - self.lists.bounds[self.lists.rows_of(rows)]
+        return Hits(
+            counts=found.sum(axis=1, dtype=np.int64),
+            keys=take_keys(self.reader, rows),
+            scores=nearest.scores[found],
+            fields=take_fields(self.reader, field_ids, rows),
+            elements=elements,
+            read_timestamp=timestamp,
+            searched_row_count=self.reader.row_count,
+        )
 
 
 def as_hits(self: Any, one: SegmentSearch, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
     """Convert the nearest rows to hits: apply boosts and the segment chain, and keep each key once."""
-    return _plan_of(one, field_ids, timestamp, self.masking)._rank_hits(one.reader, _target_of(one), nearest)
+    vector, larger = one.vector, one.metric.larger_is_better
+    if vector.boosting is not None:
+        nearest = apply_boosts(nearest, one.reader, vector.boosting, one.boosts, self.masking.rng, larger)
+    hits = one.hits(nearest, field_ids, timestamp)
+    if vector.segment_chain is not None:
+        hits = apply_chain(hits, vector.segment_chain, turned=not larger)
+        larger |= vector.segment_chain.writes_score
+    return merge_hits([hits], len(hits.counts), vector.k, larger)
 
 
 def _larger_is_better(vector: VectorQuery) -> bool:
@@ -112,7 +111,7 @@ larger_is_better = staticmethod(_larger_is_better)
 
 def search_mask(self: Any, reader: SegmentReader, filter_: Any, visibility: Any, field_id: int) -> RowMask | None:
     """Return the rows that are visible, match the filter and have a vector. None means all."""
-    return without_nulls(reader, field_id, masks.row_mask(reader, filter_, visibility, self.masking))
+    return without_nulls(reader, field_id, row_masks.row_mask(reader, filter_, visibility, self.masking))
 
 
 def init_grouped_search(self: Any, *arguments: Any, **keywords: Any) -> None:
@@ -213,7 +212,7 @@ class Partials(Generic[P]):
 
 
 def _mask_costs(readers: Sequence[SegmentReader], filter_: Any, cache: Any) -> list[tuple[Any, float]]:
-    uncached = [] if filter_.root is None else [masks.uncached_mask(reader, filter_, cache) for reader in readers]
+    uncached = [] if filter_.root is None else [row_masks.uncached_mask(reader, filter_, cache) for reader in readers]
     return [(one, masks.COMPARISON_US * effort(filter_, one.source)) for one in uncached if one is not None]
 
 
@@ -229,7 +228,7 @@ def masks_us(readers: Sequence[SegmentReader], filter_: Any, cache: Any) -> floa
 
 def counted_rows(reader: SegmentReader, filter_: Any, visibility: Any, schema: Any, masking: Any) -> int:
     """Return the number of visible rows that match."""
-    return len(masks.matching_rows(reader, filter_, visibility, schema, masking))
+    return len(row_masks.matching_rows(reader, filter_, visibility, schema, masking))
 
 
 def count_segments(searched: int, ruled_out: int) -> None:

@@ -1,4 +1,4 @@
-"""Plans and runs reads of segments, for growing ones on the delegator and sealed ones on query nodes."""
+"""Plans and runs a read of the segments in one process: growing ones, bundles and sealed ones alike."""
 
 from __future__ import annotations
 
@@ -10,24 +10,28 @@ from typing import Any
 from elanus.base.runtime.interfaces import Compute, Random
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import new_stage
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.expr import Filter, parse_filter_offloaded
+from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.expr.row_policies import restrict
+from elanus.index.inverted_file.ivf import IvfIndex
 from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
-from elanus.search.masks import MaskCache, MaskContext
+from elanus.search.fulltext.bm25_stats import corpus_visibility, statistics_read
+from elanus.search.masks import MaskContext
 from elanus.search.pending import StartedRead, WaitReason, defer, finish
-from elanus.search.plan.disk_searches import DiskSearchPlan, has_cold_lists, rescores_late
 from elanus.search.plan.drivers import Offloader
 from elanus.search.plan.filtering import FilteredPlan
-from elanus.search.plan.first_rows import FirstRowsPlan, fetches_late
-from elanus.search.plan.many_segments import ManySegmentsPlan, cuts_off_by_score
 from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan
 from elanus.search.plan.searches import SegmentSearchPlan
+from elanus.segment.cache.derived import DerivedCache
+from elanus.segment.cache.file_cache import CachedFile
 from elanus.segment.reader import SegmentReader, Visibility
+from elanus.segment.sealed import SealedSegment
 
 
 class SegmentExecutor:
-    """Reads segments on at most `threads` threads, and owns the mask cache.
+    """Reads segments on at most `threads` threads, and owns the cache of derived data, `masks`.
 
     A request may spend `inline_us_max` of estimated work on the event loop. With `checks_plans`, each cached plan is
     compared with a fresh one.
@@ -41,14 +45,15 @@ class SegmentExecutor:
         *,
         inline_us_max: float = INLINE_US_MAX,
         checks_plans: bool = False,
+        thresholds: Thresholds = DEFAULT_THRESHOLDS,
     ) -> None:
         self.checks_plans = checks_plans
         self._compute = compute
         self.threads = threads
         self.inline_us_max = inline_us_max
         self.offloader = Offloader(compute, threads)
-        self.masks = MaskCache()
-        self.masking = MaskContext(self.masks, rng)
+        self.masks = DerivedCache(thresholds.derived_bytes_max)
+        self.masking = MaskContext(self.masks, rng, thresholds)
         self.vectors_exceed_memory = False
         """Whether reading a vector probably reads the disk. The query node keeps it up to date."""
 
@@ -63,42 +68,40 @@ class SegmentExecutor:
         """Return the plan of a read, whose result is `Hits` for a search and otherwise a `QueryResult`.
 
         `filter_` is the read's, bound against `schema`. `visibility` replaces its timestamp, partitions and TTL.
-        The read's row policies join its filter here.
+        The read's row policies join its filter here. If it has a `corpus`, the readers must have all its documents.
         """
         if schema.is_protected or read.policy:
             filter_ = restrict(filter_, read.policy, schema)
-        if read.vector is not None:
-            search_kind = SegmentSearchPlan
-            are_rows_costly = self.vectors_exceed_memory or has_cold_lists(readers, read.vector.field_id)
-            if are_rows_costly and rescores_late(read.vector, len(readers)):
-                search_kind = DiskSearchPlan
-            elif cuts_off_by_score(read.vector, len(readers)):
-                search_kind = ManySegmentsPlan
-            return search_kind(
-                readers,
-                read=read,
-                schema=schema,
-                filter=filter_,
-                visibility=visibility,
-                masking=self.masking,
-                vector=read.vector,
-                threads=self.threads,
-                checks_plans=self.checks_plans,
-            )
-        kind = FirstRowsPlan if fetches_late(readers, read, filter_) else SegmentQueryPlan
-        kind = kind if read.terms is None else TermCountPlan
-        return kind(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=self.masking)
+        masking, vector = self.masking, read.vector
+        if vector is None:
+            kind = SegmentQueryPlan if read.terms is None else TermCountPlan
+            return kind(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=masking)
+        plan = SegmentSearchPlan(
+            readers,
+            read=read,
+            schema=schema,
+            filter=filter_,
+            visibility=visibility,
+            masking=masking,
+            vector=vector,
+            threads=self.threads,
+            checks_plans=self.checks_plans,
+            are_vectors_on_disk=self.vectors_exceed_memory or has_cold_lists(readers, vector.field_id),
+        )
+        if read.corpus is not None:
+            visibility = corpus_visibility(visibility, read.corpus)
+            plan.wait_for(self.plan(readers, statistics_read(read, read.corpus), schema, MATCH_ALL, visibility))
+        return plan
 
     def start(self, plan: FilteredPlan[Any], budget: LoopBudget, stage_name: str) -> StartedRead:
         """Run the plan's steps while the budget covers them, and leave the others to threads."""
         span = new_stage(stage_name)
         if span is not None:
-            span.note(segments=len(plan.readers))
             plan.record(span)
         result: StartedRead | None = plan.run_inline(budget)
         if result is None:
             return defer(
-                WaitReason.THREADS if plan.miss is None else WaitReason.FILES, partial(self.offloader.run, plan)
+                WaitReason.THREADS if plan.current.miss is None else WaitReason.FILES, partial(self.offloader.run, plan)
             )
         return result
 
@@ -112,3 +115,11 @@ class SegmentExecutor:
         visibility = visibility if read.expiry is None else replace(visibility, expiry=read.expiry)
         plan = self.plan(readers, read, schema, filter_, visibility)
         return await finish(self.start(plan, LoopBudget(self.inline_us_max), "steps"))
+
+
+def has_cold_lists(readers: Sequence[SegmentReader], field_id: int) -> bool:
+    """Return whether there are several segments, and the first has a partly cached IVF index on the field."""
+    if len(readers) < 2 or not isinstance(segment := readers[0], SealedSegment):
+        return False
+    file = segment.indexes.get(field_id)
+    return isinstance(file, CachedFile) and isinstance(file.value, IvfIndex) and file.absent_bytes > 0

@@ -15,9 +15,10 @@ from elanus.expr import Filter, effort
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import OrderKey, ShardRead
 from elanus.model.segment import ValueRange
-from elanus.search.masks import COMPARISON_US, MaskCache, MaskContext, cached_mask, filter_row_us, matching_among
+from elanus.search.masks import COMPARISON_US, MaskContext, cached_mask, filter_row_us, matching_among
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.plan.drivers import Steps
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 
@@ -48,7 +49,7 @@ def last_value(column: Column, key: OrderKey) -> Any:
     return column.values[-1].item() if isinstance(column.values, np.ndarray) else column.values[-1].as_py()
 
 
-def scans_in_field_order(segment: SealedSegment, read: ShardRead, filter_: Filter, cache: MaskCache) -> bool:
+def scans_in_field_order(segment: SealedSegment, read: ShardRead, filter_: Filter, cache: DerivedCache) -> bool:
     """Return whether the read wants the first rows by a field, of a segment with many blocks and many candidates."""
     if not read.order or not read.wants_first_rows or filter_.sample is not None:
         return False

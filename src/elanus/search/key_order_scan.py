@@ -15,15 +15,18 @@ from typing import Final
 import numpy as np
 
 from elanus.base.runtime.offload import HIT_US
+from elanus.base.thresholds import DEFAULT_THRESHOLDS
 from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
-from elanus.expr.column_source import PlannedLookups
-from elanus.expr.evaluate import LISTED_ROWS_MIN
+from elanus.expr.column_source import PlannedLookups, Scope
+from elanus.expr.evaluate import plan_listing
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
-from elanus.search.masks import MaskCache, MaskContext, cached_mask, filter_row_us, matching_among
+from elanus.search.masks import MaskContext, cached_mask, filter_row_us, matching_among
 from elanus.search.merging.reduce import key_ranks
 from elanus.search.plan.drivers import Steps
+from elanus.segment import access_paths, key_lookup
+from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
@@ -37,6 +40,7 @@ GATHER_COST: Final = 4
 """How much more a row costs in a window, where it is gathered, than in a whole column."""
 REPLANNING_COST: Final = 400_000
 """Cost of planning a filter's index lookups again for the first windows, in numeric comparisons."""
+_CHEAP_LOOKUPS: Final = (key_lookup.INDEX_TYPE, access_paths.INDEX_TYPE)
 
 
 def scans_in_key_order(read: ShardRead, filter_: Filter) -> bool:
@@ -44,9 +48,15 @@ def scans_in_key_order(read: ShardRead, filter_: Filter) -> bool:
     return _wants_first_keys(read, filter_) and (filter_.root is None or lowest_key(filter_) is not None)
 
 
-def probes_in_key_order(reader: SegmentReader, read: ShardRead, filter_: Filter, cache: MaskCache) -> bool:
+def probes_in_key_order(
+    reader: SegmentReader,
+    read: ShardRead,
+    filter_: Filter,
+    cache: DerivedCache,
+    rows_min: int = DEFAULT_THRESHOLDS.probed_rows_min,
+) -> bool:
     """Return whether the read wants the first rows by key of a large segment, for whose filter no mask is cached."""
-    if not isinstance(reader, SealedSegment) or reader.row_count < LISTED_ROWS_MIN:
+    if not isinstance(reader, SealedSegment) or reader.row_count < rows_min:
         return False
     return _wants_first_keys(read, filter_) and cached_mask(reader, filter_, cache) is None
 
@@ -70,11 +80,14 @@ def scan_in_key_order(
     `lookups` receives the index lookups that were planned."""
     row_cost = 1 if filter_.root is None else cost(filter_.root)
     lookups = {} if lookups is None else lookups
+    cursor, scope = lowest_key(filter_), Scope(reader, None, None, lookups)
+    listing = None if filter_.root is None else plan_listing(filter_.root, scope, masking.thresholds.listed_rows_max)
+    if listing is not None and listing.row_estimate <= max(limit, masking.thresholds.listed_rows_max):
+        return None
     mask_cost = reader.row_count + effort(filter_, reader, lookups=lookups)
-    if any(lookups.values()):
+    if any(lookup is not None and lookup.index_type not in _CHEAP_LOOKUPS for lookup in lookups.values()):
         mask_cost -= REPLANNING_COST
     budget = mask_cost / (GATHER_COST * row_cost)
-    cursor = lowest_key(filter_)
     start = None if cursor is None else KeyBound(*cursor)
     count = limit if key_max is None else min(limit, FIRST_WINDOW_ROWS)
     if cursor is None and filter_.root is not None:

@@ -33,5 +33,7 @@ def note_vector_search(span: Span | None, reader: SegmentReader, vector: VectorQ
 def note_mask(span: Span, filter_: Filter, row_count: int, passed: int) -> None:
     """Note how many of a segment's rows are visible and match, and whether no predicate had to be evaluated."""
     span.note(rows=row_count, passed=passed, selectivity=round(passed / max(row_count, 1), 6))
-    if filter_.root is not None:
+    if filter_.keys is not None:
+        span.note(strategy="primary key lookup")
+    elif filter_.root is not None:
         span.note(cached=not span.has_children)

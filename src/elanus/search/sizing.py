@@ -16,15 +16,12 @@ from typing import Final
 
 import msgspec
 import numpy as np
-import pyarrow as pa
 
 from elanus.base.limits import MIB, OUTPUT_BYTES_MAX
-from elanus.model.columns import Column, Rows
+from elanus.model.columns import Rows
 from elanus.model.errors import RequestError
 from elanus.model.reads import Hits, ShardRead
 from elanus.search.merging.reduce import concatenate_hits
-from elanus.segment.formats.block_column import BlockColumn
-from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.reader import SegmentReader
 
 _OVERSIZED_ADVICE: Final = "ask for fewer rows, queries or output fields at once"
@@ -57,25 +54,9 @@ def taken_bytes(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> 
     """Return the size of these rows' values: exact for strings and JSON, whose lengths may be skewed."""
     total = 0.0
     for field_id in field_ids:
-        column, mean_bytes = reader.column(field_id), reader.value_bytes(field_id)
-        if isinstance(column, BlockColumn) and mean_bytes > 8:  # Not a number.
-            total += sum(_bytes_at(block, offsets, mean_bytes) for block, offsets in column.blocks_of(rows))
-        elif isinstance(column, MappedColumn) and column.offsets is not None:
-            column.verify_rows(rows)
-            total += _bytes_at(column.unverified, rows, mean_bytes)
-        elif type(column) is Column:  # Other subclasses would load or build their values.
-            total += _bytes_at(column, rows, mean_bytes)
-        else:
-            total += len(rows) * mean_bytes
+        size_bytes = reader.field_reader(field_id).count_bytes(rows)
+        total += len(rows) * reader.value_bytes(field_id) if size_bytes is None else size_bytes
     return total
-
-
-def _bytes_at(column: Column, rows: Rows, mean_bytes: float) -> float:
-    values = column.values
-    if not isinstance(values, pa.LargeStringArray | pa.LargeBinaryArray) or not len(values):
-        return len(rows) * mean_bytes
-    offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8)
-    return int((offsets[rows + 1] - offsets[rows]).sum())
 
 
 def query_chunks(queries: np.ndarray, query_bytes: float) -> list[np.ndarray]:

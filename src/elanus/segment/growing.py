@@ -7,24 +7,28 @@ append-only, so a `GrowingReader` taken at n rows stays valid while more rows ar
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Hashable, Sequence
 from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.limits import MIB
-from elanus.base.lru import LruCache
-from elanus.expr import ShredCache
+from elanus.base.runtime.offload import BYTE_US
+from elanus.expr import Lookup, ShredCache
+from elanus.expr.binding.bound_tree import RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.vectors import Vectors, as_float32, squared_norms
 from elanus.model.channel import ORIGIN, Position
-from elanus.model.columns import Batch, Column, Mask, Rows, Values
+from elanus.model.columns import FEW_ROWS, Batch, Column, Mask, Rows, Values
+from elanus.model.reads import PARTITION_IDS_ID
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.timestamp import TIMESTAMP_MAX
+from elanus.segment.access_paths import look_up
 from elanus.segment.deletes import Deletes, Timestamps, hide
+from elanus.segment.field_readers import ColumnReader, FieldReader
+from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.growing_columns import GrowingArray, GrowingColumn
 from elanus.segment.interim_index import InterimHeads
 from elanus.segment.pk_index import Key, KeyBound, KeyRuns
@@ -32,15 +36,12 @@ from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
 from elanus.segment.virtual_columns import VirtualColumn, is_large_virtual
 
-PREFIX_MASKS_MAX: Final = 64
-PREFIX_MASK_BYTES_MAX: Final = 16 * MIB
 COMPARED_MAX: Final = 8
 """Up to this many partition ids are compared one by one; larger sets use `np.isin`."""
 ROW_OVERHEAD_BYTES: Final = 44
 """Memory per row beyond its values: two timestamps, the partition, the key index entry and a squared norm."""
 APPEND_BYTE_US: Final = 0.002
 """Cost of copying one byte into memory that is not yet committed, including page faults."""
-_NO_ROWS: Final = np.zeros(0, np.bool_)
 
 
 class GrowingSegment:
@@ -71,8 +72,10 @@ class GrowingSegment:
         self._staged_squares: dict[int, tuple[npt.NDArray[Any], npt.NDArray[np.float32]]] = {}
         self._searchable: dict[int, Vectors | ScoredVectors] = {}
         self._keys = KeyRuns()
-        self.masks = PrefixMasks()
+        self.cache_owner: Hashable = object()
         self.texts = ShredCache()
+        """Analyzed texts, JSON paths and access paths, each of a prefix of the rows."""
+        self.prepared: dict[object, Any] = {}
         self.interim = InterimHeads()
 
     def stage(self, batch: Batch) -> None:
@@ -167,8 +170,9 @@ class GrowingSegment:
                 self._virtual[field.field_id] = VirtualColumn(column.one, rows_before + len(column))
                 return
             self._columns[field.field_id] = GrowingColumn(column)
-            if (earlier := self._virtual.pop(field.field_id, None)) is not None:
+            if (earlier := self._virtual.get(field.field_id)) is not None:
                 self._add_column(field, earlier, 0)
+                del self._virtual[field.field_id]  # Only now, since other threads read the field.
         self._columns[field.field_id].extend(column, rows_before)
         if field.data_type in DENSE_TYPES:
             self._add_squares(field, column)
@@ -199,13 +203,13 @@ class GrowingSegment:
         return self.size_bytes + ROW_OVERHEAD_BYTES * self.row_count
 
     @property
-    def cached_bytes(self) -> int:
+    def derived_bytes(self) -> int:
         """The size of what filters have cached, which `memory_bytes` does not include."""
-        return self.texts.nbytes + self.masks.nbytes
+        return self.texts.nbytes
 
-    def clear_caches(self) -> None:
-        """Drop what filters have cached."""
-        self.masks, self.texts = PrefixMasks(), ShredCache()
+    def forget_derived(self) -> None:
+        """Drop what filters have cached, and what was prepared."""
+        self.texts, self.prepared = ShredCache(), {}
 
     def column(self, field_id: int, row_count: int) -> Column:
         """Return the first `row_count` rows of a field."""
@@ -276,86 +280,66 @@ def _among(ids: Rows, requested: Collection[int]) -> Mask:
     return found
 
 
-class PrefixMasks:
-    """LRU cache of filter masks over a prefix of a growing segment. A mask is extended as the segment grows.
-
-    Rows are immutable, so the mask of a prefix stays valid; it does not reflect deletes or visibility. The cache is
-    bounded in entries and bytes. Not thread-safe.
-    """
-
-    def __init__(self) -> None:
-        self._masks: LruCache[str, Mask] = LruCache(PREFIX_MASKS_MAX, bytes_max=PREFIX_MASK_BYTES_MAX)
-
-    @property
-    def nbytes(self) -> int:
-        """Total size of the masks."""
-        return self._masks.nbytes
-
-    def of(self, key: str, row_count: int, evaluated: Callable[[int], Mask]) -> Mask:
-        """Return the mask of the first `row_count` rows.
-
-        `evaluated(start)` computes it for the rows from `start` on.
-        """
-        cached = self._masks.get(key)
-        known = _NO_ROWS if cached is None else cached
-        if len(known) < row_count:
-            known = np.concatenate((known, evaluated(len(known))))
-            self._masks.put(key, known, known.nbytes)
-        return known[:row_count]
-
-    def row_count(self, key: str) -> int:
-        """Return the number of rows that the cached mask of this filter covers."""
-        return 0 if (mask := self._masks.peek(key)) is None else len(mask)
-
-    def extend(self, key: str, start: int, mask: Mask) -> None:
-        """Append the mask of the rows from `start` on, provided that the cached mask still ends there."""
-        if self.row_count(key) == start:
-            self.of(key, start + len(mask), lambda _: mask)
-
-
 class GrowingReader:
     """A view of a growing segment at a fixed row count; also a `text_match.GrowingSource`.
 
-    Other threads may read only the columns that were passed to `held`.
+    Any thread may use it, except for `vectors` and `index`.
     """
 
     first_row = 0
-    plans = None
+    may_repeat_keys = True
 
     def __init__(self, segment: GrowingSegment, row_count: int) -> None:
-        self._segment = segment
-        self._row_count = row_count
-        self._held: dict[int, Column] = {}
+        self.segment = segment
+        self.row_count = row_count
+        self.primary_id = segment.primary_id
+        self.cache_owner = segment.cache_owner
+        self.prepared = segment.prepared
 
-    def partition_ids_at(self, rows: Rows) -> Rows:
-        """Return the partition ids of these rows."""
-        return self._segment.partition_ids(self._row_count)[rows]
-
-    def held(self, field_ids: Iterable[int]) -> GrowingReader:
-        """Materialize these columns so that any thread may read them. Return `self`."""
-        for field_id in field_ids:
-            self._held[field_id] = self.column(field_id)
-        return self
+    def prepare(self, key: object, value: Any) -> None:
+        self.prepared[key] = value
 
     @property
-    def row_count(self) -> int:
-        return self._row_count
+    def timestamp_min(self) -> int:
+        return self.segment.timestamp_min
 
     @property
-    def segment(self) -> GrowingSegment:
-        return self._segment
+    def timestamp_max(self) -> int:
+        return self.segment.timestamp_max
+
+    def field_reader(self, field_id: int) -> FieldReader:
+        segment = self.segment
+        if field_id == TIMESTAMP_ID:
+            return ColumnReader(Column(self.timestamps))
+        if field_id == PARTITION_IDS_ID:
+            return ColumnReader(Column(segment.partition_ids(self.row_count)))
+        if segment.is_virtual(field_id):
+            return ColumnReader(self.column(field_id))
+        reader = self.prepared[field_id] = segment._columns[field_id]
+        return reader
+
+    def is_loaded(self, field_id: int) -> bool:
+        return not self.segment.is_virtual(field_id)
+
+    def fetch_us(self, field_ids: tuple[int, ...], row_count: int) -> float:
+        if row_count <= FEW_ROWS:  # The size of all fields is at hand.
+            return BYTE_US * row_count * self.segment.size_bytes / max(self.row_count, 1)
+        return BYTE_US * row_count * sum(self.value_bytes(one) if one > TIMESTAMP_ID else 8 for one in field_ids)
+
+    def lookup(self, leaf: RowLeaf) -> Lookup | None:
+        return look_up(self, self.segment.texts, leaf)
 
     @property
     def keys(self) -> Values:
-        return self.column(self._segment.primary_id).values
+        return self.column(self.segment.primary_id).values
 
     @property
     def key_column(self) -> Column:
-        return self.column(self._segment.primary_id)
+        return self.column(self.segment.primary_id)
 
     @property
     def timestamps(self) -> Timestamps:
-        return self._segment.timestamps(self._row_count)
+        return self.segment.timestamps(self.row_count)
 
     def timestamps_at(self, rows: Rows) -> Timestamps:
         return self.timestamps[rows]
@@ -363,16 +347,11 @@ class GrowingReader:
     def decode_us(self, field_ids: Sequence[int], row_count: int) -> float:
         return 0.0
 
-    @property
-    def may_repeat_keys(self) -> bool:
-        return True
-
     def column(self, field_id: int) -> Column:
-        held = self._held.get(field_id)
-        return self._segment.column(field_id, self._row_count) if held is None else held
+        return self.segment.column(field_id, self.row_count)
 
     def value_bytes(self, field_id: int) -> float:
-        return self._segment.value_bytes(field_id, self._row_count)
+        return self.segment.value_bytes(field_id, self.row_count)
 
     def whole_column(self, field_id: int) -> Column:
         """Return the same as `column`, since this reader starts at row 0."""
@@ -381,28 +360,38 @@ class GrowingReader:
     @property
     def texts(self) -> ShredCache:
         """The segment's cache of analyzed text and shredded JSON paths."""
-        return self._segment.texts
+        return self.segment.texts
+
+    derived = texts
 
     def vectors(self, field_id: int) -> Vectors | ScoredVectors:
-        return self._segment.vectors(field_id, self._row_count)
+        return self.segment.vectors(field_id, self.row_count)
 
     def index(self, field_id: int) -> VectorIndex | None:
-        interim = self._segment.interim  # Asking for the vectors would fill in a virtual column.
+        interim = self.segment.interim  # Asking for the vectors would fill in a virtual column.
         return interim.index(field_id, self.vectors(field_id)) if interim.has(field_id) else None
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
-        probes, rows = self._segment.find(keys)
+        probes, rows = self.segment.find(keys)
         if not len(rows):
             return probes, rows
-        inside = rows < self._row_count
+        inside = rows < self.row_count
         return probes[inside], rows[inside]
 
     def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
-        rows, last = self._segment.rows_by_key(start, count)
-        return rows[rows < self._row_count], last
+        rows, last = self.segment.rows_by_key(start, count)
+        return rows[rows < self.row_count], last
+
+    def may_hide_rows(self, visibility: Visibility) -> bool:
+        segment = self.segment
+        is_in_time = segment.timestamp_max <= visibility.timestamp and visibility.expire_before <= segment.timestamp_min
+        is_whole = visibility.partition_ids is None and not visibility.dropped_partitions
+        return not (is_in_time and is_whole) or segment.deleted_count > 0 or visibility.expiry is not None
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
-        segment, count = self._segment, self._row_count
+        if not self.may_hide_rows(visibility):
+            return None
+        segment, count = self.segment, self.row_count
         chosen = slice(None) if rows is None else rows
         deleted_at = segment.deleted_at(count)[chosen] if segment.deleted_count else None
         mask = visible_rows(segment.timestamps(count)[chosen], deleted_at, visibility, segment.timestamp_max)

@@ -2,12 +2,13 @@
 
 A buffer is never overwritten below its row count, so a view taken at n rows stays valid while rows are appended.
 Appending costs time in proportion to the new rows and a view costs constant time, for NumPy and Arrow columns alike.
-Values are copied, so a buffer never pins the request or the WAL file that they came from.
+Values are copied, so a buffer never pins the request or the WAL file that they came from. Any thread may
+read the rows that a reader has seen, so a new buffer is filled before it is published.
 """
 
 from __future__ import annotations
 
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import Any, Final, Generic, TypeVar
 
 import numpy as np
@@ -16,7 +17,8 @@ import pyarrow as pa
 
 from elanus.base.errors import check
 from elanus.base.limits import MIB
-from elanus.model.columns import Column, FewStrings
+from elanus.model.columns import FEW_TAKEN_ROWS, Column, FewLists, FewStrings, Mask, Rows, copy_lists, copy_strings
+from elanus.segment.field_readers import FieldReader
 
 V = TypeVar("V")
 
@@ -139,8 +141,46 @@ class GrowingArrowArray(_Buffer[pa.Array]):
             data.data[end:stop] = content
         else:
             self._data.write(end, np.frombuffer(content, np.uint8))
-            self._offsets.write(start, np.array([*accumulate(map(len, items), initial=end)]))
+            self._offsets.write(start + 1, np.array([*accumulate(map(len, items), initial=end)][1:], np.int64))
         self._count = start + len(items)
+
+    def extend_lists(self, items: list[list[Any]]) -> None:
+        """Append these arrays, which have no null elements, to an array of lists."""
+        assert self._offsets is not None
+        assert self._elements is not None
+        start, elements, self._staged = self._count, self._elements, None
+        end = self._offsets._data.item(start)
+        flat = list(chain.from_iterable(items))
+        if elements._valid is not None:
+            elements._valid.write(end, np.ones(len(flat), np.bool_))
+        if elements._offsets is None:
+            elements._data.write(end, np.array(flat, elements._data._data.dtype))
+        else:
+            elements._count = end
+            elements.extend_strings(flat)
+        self._offsets.write(start + 1, np.array([*accumulate(map(len, items), initial=end)][1:], np.int64))
+        self._count = start + len(items)
+
+    def take_few(self, rows: list[int], valid: Mask | None) -> Column | None:
+        """Copy these strings or lists without Arrow, or return None if the lists have null elements."""
+        assert self._offsets is not None
+        offsets, elements = self._offsets._data.data, self._elements
+        if elements is None:
+            return FewStrings(copy_strings(offsets, self._data._data.data, rows), self._type, valid)
+        if elements._valid is not None:
+            return None
+        if elements._offsets is None:
+            return FewLists(copy_lists(offsets, elements._data._data.data, None, rows), self._type, valid)
+        return FewLists(
+            copy_lists(offsets, elements._offsets._data.data, elements._data._data.data, rows), self._type, valid
+        )
+
+    def count_bytes(self, rows: Rows) -> int | None:
+        """Return the size of these strings; None for lists."""
+        if self._offsets is None or self._elements is not None:
+            return None
+        offsets = self._offsets._data
+        return int((offsets[rows + 1] - offsets[rows]).sum())
 
     def _write_validity(self, start: int, values: pa.Array) -> None:
         """Track nulls from the first one on; only the elements of lists have any."""
@@ -168,7 +208,7 @@ def _bitmap(flags: npt.NDArray[np.bool_]) -> pa.Buffer:
     return pa.py_buffer(np.packbits(flags, bitorder="little"))
 
 
-class GrowingColumn:
+class GrowingColumn(FieldReader):
     """The values of one field and, from the first null on, their validity."""
 
     def __init__(self, like: Column) -> None:
@@ -189,13 +229,32 @@ class GrowingColumn:
         self._viewed = None
         if isinstance(column, FewStrings) and isinstance(self._values, GrowingArrowArray):
             self._values.extend_strings(column.items)
+        elif isinstance(column, FewLists) and isinstance(self._values, GrowingArrowArray):
+            self._values.extend_lists(column.items)
         else:
             self._values.extend(column.values)
         if column.valid is not None and self._valid is None:
-            self._valid = GrowingArray(column.valid)
-            self._valid.extend(np.ones(rows_before, np.bool_))
-        if self._valid is not None:
-            self._valid.extend(np.ones(len(column), np.bool_) if column.valid is None else column.valid)
+            valid = GrowingArray(column.valid)
+            valid.extend(np.ones(rows_before, np.bool_))
+            self._valid = valid
+        if self._valid is not None and column.valid is None:
+            self._valid.repeat(True, len(column))
+        elif self._valid is not None and column.valid is not None:
+            self._valid.extend(column.valid)
+
+    def take(self, rows: Rows) -> Column:
+        values = self._values
+        valid = None if self._valid is None else self._valid._data[rows]
+        if isinstance(values, GrowingArray):
+            return Column(values._data.take(rows, 0), valid)
+        assert isinstance(values, GrowingArrowArray)
+        few = values.take_few(rows.tolist(), valid) if 0 < len(rows) <= FEW_TAKEN_ROWS else None
+        if few is not None:
+            return few
+        return Column(values.view(int(rows.max(initial=-1)) + 1).take(pa.array(rows)), valid)
+
+    def count_bytes(self, rows: Rows) -> int | None:
+        return self._values.count_bytes(rows) if isinstance(self._values, GrowingArrowArray) else None
 
     def view(self, count: int) -> Column:
         """Return the first `count` rows."""

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 import numpy as np
 import pyarrow as pa
 
+from elanus.expr import Lookup, ShredCache
+from elanus.expr.binding.bound_tree import RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
 from elanus.index.vectors import Vectors
@@ -19,6 +21,7 @@ from elanus.model.ttl import Expiry
 from elanus.model.types import DataType
 from elanus.rows.structs import counting_subfield
 from elanus.segment.deletes import Timestamps
+from elanus.segment.field_readers import FieldReader
 from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.virtual_columns import VirtualColumn
 
@@ -42,13 +45,33 @@ class Visibility:
 class SegmentReader(Protocol):
     """An immutable view of a segment. Row numbers are stable for the reader's lifetime."""
 
-    @property
-    def plans(self) -> dict[object, Any] | None:
-        """Where reads may cache plans that reference the segment's vectors and indexes. None if they may not."""
+    row_count: int
+    primary_id: int
+    may_repeat_keys: bool
+    """Whether two visible rows might share a key. If not, the rows are in key order."""
+    cache_owner: Hashable
+    """The first part of the segment's keys in `cache.derived`."""
+    prepared: dict[object, Any]
+    """What `prepare` has retained: the field readers by field id, and the scorers."""
+
+    def prepare(self, key: object, value: Any) -> None:
+        """Retain a value that references the segment's columns or indexes, unless its files may be evicted."""
         ...
 
     @property
-    def row_count(self) -> int: ...
+    def derived(self) -> ShredCache:
+        """The segment's JSON paths, analyzed texts and access paths."""
+        ...
+
+    @property
+    def timestamp_min(self) -> int:
+        """No row is older."""
+        ...
+
+    @property
+    def timestamp_max(self) -> int:
+        """No row is newer."""
+        ...
 
     @property
     def keys(self) -> Values:
@@ -69,9 +92,20 @@ class SegmentReader(Protocol):
         """Return the record timestamps of these rows, without reading all others."""
         ...
 
-    @property
-    def may_repeat_keys(self) -> bool:
-        """Whether two visible rows might share a key."""
+    def field_reader(self, field_id: int) -> FieldReader:
+        """Return the reader of a field, of `TIMESTAMP_ID` or of `PARTITION_IDS_ID`. Opening it may decode."""
+        ...
+
+    def is_loaded(self, field_id: int) -> bool:
+        """Return whether the field is known to be in memory, and to stay there."""
+        ...
+
+    def fetch_us(self, field_ids: tuple[int, ...], row_count: int) -> float:
+        """Estimate the cost of taking these fields of this many rows, with their decoding."""
+        ...
+
+    def lookup(self, leaf: RowLeaf) -> Lookup | None:
+        """Return the cheapest lookup for the predicate; see `index_lookup.IndexedSource`."""
         ...
 
     def column(self, field_id: int) -> Column:
@@ -102,6 +136,10 @@ class SegmentReader(Protocol):
         """Return all rows, visible or not, of the smallest keys from `start` on, and the largest of those keys.
 
         There are about `count` rows or more, in no particular order. The key is None if no larger key exists."""
+        ...
+
+    def may_hide_rows(self, visibility: Visibility) -> bool:
+        """Return False if the read is known to see every row, also under a TTL field."""
         ...
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:

@@ -11,12 +11,13 @@ CorruptedError or CacheMissError.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from elanus.base.errors import CorruptedError, check
+from elanus.base.runtime.offload import BYTE_US, HIT_US
 from elanus.expr import Lookup, ShredCache
 from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -27,10 +28,13 @@ from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.vectors import Vectors
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values, repeated
+from elanus.model.reads import PARTITION_IDS_ID
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry, ValueRange
+from elanus.segment.access_paths import look_up
 from elanus.segment.deleted_rows import DeletedRows, DeleteTracker
 from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, never_deleted, rows_hit
+from elanus.segment.field_readers import ColumnReader, open_reader
 from elanus.segment.formats.column_chunks import ColumnChunk, chunk_blocks
 from elanus.segment.formats.files import TIMESTAMP_ID, ScalarFile
 from elanus.segment.formats.key_index import KeyIndex
@@ -42,8 +46,10 @@ from elanus.segment.key_lookup import plan_key_lookup
 from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
+from elanus.segment.virtual_columns import VirtualColumn
 
 NO_TEXTS: Final[Mapping[int, Sequence[TextSource]]] = {}
+FIELD_LISTS_MAX: Final = 64
 _NO_DELETES: Final = RowDeletes.of_marks(None)
 
 
@@ -75,6 +81,8 @@ class SealedSegment:
             raise CorruptedError(f"{entry.scalars.key}: {opened.row_count} rows, the manifest says {entry.row_count}")
         self.entry = entry
         self.schema = schema
+        self.row_count = entry.row_count
+        self.cache_owner: Hashable = entry.segment_id
         self.deletes_through = ORIGIN if entry.deletion_vectors else entry.deletes_through
         """Nothing is claimed until `fold_deletes` has read the deletion vectors."""
         self.indexes: Mapping[int, FileHandle[VectorIndex | ColdGraph]] = {}
@@ -84,9 +92,11 @@ class SealedSegment:
         self.shreds = ShredCache(entry.row_count)
         self._chunk_shreds: dict[tuple[int, int], ShredCache] = {}
         """The paths of large JSON fields, by field id and the chunk's first block."""
-        self.sorted_field_id = schema.primary.field_id
+        self.primary_id = self.sorted_field_id = schema.primary.field_id
         self.index_ids: tuple[int, ...] = ()
-        self.plans: dict[object, Any] | None = None
+        self.is_resident = False
+        """Whether the files stay mapped, so that `prepared` may view them."""
+        self.prepared: dict[object, Any] = {}
         self._scalars = scalars
         self._vectors = vectors
         self._texts = texts
@@ -106,17 +116,34 @@ class SealedSegment:
         self._decoded_ids = self._constant_ids()
         """Fields that are known to need no decoding."""
         self._value_bytes: dict[int, float] = {}
+        self._row_us: dict[tuple[int, ...], float] = {}
+        """The cost of copying one row, by its fields."""
         self._deletes = DeleteTracker(entry.row_count)
         self._deletes.add(opened.marked_rows())
-        self._may_repeat_keys = self.key_index.has_duplicates
+        self.deleted: DeletedRows = self._deletes.state
+        """The rows that the deletes applied so far hide."""
+        self.deleted_count = len(self.deleted.rows)
+        self.may_repeat_keys = self.key_index.has_duplicates
 
     def _constant_ids(self) -> set[int]:
         """Return the id of the timestamps if all rows have the same, as those of an import do."""
         return {TIMESTAMP_ID} if self.entry.timestamp_min == self.entry.timestamp_max else set()
 
+    def prepare(self, key: object, value: Any) -> None:
+        if self.is_resident:
+            self.prepared[key] = value
+
     @property
-    def row_count(self) -> int:
-        return self.entry.row_count
+    def derived(self) -> ShredCache:
+        return self.shreds
+
+    @property
+    def timestamp_min(self) -> int:
+        return self.entry.timestamp_min
+
+    @property
+    def timestamp_max(self) -> int:
+        return self.entry.timestamp_max
 
     @property
     def key_index(self) -> KeyIndex:
@@ -142,11 +169,6 @@ class SealedSegment:
         return self._scalars.get().timestamps_at(rows)
 
     @property
-    def deleted(self) -> DeletedRows:
-        """The rows that the deletes applied so far hide."""
-        return self._deletes.state
-
-    @property
     def deleted_at(self) -> Timestamps | None:
         """Delete timestamps by row, built on each use; None when no row was ever deleted."""
         deleted = self.deleted
@@ -157,23 +179,16 @@ class SealedSegment:
         return marks
 
     @property
-    def deleted_count(self) -> int:
-        return len(self._deletes.state.rows)
-
-    @property
-    def may_repeat_keys(self) -> bool:
-        return self._may_repeat_keys
-
-    @property
-    def decoded_bytes(self) -> int:
-        """Size of the decoded columns, JSON paths and stored codes; see `cache.column_cache`."""
+    def derived_bytes(self) -> int:
+        """Size of the decoded columns, JSON paths, access paths and stored codes; see `cache.derived`."""
         scalars = self._scalars.value
         by_chunk = sum([one.nbytes for one in list(self._chunk_shreds.values())]) if self._chunk_shreds else 0
         codes = sum(cold.codes.decoded_bytes for cold in self._cold_graphs()) if self._has_used_codes else 0
         return self.shreds.nbytes + by_chunk + codes + (0 if scalars is None else scalars.decoded_bytes)
 
-    def forget_decoded(self) -> None:
-        """Drop what `decoded_bytes` counts, except for the keys."""
+    def forget_derived(self) -> None:
+        """Drop what `derived_bytes` counts, except for the keys, and what was prepared."""
+        self.prepared = {}
         self.shreds, self._decoded_ids = ShredCache(self.row_count), self._constant_ids()
         self._chunk_shreds = {}
         for cold in self._cold_graphs():
@@ -182,6 +197,32 @@ class SealedSegment:
             self._scalars.value.forget()
 
     def column(self, field_id: int) -> Column:
+        if not self.is_resident:
+            return self._open_column(field_id)
+        reader: ColumnReader = self.prepared.get(field_id) or self.field_reader(field_id)
+        return reader.column
+
+    def field_reader(self, field_id: int) -> ColumnReader:
+        prepared = self.prepared  # If it is dropped meanwhile, so is this reader.
+        reader: ColumnReader | None = prepared.get(field_id)
+        if reader is None:
+            reader = open_reader(self._open_column(field_id))
+            if self.is_resident:
+                prepared[field_id] = reader
+        return reader
+
+    def is_loaded(self, field_id: int) -> bool:
+        reader = self.prepared.get(field_id)
+        return reader is not None and bool(reader.is_loaded)
+
+    def _open_column(self, field_id: int) -> Column:
+        entry = self.entry
+        if field_id == PARTITION_IDS_ID:
+            return VirtualColumn(Column(np.array([entry.partition_id], np.int64)), self.row_count)
+        if field_id == TIMESTAMP_ID:
+            if entry.timestamp_min == entry.timestamp_max:
+                return VirtualColumn(Column(np.array([entry.timestamp_max], np.uint64)), self.row_count)
+            return self._scalars.get().lazy_column(TIMESTAMP_ID, 8 * self.row_count)
         cached = self._cached.get(field_id)
         if cached is not None:
             return cached
@@ -216,6 +257,17 @@ class SealedSegment:
             known = self._value_bytes[field_id] = size_bytes / max(self.row_count, 1)
         return known
 
+    def fetch_us(self, field_ids: tuple[int, ...], row_count: int) -> float:
+        row_us = self._row_us.get(field_ids)
+        if row_us is None:
+            if len(self._row_us) >= FIELD_LISTS_MAX:
+                self._row_us.clear()
+            row_bytes = sum(self.value_bytes(one) if one > TIMESTAMP_ID else 8 for one in field_ids)
+            row_us = self._row_us[field_ids] = BYTE_US * row_bytes
+        if self._decoded_ids.issuperset(field_ids):
+            return row_us * row_count
+        return row_us * row_count + self.decode_us(field_ids, row_count)
+
     def decode_us(self, field_ids: Sequence[int], row_count: int) -> float:
         if self._decoded_ids.issuperset(field_ids) or (scalars := self._scalars.value) is None:
             return 0.0
@@ -223,7 +275,12 @@ class SealedSegment:
         for field_id in field_ids:
             if field_id in self._decoded_ids:
                 continue
-            if (mapped := self.unverified_column(field_id)) is not None and mapped.verifier.is_complete:
+            if field_id != self.sorted_field_id and (reader := self.prepared.get(field_id)) is not None:
+                read_us = reader.read_us(row_count)
+                total_us += read_us
+                if not read_us and reader.is_loaded:
+                    self._decoded_ids.add(field_id)
+            elif (mapped := self.unverified_column(field_id)) is not None and mapped.verifier.is_complete:
                 is_key = field_id == self.sorted_field_id
                 total_us += self.key_index.verify_us(row_count) if is_key else mapped.verify_us(row_count)
             elif not self._is_encoded(field_id) or scalars.is_decoded(field_id):
@@ -320,22 +377,32 @@ class SealedSegment:
         return is_remote and self.interim.has(field_id)
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """Return the cheapest scalar index lookup for the leaf; see `index_lookup.IndexedSource`."""
+        """Return the cheapest lookup in the keys or a scalar index, or else that in an access path."""
         if isinstance(leaf, ColumnCompare):
             return None
         field_id = leaf.operand.field_id
         if field_id == self.sorted_field_id and (by_key := plan_key_lookup(self.key_index, leaf)) is not None:
             return by_key
-        indexes = [
-            one.built.get() for one in self.scalar_indexes if (one.file.match_field_id or one.file.field_id) == field_id
-        ]
-        found = [lookup for index in indexes if (lookup := index.lookup(leaf)) is not None]
-        return min(found, key=lambda lookup: lookup.cost, default=None)
+        best = None
+        for file, built in self.scalar_indexes:
+            if (file.match_field_id or file.field_id) == field_id:
+                lookup = built.get().lookup(leaf)
+                if lookup is not None and (best is None or lookup.cost < best.cost):
+                    best = lookup
+        return best or look_up(self, self.shreds, leaf)
 
     def apply_deletes(self, deletes: Deletes, through: Position) -> None:
         """Apply a batch of deletes that directly follows `deletes_through`."""
         self.delete_rows(self.resolve_deletes(deletes))
         self.deletes_through = max(self.deletes_through, through)
+
+    def estimate_deletes_us(self, deletes: Deletes) -> float:
+        """Estimate the cost of `resolve_deletes`."""
+        count = len(deletes.timestamps)
+        cost_us = HIT_US * count + self.decode_us((self.sorted_field_id,), count)
+        if count and np.minimum.reduce(deletes.timestamps) <= self.entry.timestamp_max:
+            cost_us += self.decode_us((TIMESTAMP_ID,), count)
+        return cost_us
 
     def resolve_deletes(self, deletes: Deletes) -> RowDeletes:
         """Return the rows that the deletes hide. Runs on any thread."""
@@ -348,15 +415,26 @@ class SealedSegment:
         """Apply resolved deletes, without advancing `deletes_through`."""
         if len(deletes.rows):
             self._deletes.add(deletes)
+            self.deleted = self._deletes.state
+            self.deleted_count = len(self.deleted.rows)
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
-        return self.key_index.find(keys)
+        return (self._key_index or self.key_index).find(keys)
 
     def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
         return self.key_index.rows_by_key(start, count)
 
+    def may_hide_rows(self, visibility: Visibility) -> bool:
+        entry = self.entry
+        is_in_time = entry.timestamp_max <= visibility.timestamp and visibility.expire_before <= entry.timestamp_min
+        return not is_in_time or self.deleted_count > 0 or visibility.expiry is not None
+
+    def is_current_at(self, timestamp: int) -> bool:
+        """Return whether no row was written or deleted after the timestamp."""
+        return self.entry.timestamp_max <= timestamp and self.deleted.timestamp_max <= timestamp
+
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
-        live, entry = self._deletes.state.live_at(visibility.timestamp, rows), self.entry
+        live, entry = self.deleted.live_at(visibility.timestamp, rows), self.entry
         if entry.timestamp_max <= visibility.timestamp and visibility.expire_before <= entry.timestamp_min:
             return live  # avoids reading the timestamps
         timestamps = self.timestamps if rows is None else self.timestamps_at(rows)

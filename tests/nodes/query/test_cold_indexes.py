@@ -223,11 +223,11 @@ def test_graph_replaces_the_codes_once_it_is_in_demand() -> None:
         await cold.load()
         await cold.search()
         segment = cold.node._loaded.segments[0]
-        assert cold.index_types == {"INTERIM"} and segment.decoded_bytes >= ROWS * DIMENSION / 4
+        assert cold.index_types == {"INTERIM"} and segment.derived_bytes >= ROWS * DIMENSION / 4
         for seed in range(2, 14):
             await cold.search(seed)
         await cold.idle()
-        assert cold.index_types == {"HNSW"} and segment.decoded_bytes < ROWS * DIMENSION / 4
+        assert cold.index_types == {"HNSW"} and segment.derived_bytes < ROWS * DIMENSION / 4
         assert (await cold.search(20, count=5)).requests == 0 and np.mean(cold.recalls) >= 0.95
 
     cold.play(scenario)

@@ -99,7 +99,7 @@ def test_release_frees_all_cached_files() -> None:
         await world.settle()
         node = world.process.query[1]
         assert isinstance(node, QueryNode) and not node.held
-        assert node._loaded.file_cache.resident_bytes == 0 and not node._loaded._decoded._held
+        assert node._loaded.file_cache.resident_bytes == 0 and not node._loaded._execution.masks.entry_count
 
     run(scenario, parts=CachingRoles)
 
@@ -113,7 +113,7 @@ def test_a_segment_released_while_it_is_read_is_forgotten() -> None:
             await asyncio.sleep(0)
         await node.release(node.held, world.process.leader.term)
         await asyncio.gather(*reading, return_exceptions=True)
-        assert dict(node._loaded._decoded._held.items()).keys() <= set(node._loaded.segments.values())
+        assert {key[0] for key, _ in node._loaded._execution.masks._entries.items() if "held" in key} <= set(node.held)
 
     run(scenario)
 

@@ -98,7 +98,7 @@ def test_explain_returns_the_same_results_and_its_stages_add_up(run: Callable[[A
             await client.insert([row(number, number) for number in range(first, first + 10)])
             await client.flush()
         await client.insert([row(number, number) for number in range(30, 40)])
-        await client.delete_ids([8, 31])
+        await client.delete_ids([8, 31, *range(100, 10_000)])  # So many are sent by a call.
         await world.sleep(2)
         profiles = []
         for request in reads:

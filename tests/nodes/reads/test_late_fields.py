@@ -12,7 +12,8 @@ from elanus.model.requests import HybridSearchRequest, SearchRequest
 from elanus.model.types import DataType
 from elanus.nodes.proxy.reads import hybrid
 from elanus.nodes.proxy.reads.fetch_by_key import fetch_by_key
-from elanus.search.plan import late_fetch, searches
+from elanus.search import locations
+from elanus.search.plan import searches
 from elanus.testing.client import STRONG, Client, python_values, row
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import NO_MERGES
@@ -66,7 +67,7 @@ def test_a_grouped_search_fetches_after_the_merge() -> None:
             await client.insert([row(key, key // 2) for key in range(start, 30, 3)])
             await client.flush()
         await world.settle()
-        with patch.object(late_fetch, "take_fields", wraps=late_fetch.take_fields) as take_fields:
+        with patch.object(locations, "take_fields", wraps=locations.take_fields) as take_fields:
             hits = await client.search_rows([0, 0], 4, params={"group_by_field": "value"}, output_fields=("name",))
         assert [hit["name"] for hit in hits] == ["n0", "n2", "n4", "n6"]
         assert sum(len(call.args[2]) for call in take_fields.call_args_list) == 4

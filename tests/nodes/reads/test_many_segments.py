@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from itertools import product
 from unittest.mock import patch
 
 import pytest
 
-from elanus.search.plan import many_segments, searches
+from elanus.base.thresholds import Thresholds
+from elanus.search import locations
 from elanus.testing.client import Client, row
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import NO_MERGES, outcome
+
+SEGMENT_BY_SEGMENT = Thresholds(candidates_max=0)
 
 
 @pytest.mark.slow
@@ -20,7 +24,7 @@ def test_cutoff_keeps_ties_and_survives_repeated_keys(metric: str) -> None:
     rng = random.Random(metric)
 
     async def scenario(world: World) -> None:
-        client = Client(world)
+        client, execution = Client(world), world.process.streaming._execution
         await client.create(metric=metric, properties=NO_MERGES)
         for number in range(10):
             keys = rng.sample(range(40), 8)
@@ -32,10 +36,10 @@ def test_cutoff_keeps_ties_and_survives_repeated_keys(metric: str) -> None:
         await world.settle()
         for limit, filter_, params in product((1, 5, 100), ("", "value % 3 > 0"), ({}, {"params": '{"radius": 0.9}'})):
             search = {"vector": [rng.randrange(20), 1.0], "filter": filter_, "params": params, "limit": limit}
-            with patch.object(many_segments, "SEGMENTS_MIN", 1000):
+            with patch.object(execution, "masking", replace(execution.masking, thresholds=SEGMENT_BY_SEGMENT)):
                 expected = await outcome(client, output_fields=("value", "name"), **search)
             assert await outcome(client, output_fields=("value", "name"), **search) == expected
-        with patch.object(searches, "take_keys", wraps=searches.take_keys) as take_keys:
+        with patch.object(locations, "take_fields", wraps=locations.take_fields) as take_keys:
             assert [key for key, _ in await client.search([-50.0, 1.0], 1)] == [99]
         assert take_keys.call_count == 1
 

@@ -15,7 +15,8 @@ import pytest
 from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError, UnavailableError
-from elanus.index.planner import VectorSearchPlan, plan_vector_search
+from elanus.index.effort import plan_with_effort
+from elanus.index.planner import VectorSearchPlan
 from elanus.index.scan import interim
 from elanus.model.columns import Column
 from elanus.model.requests import AddFieldRequest, Consistency, SearchReply, SearchRequest
@@ -105,9 +106,9 @@ def awaiting(world: World) -> Iterator[None]:
         patch.setattr(sealed_sources, "LocalSegments", type(None))
         for node in world.process.query.values():
             patch.setattr(node._loaded._execution, "inline_us_max", -1.0)
-            patch.setattr(node._loaded._execution.masks, "plans_of", lambda mask: None)
             for segment in node._loaded.segments.values():
-                patch.setattr(segment, "plans", None)
+                patch.setattr(segment, "is_resident", False)
+                patch.setattr(segment, "prepared", {})
         yield
 
 
@@ -210,7 +211,7 @@ def test_drivers_agree_on_random_histories(first: int) -> None:
 
 
 @pytest.mark.parametrize("shard_count", [1, 2])
-def test_only_the_first_read_after_a_delete_awaits_the_query_node(shard_count: int) -> None:
+def test_only_the_first_read_after_a_large_delete_awaits_the_query_node(shard_count: int) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
 
@@ -229,6 +230,8 @@ def test_only_the_first_read_after_a_delete_awaits_the_query_node(shard_count: i
         await client.insert(rows(range(8, 16)))
         assert await count_awaited() == 0
         await client.delete_ids(range(6))
+        assert await count_awaited() == 0
+        await client.delete_ids(range(10_000))
         assert await count_awaited() == shard_count
 
     run(scenario)
@@ -279,12 +282,12 @@ def test_strong_inline_read_needs_the_term(monkeypatch: pytest.MonkeyPatch) -> N
     run(scenario)
 
 
-def test_plan_of_filtered_search_is_evicted_with_its_mask(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_scorer_keeps_an_evicted_mask(monkeypatch: pytest.MonkeyPatch) -> None:
     masks: list[weakref.ref[Any]] = []
 
     def noted(*request: Any) -> VectorSearchPlan:
-        masks.append(weakref.ref(request[3]))
-        return plan_vector_search(*request)
+        masks.append(weakref.ref(request[2]))
+        return plan_with_effort(*request)
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -294,13 +297,13 @@ def test_plan_of_filtered_search_is_evicted_with_its_mask(monkeypatch: pytest.Mo
         await world.settle()
         for number in range(3):
             await outcome(client, [number, 0], filter="id > 2", consistency=STRONG)
-        (mask,) = masks
+        mask = masks[-1]
         assert mask() is not None
         (node,) = world.process.query.values()
         node._loaded._execution.masks.evict(1 << 30)
         assert mask() is None
 
-    monkeypatch.setattr(searches, "plan_search", noted)
+    monkeypatch.setattr(searches, "plan_with_effort", noted)
     run(scenario)
 
 
@@ -312,6 +315,7 @@ def test_first_search_of_many_growing_rows_waits_for_their_interim_index(monkeyp
         drivers = Drivers()
         await outcome(client, [0, 0])
         monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)
+        await client.insert(rows([8]))
         for _ in range(3):
             await outcome(client, [0, 0])
         assert drivers.counts == (3, 1)
@@ -325,7 +329,7 @@ def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, mo
     searched: list[object] = []
 
     def plan_noting(*arguments: Any) -> VectorSearchPlan:
-        plan = plan_vector_search(*arguments)
+        plan = plan_with_effort(*arguments)
         return VectorSearchPlan(100.0, lambda request: (searched.append(plan), plan.run(request))[1])
 
     async def scenario(world: World) -> None:
@@ -348,7 +352,7 @@ def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, mo
         assert len(searched) == len(node.held)
         assert len(hand_offs) == shard_count
 
-    monkeypatch.setattr(searches, "plan_search", plan_noting)
+    monkeypatch.setattr(searches, "plan_with_effort", plan_noting)
     run(scenario)
 
 
@@ -363,7 +367,7 @@ def test_cached_plans_keep_no_released_segment_alive() -> None:
             await outcome(client, [0, 0], filter=text)
         (node,) = world.process.query.values()
         (segment,) = node._loaded.segments.values()
-        assert segment.plans
+        assert segment.prepared
         references = weakref.ref(segment), weakref.ref(segment.vectors(segment.schema.vector_fields[0].field_id).values)
         del segment
         await client.release()

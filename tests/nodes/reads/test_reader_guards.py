@@ -29,6 +29,7 @@ from elanus.nodes.streaming.shard_reader import ShardReader
 from elanus.search import pending
 from elanus.search.execute import SegmentExecutor
 from elanus.search.plan.searches import SegmentSearchPlan
+from elanus.search.selection import Selection
 from elanus.testing.client import Client, row, rows
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import BOUNDED, NO_MERGES
@@ -88,14 +89,13 @@ async def expired_lease_of_row_policies(world: World) -> None:
         await get(Client(world), 2, principal="ada")
 
 
-@guards(SegmentSearchPlan, "_targets_of", "mask is None or ", "True or ")
+@guards(Selection, "select", "filter_.cache_key)", "filter_.text)")
 async def other_template_values(world: World) -> None:
     client = await create_sealed(world, range(4))
-    for value in (1, 2):
+    for value in (1, 1, 2, 2):
         assert await nearest(client, filter="value == {n}", templates={"n": value}) == [value]
 
 
-@guards(SegmentSearchPlan, "_find_target", "shape_of(self.read)", "b'any'")
 @guards(search_plan, "search_plan", "shape_of(request)", "0")
 async def other_limit(world: World) -> None:
     client = await create_sealed(world, range(4))
@@ -147,7 +147,7 @@ async def keys_in_pruned_segments(world: World) -> None:
         assert await get(client, key, partitions=("p",)) == []
 
 
-@guards(ShardReader, "_start_sources", "sources and not growing", "sources")
+@guards(ShardReader, "_start_sources", "() if needs_index else growing", "()")
 @guards(ShardReader, "_read_view", "through = last_delete", "pass")
 async def writes_under_a_cached_plan(world: World) -> None:
     client = await create_sealed(world, range(1, 5))
@@ -165,18 +165,18 @@ async def writes_under_a_cached_plan(world: World) -> None:
 async def lost_deletes(world: World) -> None:
     client = await create_sealed(world, range(4))
     await client.delete_ids([1])
-    with patch.object(SealedSources, "_send_deletes"), pytest.raises(UnavailableError):
+    with patch.object(SealedSources, "find_unsent", return_value={}), pytest.raises(UnavailableError):
         await get(client, 1)
 
 
-@guards(SegmentSearchPlan, "_search_rows", "k >= target.passing", "True")
+@guards(SegmentSearchPlan, "_choose", "if not open_", "if True")
 async def tie_at_the_limit(world: World) -> None:
     client = await create_sealed(world)
     await client.insert([row(key, vector=[1.0, 0.0]) for key in (9, 8, 7, 6, 5)])
     assert await nearest(client, 2) == [5, 6]
 
 
-@guards(SealedSources, "start", "reason = WaitReason.SEGMENTS", "raise")
+@guards(SealedSources, "start_local", "return WaitReason.SEGMENTS", "raise")
 async def unloaded_segment(world: World) -> None:
     client = await create_sealed(world, range(4))
     (node,) = world.process.query.values()

@@ -51,7 +51,7 @@ def test_profile_names_the_waits_of_the_plain_request(options: Options, reasons:
 
         async def search(deleted_key: int) -> None:
             if "deletes" in reasons:
-                await client.delete_ids([deleted_key])
+                await client.delete_ids([deleted_key, *range(100, 10_000)])
             before = count_waits()
             with (
                 patch.object(shard_reader, "find_plan", wraps=shard_reader.find_plan) as plans,

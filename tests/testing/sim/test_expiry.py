@@ -19,7 +19,7 @@ from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.coordinator.jobs import merges
 from elanus.nodes.data import node as data_node
-from elanus.search import ttl
+from elanus.search import selection
 from elanus.testing.client import FIELDS, Client, row
 from elanus.testing.fakes.virtual_time import EPOCH_MS
 from elanus.testing.sim.scenario import VirtualCluster, simulate
@@ -151,9 +151,9 @@ def test_rows_are_visible_until_they_expire() -> None:
     play(0)
 
 
-def remembered_for_ever(column: Any, now_us: int) -> Any:
+def remembered_for_ever(*arguments: Any) -> Any:
     """Mutant: rows of sealed segments never expire."""
-    return living_now(column, now_us)._replace(since=-(1 << 62), until=1 << 62)
+    return living_now(*arguments)._replace(since=-(1 << 62), until=1 << 62)
 
 
 def gone_an_hour_early(parts: Any, schema: Any, purge_before: int, expire_before: int, gone: Any) -> Any:
@@ -172,9 +172,9 @@ def untold(*arguments: Any) -> Any:
     return edit
 
 
-living_now, merged_rows, replace_segments = ttl._unexpired, data_node.merged_rows, merges.replace_segments
+living_now, merged_rows, replace_segments = selection.compute_live_mask, data_node.merged_rows, merges.replace_segments
 SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
-    "living-rows-remembered-beyond-the-next-time": (ttl, "_unexpired", remembered_for_ever),
+    "living-rows-remembered-beyond-the-next-time": (selection, "compute_live_mask", remembered_for_ever),
     "purged-before-its-time": (data_node, "merged_rows", gone_an_hour_early),
     "purged-and-not-told": (merges, "replace_segments", untold),
 }

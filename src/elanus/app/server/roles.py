@@ -145,9 +145,11 @@ class Roles:
             context.serving_threads,
             inline_us_max=context.inline_us_max,
             checks_plans=context.checks_plans,
+            thresholds=context.runtime.thresholds,
         )
-        growing_caches = self.execution.masks.growing
-        context.runtime.memory.track(Consumer.CACHES, growing_caches.count_bytes, growing_caches.evict)
+        derived = self.execution.masks
+        derived.set_budget(context.runtime.memory.limit_bytes)
+        context.runtime.memory.track(Consumer.CACHES, derived.count_bytes, derived.evict)
         self.monitor = context.monitor or ProcessMonitor(context.runtime.memory, context.events)
         try:
             # Process-wide, like the cache of analyzers that it guards.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol, runtime_checkable
+from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 
@@ -88,7 +88,8 @@ def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     """Return an index lookup for this leaf if there is one that is cheaper than a scan."""
     if isinstance(tree, (And, Or, Always)):
         return None
-    leaf = normalize_for_lookup(tree).leaf
+    is_negated = isinstance(tree, Not) or (isinstance(tree, Compare) and tree.operator == "!=")
+    leaf: Any = normalize_for_lookup(tree).leaf if is_negated else tree
     if tree not in scope.lookups:
         scope.lookups[tree] = find_lookup(leaf, scope.source)
     lookup: Lookup | None = scope.lookups[tree]

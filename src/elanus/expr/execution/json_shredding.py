@@ -32,7 +32,7 @@ from elanus.expr.column_source import Scope, ShredCache, Source
 from elanus.expr.compiled import scan
 from elanus.expr.operators.arrays import take_values
 from elanus.expr.parsing.parse_tree import PathStep
-from elanus.model.columns import Column, Mask, Rows
+from elanus.model.columns import Column, FewStrings, Mask, Rows
 
 BLOCK_ROWS: Final = 1 << 16
 BLOCK_BYTES: Final = 1 << 20
@@ -343,27 +343,42 @@ def decoded_values(column: Column, path: Path) -> list[Any]:
     """Return each row's value at `path` as a Python object, or None if it is missing or null."""
     if len(column) == 0:
         return []
-    documents: pa.Array = column.values
-    filled = np.asarray(pc.greater(pc.binary_length(documents), 0).to_numpy(zero_copy_only=False))
-    if column.valid is not None:
-        filled &= column.valid
-    if not filled.all():
-        documents = pc.if_else(pa.array(filled), documents, pa.scalar(b"null", documents.type))
-    whole = pa.LargeListArray.from_arrays(pa.array([0, len(documents)], pa.int64()), documents)
-    joined = pc.binary_join(whole, pa.scalar(b",", documents.type))[0].as_buffer()
-    if len(path) > TYPED_STEPS_MAX or not all(_is_plain(step) for step in path):
-        return [_walk(document, path) for document in documents.to_pylist()]
+    documents = _fill_nulls(column)
+    if len(path) > TYPED_STEPS_MAX or not all(map(_is_plain, path)):
+        return _walk_all(documents, path)
     decoder, structs = _decoder(path)
     try:
-        values = decoder.decode(b"[" + memoryview(joined) + b"]")
+        values = decoder.decode(b"[" + _join_documents(documents) + b"]")
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
-        return [_walk(document, path) for document in documents.to_pylist()]
+        return _walk_all(documents, path)
     for step, struct in zip(path, structs, strict=True):
         if isinstance(step, str):
             values = [value.leaf if type(value) is struct else None for value in values]
         else:
             values = [value[step] if type(value) is list and len(value) > step else None for value in values]
     return list(values)
+
+
+def _fill_nulls(column: Column) -> list[bytes] | pa.Array:
+    """Return the documents, with `null` for those that are null or empty."""
+    if isinstance(column, FewStrings) and column.valid is None and all(column.items):
+        return column.items
+    documents: pa.Array = column.values
+    filled = np.asarray(pc.greater(pc.binary_length(documents), 0).to_numpy(zero_copy_only=False))
+    if column.valid is not None:
+        filled &= column.valid
+    return documents if filled.all() else pc.if_else(pa.array(filled), documents, pa.scalar(b"null", documents.type))
+
+
+def _join_documents(documents: list[bytes] | pa.Array) -> bytes | memoryview:
+    if isinstance(documents, list):
+        return b",".join(documents)
+    whole = pa.LargeListArray.from_arrays(pa.array([0, len(documents)], pa.int64()), documents)
+    return memoryview(pc.binary_join(whole, pa.scalar(b",", documents.type))[0].as_buffer())
+
+
+def _walk_all(documents: list[bytes] | pa.Array, path: Path) -> list[Any]:
+    return [_walk(document, path) for document in (documents if isinstance(documents, list) else documents.to_pylist())]
 
 
 def _is_plain(step: PathStep) -> bool:
@@ -471,6 +486,14 @@ def _kinds(values: list[Any]) -> npt.NDArray[np.uint8]:
 def _chosen(values: list[Any], mask: Mask) -> list[Any]:
     # Iterating over bytes is several times faster than over NumPy booleans.
     return values if mask.all() else list(compress(values, mask.tobytes()))
+
+
+def as_doubles(numbers: list[Any]) -> npt.NDArray[np.float64]:
+    """Convert decoded numbers. An integer beyond the range becomes infinite."""
+    try:
+        return np.array(numbers, np.float64)
+    except OverflowError:
+        return np.array(list(map(_as_float, numbers)), np.float64)
 
 
 def _as_float(value: int) -> float:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence, Set
 from contextlib import AbstractContextManager, suppress
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
@@ -25,6 +26,7 @@ from elanus.model.reads import ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType, Metric
 from elanus.segment.bundle import Bundle, BundleReader
+from elanus.segment.cache.derived import DerivedCache, Key
 from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
@@ -36,10 +38,11 @@ READ_SHARE: Final = 4
 SHARDS_MAX: Final = 1024
 BYTES_MAX: Final = 512 * MIB
 MEMORY_SHARE: Final = 8
-"""All bundles together may use `BYTES_MAX`, and at most the memory limit divided by this."""
+"""A bundle may use `BYTES_MAX`, and at most the memory limit divided by this."""
 COPIED_SEGMENT_US: Final = 500.0
 COPIED_BYTE_US: Final = 0.001
 _WORKING_COPIES: Final = 3
+_BUNDLE: Final = "bundle"
 
 
 class _Contents(NamedTuple):
@@ -57,19 +60,31 @@ class _Contents(NamedTuple):
         )
 
 
+class _CachedBundle(NamedTuple):
+    bundle: Bundle
+    contents: _Contents
+
+    @property
+    def nbytes(self) -> int:
+        return self.bundle.memory_bytes
+
+
 class BundleCache:
     """The bundles of a query node. Within `pin(segments)`, a thread may read their files."""
 
     def __init__(
-        self, runtime: Runtime, pin: Callable[[Sequence[SealedSegment]], AbstractContextManager[None]]
+        self,
+        runtime: Runtime,
+        pin: Callable[[Sequence[SealedSegment]], AbstractContextManager[None]],
+        cache: DerivedCache | None = None,
     ) -> None:
         self._runtime = runtime
         self._pin = pin
         self.members_min = runtime.thresholds.bundle_members_min
         self._bytes_max = min(BYTES_MAX, runtime.memory.limit_bytes // MEMORY_SHARE or BYTES_MAX)
-        self._bundles = LruCache[str, tuple[Bundle, _Contents]](
-            SHARDS_MAX, bytes_max=self._bytes_max, budget=runtime.memory
-        )
+        self._cache = cache or DerivedCache()
+        self._keys: WeakKeyDictionary[SealedSegment, Key] = WeakKeyDictionary()
+        """Where the last bundle of each member was cached."""
         self._spent_us = LruCache[str, float](SHARDS_MAX)
         """By shard, what a bundle would have saved since the last build."""
         self._is_building = False
@@ -83,10 +98,7 @@ class BundleCache:
             or (needed := _find_needs(segments, read, filter_, self.members_min)) is None
         ):
             return None, segments
-        cached = self._bundles.get(read.vchannel)
-        if cached is not None and cached[0].schema.version != segments[0].schema.version:
-            self._bundles.pop(read.vchannel)
-            cached = None
+        cached: _CachedBundle | None = self._cache.get((read.vchannel, _BUNDLE), segments[0].schema.version)
         if cached is None:
             self._count_visits(read.vchannel, len(needed.members), needed)
             return None, segments
@@ -103,14 +115,17 @@ class BundleCache:
 
     def forget(self, segment: SealedSegment) -> None:
         """Drop the bundle that has the rows of a released segment."""
-        for vchannel, (bundle, _) in self._bundles.items():
-            if segment in bundle.spans:
-                self._bundles.pop(vchannel)
+        if (key := self._keys.pop(segment, None)) is not None:
+            self._cache.remove(key)
 
     def _count_visits(self, vchannel: str, visit_count: int, contents: _Contents) -> None:
         """Record visits that a bundle with these contents would have saved, and start its build if that is due."""
         size_bytes = sum(segment.entry.size_bytes + segment.entry.scalar_bytes for segment in contents.members)
-        if self._is_building or size_bytes > self._bytes_max or len(contents.members) > MEMBERS_MAX:
+        if (
+            self._is_building
+            or size_bytes > min(self._bytes_max, self._cache.limit_bytes)
+            or len(contents.members) > MEMBERS_MAX
+        ):
             return
         spent_us = (self._spent_us.pop(vchannel) or 0.0) + self._runtime.thresholds.segment_visit_us * visit_count
         if spent_us < COPIED_SEGMENT_US * len(contents.members) + COPIED_BYTE_US * size_bytes:
@@ -135,14 +150,15 @@ class BundleCache:
             ):
                 bundle = await runtime.compute.run_background(_build_bundle, contents)
                 if _are_resident(contents.members):
-                    self._bundles.put(vchannel, (bundle, contents), bundle.memory_bytes)
+                    self._cache.put((vchannel, _BUNDLE), _CachedBundle(bundle, contents), contents.schema.version)
+                    self._keys.update(dict.fromkeys(contents.members, (vchannel, _BUNDLE)))
         finally:
             self._is_building = False
 
 
 def _are_resident(segments: Sequence[SealedSegment]) -> bool:
     """Return whether none of the segments has been released, or is losing files to eviction."""
-    return all(segment.plans is not None for segment in segments)
+    return all(segment.is_resident for segment in segments)
 
 
 def _find_needs(

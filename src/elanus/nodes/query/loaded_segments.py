@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -17,12 +18,9 @@ from elanus.nodes.query.bundles import BundleCache
 from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
-from elanus.segment.cache.column_cache import DecodedMemory
 from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
 from elanus.segment.sealed import SealedSegment
 
-DECODED_SHARE: Final = 4
-"""Decoded columns may use the process's memory divided by this."""
 RAW_VECTORS_SHARE: Final = 3
 """Recall is measured while the raw vectors take at most the process's memory divided by this."""
 IN_MEMORY_SHARE: Final = 2
@@ -41,16 +39,14 @@ class LoadedSegments:
         """The manifest from which each segment was last loaded."""
         self.file_cache = FileCache(runtime, objects, self._stop_caching_plans)
         self.interims = InterimMemory(process_bytes_max)
-        self.bundles = BundleCache(runtime, self._pin_files)
+        self.bundles = BundleCache(runtime, self._pin_files, execution.masks)
         self._execution = execution
         self._is_cache_full = False
-        self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
+        self._resident_bytes_max = min(runtime.thresholds.resident_vector_bytes_max, process_bytes_max or sys.maxsize)
         self._process_bytes_max = process_bytes_max
         self._vector_bytes = 0
         """The size of the loaded segments' vector files."""
         execution.masks.set_budget(process_bytes_max)
-        runtime.memory.track(Consumer.CACHES, lambda: self._decoded.total_bytes, self._decoded.evict)
-        runtime.memory.track(Consumer.CACHES, lambda: execution.masks.nbytes, execution.masks.evict)
         runtime.memory.track(Consumer.INDEXES, lambda: self.file_cache.copied_bytes + self.interims.total_bytes)
 
     def publish(self, segment: SealedSegment, manifest_version: int) -> None:
@@ -71,16 +67,14 @@ class LoadedSegments:
 
     def unload(self, *segment_ids: int) -> None:
         """Drop these segments with their files, masks and plans."""
+        self._execution.masks.forget(*segment_ids)
         for segment_id in segment_ids:
             segment, files = self.segments.pop(segment_id, None), self.files.pop(segment_id, None)
             self.manifest_versions.pop(segment_id, None)
             self.interims.forget(segment_id)
-            self._execution.masks.forget_segment(segment_id)
             if segment is not None:
                 self._count_vectors(-_vector_bytes(segment.entry))
-                self.forget_plans(segment)
-                segment.plans = None
-                self._decoded.forget(segment)
+                segment.is_resident, segment.prepared = False, {}
                 self.bundles.forget(segment)
             if files is not None:
                 files.drop(files.all)
@@ -109,10 +103,8 @@ class LoadedSegments:
         return segments
 
     def forget_plans(self, segment: SealedSegment) -> None:
-        """Drop the cached plans that may reference the segment's indexes."""
-        self._execution.masks.forget_plans()
-        if segment.plans:
-            segment.plans.clear()
+        """Drop the segment's scorers and field readers, which reference its indexes and files."""
+        segment.prepared = {}
 
     def update_plan_caching(self, segment: SealedSegment) -> None:
         """Let a segment cache plans and be read inline, unless a limited cache has to see each use of its files.
@@ -121,10 +113,9 @@ class LoadedSegments:
         """
         is_resident = not self._is_cache_full and not segment.awaits_index
         if is_resident or not self.file_cache.is_limited:
-            segment.plans = {} if segment.plans is None else segment.plans
-        elif segment.plans is not None:
-            self.forget_plans(segment)
-            segment.plans = None
+            segment.is_resident = True
+        else:
+            segment.is_resident, segment.prepared = False, {}
 
     @contextmanager
     def _pin_files(self, segments: Sequence[SealedSegment]) -> Iterator[None]:
@@ -143,7 +134,7 @@ class LoadedSegments:
     def _count_vectors(self, added_bytes: int) -> None:
         """Account for vector files, and have searches planned again if the total has crossed a limit."""
         self._vector_bytes += added_bytes
-        exceeds = 0 < self._process_bytes_max < self._vector_bytes or self.file_cache.bytes_max < self._vector_bytes
+        exceeds = min(self._resident_bytes_max, self.file_cache.bytes_max) < self._vector_bytes
         if exceeds != self._execution.vectors_exceed_memory:
             self._execution.vectors_exceed_memory = exceeds
             for segment in self.segments.values():
@@ -168,7 +159,7 @@ class LoadedSegments:
         """Account for the segments' decoded columns after a read, unless they were released meanwhile."""
         for segment in segments:
             if self.segments.get(segment.entry.segment_id) is segment:
-                self._decoded.note(segment)
+                self._execution.masks.note(segment)
 
 
 def _vector_bytes(entry: SegmentEntry) -> int:

@@ -17,6 +17,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from typing import Final
@@ -24,6 +25,7 @@ from weakref import WeakValueDictionary
 
 import numpy as np
 
+from elanus.base.cache_miss import CacheMissError
 from elanus.base.errors import CorruptedError, UnavailableError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime
@@ -53,6 +55,7 @@ from elanus.search.pending import StartedRead
 from elanus.segment.cache.file_cache import CachedSegmentFiles
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
+from elanus.segment.growing import GrowingReader
 from elanus.segment.memory_estimate import footprint
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import BuiltScalar, SealedSegment
@@ -223,14 +226,30 @@ class QueryNode(LocalSegments):
 
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         columns = Deletes(deletes.keys, deletes.timestamps, deletes.partition_ids, deletes.read_timestamps)
-        candidates = set(segment_ids if deletes.candidate_ids is None else deletes.candidate_ids)
+        for segment in self._find_undeleted(deletes, segment_ids):
+            apply = partial(apply_deletes, self._runtime.compute, segment, columns, deletes.through)
+            await self._loaded.files[segment.entry.segment_id].read(apply)
+
+    def apply_deletes_now(self, deletes: DeleteRange, segment_ids: Iterable[int], budget: LoopBudget) -> bool:
+        columns = Deletes(deletes.keys, deletes.timestamps, deletes.partition_ids, deletes.read_timestamps)
+        for segment in self._find_undeleted(deletes, segment_ids):
+            if not segment.is_resident or not budget.covers(segment.estimate_deletes_us(columns)):
+                return False
+            try:
+                segment.apply_deletes(columns, deletes.through)
+            except CacheMissError:
+                return False
+        return True
+
+    def _find_undeleted(self, deletes: DeleteRange, segment_ids: Iterable[int]) -> Iterator[SealedSegment]:
+        """Yield the segments that lack exactly these deletes and may have their keys, and advance the others."""
+        candidates = None if deletes.candidate_ids is None else set(deletes.candidate_ids)
         for segment_id in segment_ids:
             segment = self._loaded.segments.get(segment_id)
             if segment is None or not deletes.after <= segment.deletes_through < deletes.through:
                 continue  # They would leave a gap, or are already applied.
-            if segment_id in candidates:
-                apply = partial(apply_deletes, self._runtime.compute, segment, columns, deletes.through)
-                await self._loaded.files[segment_id].read(apply)
+            if candidates is None or segment_id in candidates:
+                yield segment
             else:
                 segment.deletes_through = deletes.through
 
@@ -242,8 +261,15 @@ class QueryNode(LocalSegments):
         return await self._loaded.files[segment_id].read(copy_filter)
 
     # --- reading ----------------------------------------------------------------------------------------------------
-    def start_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility, budget: LoopBudget) -> StartedRead:
-        return self._reader.start(read, filter_, visibility, budget, "sealed")
+    def start_read(
+        self,
+        read: SegmentRead,
+        filter_: Filter,
+        visibility: Visibility,
+        budget: LoopBudget,
+        growing: Sequence[GrowingReader] = (),
+    ) -> StartedRead:
+        return self._reader.start(read, filter_, visibility, budget, "sealed", growing)
 
     async def search(self, read: SegmentRead) -> Hits:
         hits = await self._reader.read(read)

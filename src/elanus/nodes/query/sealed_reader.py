@@ -19,13 +19,13 @@ from elanus.expr import Filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.index.effort import BACKGROUND
 from elanus.model.errors import SegmentNotFoundError
-from elanus.model.reads import QueryResult, ShardRead
+from elanus.model.reads import ShardRead
 from elanus.nodes.protocols.contracts import SegmentRead
 from elanus.nodes.protocols.profiling import segment_read, with_profile
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
-from elanus.search.fulltext.bm25_stats import apply_local_idf
+from elanus.search.fulltext.bm25_stats import apply_local_idf, corpus_visibility
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
@@ -33,7 +33,8 @@ from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReas
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
 from elanus.segment.cache.file_cache import CachedSegmentFiles
-from elanus.segment.reader import Visibility
+from elanus.segment.growing import GrowingReader
+from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 READS_AT_ONCE: Final = 4
@@ -43,9 +44,9 @@ THREADED_US_MIN: Final = 150.0
 WINDOW_S: Final = 0.05
 BUSY_US: Final = 0.4e6 * WINDOW_S
 """The estimated cost of the small reads in one window at which the loop, with its other work, is nearly full."""
-_PLANS: Final = attrgetter("plans")
+_IS_RESIDENT: Final = attrgetter("is_resident")
 
-_Planner: TypeAlias = Callable[[Sequence[SealedSegment], ShardRead], FilteredPlan[Any]]
+_Planner: TypeAlias = "partial[FilteredPlan[Any]]"
 
 
 class _NoSpaceError(Exception):
@@ -74,9 +75,6 @@ class SealedReader:
         if read.profiled:
             span = record_apart("sealed", self._now_s, segments=len(request.segment_ids))
             return await with_profile(span, self.read(segment_read(request, profiled=False)))
-        if read.corpus is not None:
-            read = await apply_local_idf(read, partial(self._count_terms, request))
-            request = replace(request, read=read)
         filter_ = MATCH_ALL
         if read.filter:
             schema = self._loaded.find_ready(request)[0].schema
@@ -87,11 +85,6 @@ class SealedReader:
             read.at_timestamp, read.partition_ids, read.dropped_partition_ids, read.expire_before, read.expiry
         )
         return await finish(self.start(request, filter_, visibility, self._new_budget(), "steps"))
-
-    async def _count_terms(self, request: SegmentRead, statistics: ShardRead) -> QueryResult:
-        result = await self.read(replace(request, read=statistics))
-        assert isinstance(result, QueryResult)
-        return result
 
     def _new_budget(self) -> LoopBudget:
         """Return a call's budget. The loop is cheapest, but once it is busy, threads let the node use all cores."""
@@ -106,7 +99,13 @@ class SealedReader:
         return LoopBudget(self._execution.inline_us_max)
 
     def start(
-        self, request: SegmentRead, filter_: Filter, visibility: Visibility, budget: LoopBudget, stage_name: str
+        self,
+        request: SegmentRead,
+        filter_: Filter,
+        visibility: Visibility,
+        budget: LoopBudget,
+        stage_name: str,
+        growing: Sequence[GrowingReader] = (),
     ) -> StartedRead:
         """Implement `LocalSegments.start_read`. A profile shows the work as `stage_name`."""
         read = request.read
@@ -117,11 +116,11 @@ class SealedReader:
         if loaded.file_cache.is_limited:
             self._on_cache_use()
         plan_of = partial(self._execution.plan, schema=segments[0].schema, filter_=filter_, visibility=visibility)
-        resume = partial(self._resume, segments, read, plan_of, stage_name)
-        if None in map(_PLANS, segments):  # The cache has to see each use of their files.
+        resume = partial(self._resume, segments, growing, read, plan_of, stage_name)
+        if False in map(_IS_RESIDENT, segments):  # The cache has to see each use of their files.
             return defer(WaitReason.FILES, resume)
         bundle, unbundled = loaded.bundles.split(segments, read, filter_)
-        plan = plan_of(segments if bundle is None else [bundle, *unbundled], read)
+        plan = plan_of([*segments, *growing] if bundle is None else [bundle, *unbundled, *growing], read)
         budget_us = budget.left_us
         try:
             started = self._execution.start(plan, budget, stage_name)
@@ -129,8 +128,8 @@ class SealedReader:
             return defer(WaitReason.FILES, resume)
         self._window_us += budget_us - budget.left_us
         if isinstance(started, PendingRead):
-            if plan.pending_us <= self._execution.inline_us_max:  # An idle loop would have run it.
-                self._window_us += plan.pending_us
+            if plan.current.pending_us <= self._execution.inline_us_max:  # An idle loop would have run it.
+                self._window_us += plan.current.pending_us
             return PendingRead(started.reason, partial(resume, [plan]))
         loaded.note_decoded(*unbundled)
         return started
@@ -138,6 +137,7 @@ class SealedReader:
     async def _resume(
         self,
         segments: Sequence[SealedSegment],
+        growing: Sequence[GrowingReader],
         read: ShardRead,
         plan_of: _Planner,
         stage_name: str,
@@ -146,15 +146,17 @@ class SealedReader:
         """Finish a read. Its plan is taken out of `started`, so that no caller holds the plan's views."""
         try:
             with suppress(_NoSpaceError):
-                return await self._read_together(segments, partial(plan_of, segments, read), stage_name, started)
-            return await self._read_in_turn(segments, read, plan_of, stage_name)
+                new_plan = partial(plan_of, [*segments, *growing], read)
+                return await self._read_together(segments, new_plan, stage_name, started)
+            result: StartedRead = await self._read_in_turn([*segments, *growing], read, plan_of, stage_name)
+            return result
         except ObjectNotFoundError as error:
             # The file is gone from the store: its segment was replaced and released.
             raise SegmentNotFoundError(_find_owner(segments, error), prefix=error.message) from error
         finally:
             self._loaded.note_decoded(*segments)
             for segment in segments:
-                if segment.plans is None and self._loaded.segments.get(segment.entry.segment_id) is segment:
+                if not segment.is_resident and self._loaded.segments.get(segment.entry.segment_id) is segment:
                     self._loaded.update_plan_caching(segment)
 
     async def _read_together(
@@ -168,7 +170,7 @@ class SealedReader:
         execution, cache = self._execution, self._loaded.file_cache
         viewed = list(map(self._files_of, segments)) if cache.is_limited else []
         fetch = partial(self._fetch, segments)
-        if started and None in map(_PLANS, segments):  # A file that it views may have been evicted since.
+        if started and False in map(_IS_RESIDENT, segments):  # A file that it views may have been evicted since.
             started.pop().abandon()
         with cache.reading(viewed):
             while True:
@@ -198,9 +200,16 @@ class SealedReader:
         return self._loaded.files[segment_id]
 
     async def _read_in_turn(
-        self, segments: Sequence[SealedSegment], read: ShardRead, plan_of: _Planner, stage_name: str
-    ) -> StartedRead:
+        self, segments: Sequence[SegmentReader], read: ShardRead, plan_of: _Planner, stage_name: str
+    ) -> Any:
         """Read the segments one by one, so that the files of few are pinned at once."""
+        if read.corpus is not None:
+            count_terms = partial(
+                plan_of, filter_=MATCH_ALL, visibility=corpus_visibility(plan_of.keywords["visibility"], read.corpus)
+            )
+            read = await apply_local_idf(
+                read, partial(self._read_in_turn, segments, plan_of=count_terms, stage_name=stage_name)
+            )
         vector = read.vector
         if vector is not None:  # A node-level function chain must run once, on the merged hits of all segments.
             read = replace(read, vector=replace(vector, node_chain=None))
@@ -212,11 +221,13 @@ class SealedReader:
             return parts[0]
         return await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
 
-    async def _read_segment(self, read: ShardRead, plan_of: _Planner, segment: SealedSegment) -> ReadResult:
+    async def _read_segment(self, read: ShardRead, plan_of: _Planner, segment: SegmentReader) -> ReadResult:
         async def attempt() -> ReadResult:
             budget = LoopBudget(self._execution.inline_us_max)
             return await finish(self._execution.start(plan_of([segment], read), budget, "steps"))
 
+        if not isinstance(segment, SealedSegment):
+            return await attempt()
         try:
             return await self._files_of(segment).read(attempt)
         finally:

@@ -15,7 +15,7 @@ are sealed, so that it can free them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
@@ -44,13 +44,14 @@ from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.protocols.codec import methods
-from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
+from elanus.nodes.protocols.contracts import DeleteRange, ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
 from elanus.nodes.protocols.local_segments import LocalSegments
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.reads import SegmentRead
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.read_workers.protocol import Records, WorkerMetrics
 from elanus.search.pending import StartedRead
+from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import Visibility
 from elanus.wal.worker_feed import FeedingLog, StoredRecord
 
@@ -387,8 +388,18 @@ class _InterceptedQueryNode(_InterceptedRole, LocalSegments):
         super().__init__(role, Query, instead)
         self._role = role
 
-    def start_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility, budget: LoopBudget) -> StartedRead:
-        return self._role.start_read(read, filter_, visibility, budget)
+    def start_read(
+        self,
+        read: SegmentRead,
+        filter_: Filter,
+        visibility: Visibility,
+        budget: LoopBudget,
+        growing: Sequence[GrowingReader] = (),
+    ) -> StartedRead:
+        return self._role.start_read(read, filter_, visibility, budget, growing)
+
+    def apply_deletes_now(self, deletes: DeleteRange, segment_ids: Iterable[int], budget: LoopBudget) -> bool:
+        return self._role.apply_deletes_now(deletes, segment_ids, budget)
 
 
 def _sent(data: Payload | StoredRecord) -> np.ndarray | StoredRecord:

@@ -8,6 +8,7 @@ rows is slow.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
@@ -23,6 +24,9 @@ from elanus.model.reads import VectorQuery
 from elanus.model.types import Metric
 from elanus.segment.growing import GrowingReader, GrowingSegment
 from elanus.segment.interim_index import InterimHeads, build_interim_head
+
+_SETTLED: Final = "needs no interim index"
+"""Among what a segment has prepared: the row count at which that was last found."""
 
 
 class InterimBuilds:
@@ -68,11 +72,16 @@ class InterimBuilds:
         """Return whether `consider` would start a build."""
         if not self._enabled:
             return False
-        metric, field_id = Metric(vector.metric), vector.field_id
-        return any(
-            reader.segment.interim.wants(field_id, reader.vectors(field_id), metric)
-            for reader in _with_vectors(readers, vector)
-        )
+        field_id = vector.field_id
+        for reader in readers:
+            segment, key = reader.segment, (_SETTLED, field_id, vector.metric)
+            if reader.prepared.get(key) == reader.row_count or segment.is_virtual(field_id):
+                continue
+            if segment.interim.wants(field_id, reader.vectors(field_id), Metric(vector.metric)):
+                return True
+            if segment.interim.has(field_id) or not segment.interim.is_settled(field_id):  # No build is running.
+                reader.prepare(key, reader.row_count)
+        return False
 
     def _start_build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> Job:
         build = self._build(heads, vectors, vector)

@@ -40,9 +40,10 @@ from elanus.nodes.streaming.shard_plan import UNPRUNED_SEGMENTS_MAX, Route
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.merging.reduce import merging_us
 from elanus.search.merging.results import merge_results
-from elanus.search.pending import ReadResult, StartedRead, WaitReason, defer
+from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer
 from elanus.search.vector_pruning import ByNode
 from elanus.segment.deletes import Deletes, concatenate_deletes
+from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import Visibility
 
 
@@ -86,17 +87,31 @@ class SealedSources:
 
     def start(self, state: ReadState, node_id: int, segment_ids: tuple[int, ...], budget: LoopBudget) -> StartedRead:
         """Start to read these segments of one node."""
+        started = self.start_local(state, node_id, segment_ids, budget, ())
+        return self.call(state, node_id, segment_ids, started) if isinstance(started, WaitReason) else started
+
+    def start_local(
+        self,
+        state: ReadState,
+        node_id: int,
+        segment_ids: tuple[int, ...],
+        budget: LoopBudget,
+        growing: Sequence[GrowingReader],
+    ) -> StartedRead | WaitReason:
+        """Start one plan for a node's segments and the growing ones, or return why the node must be called."""
         node = self._nodes.get(node_id)
         if not isinstance(node, LocalSegments):
-            reason = WaitReason.QUERY_NODE
-        elif node_id in state.unsent:
-            reason = WaitReason.DELETES
-        else:
-            request = state.request_for(segment_ids, state.read)
-            try:
-                return node.start_read(request, state.filter, state.visibility, budget)
-            except (SegmentNotFoundError, DeletesBehindError):
-                reason = WaitReason.SEGMENTS  # The call brings the node up to date, or finds another.
+            return WaitReason.QUERY_NODE
+        if node_id in state.unsent and not self._apply_locally(state, node_id, node, budget):
+            return WaitReason.DELETES
+        request = state.request_for(segment_ids, state.read)
+        try:
+            return node.start_read(request, state.filter, state.visibility, budget, growing)
+        except (SegmentNotFoundError, DeletesBehindError):
+            return WaitReason.SEGMENTS  # The call brings the node up to date, or finds another.
+
+    def call(self, state: ReadState, node_id: int, segment_ids: tuple[int, ...], reason: WaitReason) -> PendingRead:
+        """Return the read of these segments by a call of their node."""
         return defer(reason, partial(self._call_replicas, state, node_id, segment_ids))
 
     async def _call_replicas(self, state: ReadState, node_id: int, segment_ids: tuple[int, ...]) -> StartedRead:
@@ -173,17 +188,29 @@ class SealedSources:
                     unsent[node_id] = _UnsentDeletes(shard.vchannel, after, through, parts)
         return unsent
 
+    def _apply_locally(self, state: ReadState, node_id: int, node: LocalSegments, budget: LoopBudget) -> bool:
+        """Apply the deletes that a node in this process lacks, and return True, unless that would have to wait."""
+        unsent, view = state.unsent[node_id], state.view
+        if not budget.covers(HIT_US * sum(map(len, unsent.parts))):
+            return False
+        if not node.apply_deletes_now(
+            _address_deletes(state.shard, view, _concatenate_deletes(unsent)), view.locations, budget
+        ):
+            return False
+        self._record_sent(view, node_id, state.unsent.pop(node_id))
+        return True
+
     async def _send_deletes(self, shard: Shard, view: View, node_id: int, unsent: _UnsentDeletes) -> None:
         cost_us = HIT_US * sum(map(len, unsent.parts))
         deletes = await run_or_offload(self._compute, cost_us, _concatenate_deletes, unsent)
-        if len(view.locations) > UNPRUNED_SEGMENTS_MAX:
-            entries = shard.segments_with_keys(view, deletes.keys.values)
-            if entries is not None:
-                deletes = msgspec.structs.replace(deletes, candidate_ids=tuple(one.segment_id for one in entries))
-        await self._node(node_id).apply_deletes(deletes, tuple(view.locations))
-        shard_key = (node_id, deletes.vchannel)
-        self._sent = {key: at for key, at in self._sent.items() if key[:2] != shard_key}
-        self._sent[(*shard_key, view.manifest.version)] = deletes.through
+        await self._node(node_id).apply_deletes(_address_deletes(shard, view, deletes), tuple(view.locations))
+        self._record_sent(view, node_id, unsent)
+
+    def _record_sent(self, view: View, node_id: int, unsent: _UnsentDeletes) -> None:
+        key = (node_id, unsent.vchannel, view.manifest.version)
+        if key not in self._sent:
+            self._sent = {other: at for other, at in self._sent.items() if other[:2] != key[:2]}
+        self._sent[key] = unsent.through
 
     async def _catch_up(self, shard: Shard, view: View, node_id: int, segment_ids: tuple[int, ...]) -> None:
         """Have a lagging node load segments and deletes from the manifest's files. The retry sends newer deletes."""
@@ -223,3 +250,13 @@ def _concatenate_deletes(unsent: _UnsentDeletes) -> DeleteRange:
         partition_ids=deletes.partition_ids,
         read_timestamps=deletes.read_timestamps,
     )
+
+
+def _address_deletes(shard: Shard, view: View, deletes: DeleteRange) -> DeleteRange:
+    """Name the segments that may have the keys, if there are many."""
+    if len(view.locations) <= UNPRUNED_SEGMENTS_MAX:
+        return deletes
+    entries = shard.segments_with_keys(view, deletes.keys.values)
+    if entries is None:
+        return deletes
+    return msgspec.structs.replace(deletes, candidate_ids=tuple(one.segment_id for one in entries))

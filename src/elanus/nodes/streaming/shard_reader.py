@@ -2,8 +2,9 @@
 
     parse the filter -> fix the view and the timestamp -> start each source -> merge
 
-The sources are the growing segments, and the sealed segments of each query node (`sealed_sources`). A stage may return
-a pending read (`search.pending`), which goes on with the next stage. Only a read whose segments have moved starts over.
+This process's segments, growing and sealed, are one source, and each other query node is one (`sealed_sources`). A
+stage may return a pending read (`search.pending`), which goes on with the next stage. Only a read whose segments have
+moved starts over.
 """
 
 from __future__ import annotations
@@ -149,8 +150,8 @@ class ShardReader(msgspec.Struct, eq=False):
         by_node = services.sealed.choose_nodes(routes)
         growing = () if read.ignore_growing else view.growing_readers()
 
-        if read.corpus is not None and not self._leaves_statistics_to_node(view, by_node):
-            return self._weigh_terms(state, by_node, growing)
+        if read.corpus is not None:
+            return self._search_text(state, by_node, growing)
         if plan.has_regions and read.vector is not None:
             phases = view.regions.plan_phases(read.vector, by_node, services.segment_ratio)
             if phases is not None:
@@ -177,14 +178,22 @@ class ShardReader(msgspec.Struct, eq=False):
             self.services.key_filters.load_soon(shard, view)
         return plan, visibility, routes
 
-    def _leaves_statistics_to_node(self, view: View, by_node: ByNode) -> bool:
-        """Return whether one remote node has all rows, and saves a round trip by counting the terms itself.
-
-        Growing rows count toward the BM25 statistics even if they are not searched.
-        """
-        return (
-            not any(map(self.services.sealed.is_local, by_node)) and not view.is_growing and _are_whole(view, by_node)
-        )
+    def _search_text(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> StartedRead:
+        """Leave the BM25 statistics to a source that has all rows. Growing rows count even if they are not searched."""
+        view, sealed = state.view, self.services.sealed
+        if not by_node and not view.manifest.segments and not self.read.ignore_growing:
+            return self._collect(state, self._start_sources(state, by_node, growing), self._merge)
+        if _are_whole(view, by_node) and (growing or not view.is_growing):
+            ((node_id, segment_ids),) = by_node.items()
+            started: StartedRead | WaitReason = WaitReason.INTERIM_INDEX
+            if not self._needs_index(state, growing):
+                started = sealed.start_local(state, node_id, segment_ids, self.budget, growing)
+            if isinstance(started, WaitReason) and not growing:
+                started = sealed.call(state, node_id, segment_ids, started)
+            if not isinstance(started, WaitReason):
+                SEARCHED_SEGMENTS.value += len(segment_ids)
+                return self._collect(state, [started], self._merge)
+        return self._weigh_terms(state, by_node, growing)
 
     def _weigh_terms(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> StartedRead:
         """Count the terms and then search. Both reads start without a wait between them, so they see the same rows."""
@@ -203,18 +212,26 @@ class ShardReader(msgspec.Struct, eq=False):
 
     # --- sources ----------------------------------------------------------------------------------------------------
     def _start_sources(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> list[StartedRead]:
-        sources = []
+        sealed, sources = self.services.sealed, list[StartedRead]()
+        needs_index = self._needs_index(state, growing)
         for node_id, segment_ids in by_node.items():
             SEARCHED_SEGMENTS.value += len(segment_ids)
-            sources.append(self.services.sealed.start(state, node_id, segment_ids, self.budget))
-        if sources and not growing:
-            return sources
-        vector = state.read.vector
-        if vector is not None and self.services.interims.are_due(growing, vector):
-            sources.append(defer(WaitReason.INTERIM_INDEX, partial(self._index_growing, state, growing, vector)))
-        else:
+            started = sealed.start_local(state, node_id, segment_ids, self.budget, () if needs_index else growing)
+            if isinstance(started, WaitReason):
+                started = sealed.call(state, node_id, segment_ids, started)
+            elif not needs_index:
+                growing = ()
+            sources.append(started)
+        if needs_index and state.read.vector is not None:
+            index = partial(self._index_growing, state, growing, state.read.vector)
+            sources.append(defer(WaitReason.INTERIM_INDEX, index))
+        elif growing or not sources:
             sources.append(self._start_growing(state, growing))
         return sources
+
+    def _needs_index(self, state: ReadState, growing: Sequence[GrowingReader]) -> bool:
+        vector = state.read.vector
+        return vector is not None and len(growing) > 0 and self.services.interims.are_due(growing, vector)
 
     async def _index_growing(
         self, state: ReadState, growing: Sequence[GrowingReader], vector: VectorQuery

@@ -5,13 +5,14 @@ has two phases. First, every shard reports its document count and each term's do
 searched at the read timestamp of its report, with weights computed from all reports. Scores therefore do not depend on
 the number of shards, and are exact after every write.
 
-A node that has the whole corpus does both phases in one call: `ShardRead.corpus` signals that the queries still hold
-term counts.
+A process that has the whole corpus does both phases in one plan: `ShardRead.corpus` signals that the queries still
+hold term counts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -28,7 +29,7 @@ from elanus.index.inverted_index.term_statistics import statistics_cost_us, term
 from elanus.model.reads import Corpus, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
 from elanus.model.types import ConsistencyLevel, Metric
 from elanus.search.plan.drivers import Step
-from elanus.segment.reader import SegmentReader
+from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 COUNTING_US: Final = 15.0
@@ -95,6 +96,12 @@ def statistics_read(read: ShardRead, corpus: Corpus) -> ShardRead:
         output_field_ids=(),
         ignore_growing=False,
     )
+
+
+def corpus_visibility(visibility: Visibility, corpus: Corpus) -> Visibility:
+    """Return the rows that count toward the statistics of a search with this visibility."""
+    is_same = visibility.partition_ids == corpus.partition_ids
+    return visibility if is_same else replace(visibility, partition_ids=corpus.partition_ids)
 
 
 def apply_idf(read: ShardRead, question: ShardRead, responses: Sequence[QueryResult]) -> ShardRead:

@@ -29,10 +29,9 @@ from elanus.model.columns import Rows
 from elanus.model.reads import Grouping, Hits, VectorQuery
 from elanus.search.grouping.keys import cached_groups, group_values, row_groups, row_groups_us
 from elanus.search.grouping.reduce import Codes, group_codes, grouped_rows
+from elanus.search.locations import encode_locations, take_fields
 from elanus.search.merging.reduce import best_rows, key_ranks
 from elanus.search.plan.drivers import Steps
-from elanus.search.plan.filtering import take_fields
-from elanus.search.plan.late_fetch import encode_locations
 from elanus.segment.reader import SegmentReader
 
 GROWTH: Final = 4
@@ -107,7 +106,7 @@ class GroupedSearch:
     def steps(self, field_ids: Sequence[int], timestamp: int, position: int | None = None) -> Steps[Hits]:
         """Return the best groups of each query, with these fields, as read at `timestamp`.
 
-        With the segment's `position`, the hits also have their locations, for `late_fetch`.
+        With the segment's `position`, the hits also have their `locations`.
         """
         first_k = max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * self.vector.k * self.grouping.size)
         shares = [_QueryBatch(np.arange(len(self.vector.queries)), first_k, np.empty(0, np.int64), _NOTHING)]

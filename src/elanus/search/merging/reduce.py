@@ -69,7 +69,7 @@ def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_be
     ranks = hit_ranks(rank_keys(keys), elements)
     costs = -scores if larger_is_better else scores
     if query_count == 1:
-        selected = _best_of_one(costs, ranks, limit)
+        selected = best_of_one(costs, ranks, limit)
         counts = np.array([len(selected)])
     else:
         queries = queries_of(parts, query_count)
@@ -136,7 +136,7 @@ def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, 
     return order[position_in_run(queries[order]) < limit]
 
 
-def _best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
+def best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
     """Compute `best_rows` for the common case of a single query, in a third of the steps."""
     order = np.lexsort((ranks, costs))
     if len(ranks) <= SMALL_HIT_COUNT and len(set(ranks.tolist())) == len(ranks):

@@ -5,7 +5,7 @@ modifies in place, such as deletes and caches. Work that grows with the data is 
 and a call that may run on any thread. The driver sends back the call's result.
 
 `ReadPlan.run_inline` makes the calls itself while the request's budget covers them. If it does not, `Offloader.run`
-continues from the step at which it stopped, so no work is repeated.
+continues from the step at which it stopped, so no work is repeated. A plan may also make a call that the budget covers.
 
 A call that raises `CacheMissError` is set aside while the other segments go on. The `Offloader` then fetches all that
 was missed at once, and repeats those calls. After a miss between two yields, the segment's steps start again.
@@ -24,10 +24,11 @@ import msgspec
 from elanus.base.cache_miss import CacheMissError
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
-from elanus.base.telemetry.profile import Span, stage
+from elanus.base.telemetry.profile import Span, new_stage, stage
 from elanus.index.scan.faiss_kernels import threads_set
 from elanus.search.parallel import Lanes
 from elanus.search.profiling import note_segment
+from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader
 
 T = TypeVar("T")
@@ -37,6 +38,8 @@ Step: TypeAlias = tuple[float, Any]
 list of calls, which run concurrently and return a list."""
 Steps: TypeAlias = Generator[Step, Any, T]
 
+SEGMENT_US: Final = 10.0
+"""Fixed cost of one step, so that many tiny segments exhaust the event loop's budget too."""
 LONG_STEP_US: Final = 50_000.0
 """Longer steps leave the serving pool's spare thread to shorter ones, which would otherwise queue behind them."""
 BATCH_SEGMENTS_MAX: Final = 32
@@ -57,36 +60,59 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     on_done: Callable[[], None] | None = None
     is_background: bool = False
     """Whether no client waits for the result, so that the steps run at low priority."""
-    _started: int = 0
-    _pending: tuple[Steps[None], Step] | None = None
-    """The step at which `run_inline` stopped."""
-    _profile: tuple[Span, Context] | None = None
     fetch: Callable[[CacheMissError], Awaitable[None]] | None = None
     """Fetches what steps have missed. Without it, a miss ends the plan."""
     miss: CacheMissError | None = None
     """What the steps in `_missed` wait for. After the fetch they are `_repeated`."""
+    _started: int = 0
+    _pending: tuple[Steps[None], Step] | None = None
+    """The step at which `run_inline` stopped."""
+    _profile: tuple[Span, Context] | None = None
     _missed: tuple[tuple[Steps[None], Step], ...] = ()
     _repeated: tuple[tuple[Steps[None], Step], ...] = ()
     _segment_of: dict[Steps[None], int] = {}
+    _statistics: ReadPlan[Any] | None = None
+    """The plan that must end before this one starts."""
+    _siblings: list[Span] | None = None
+    _outer: Context | None = None
+    """Where a plan of both sealed and growing segments records the latter, and its merge."""
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
-        """Return the steps that read `readers[position]` into `parts`. Segments start in order, but finish in any.
-
-        Steps that the budget covers may run here instead, which spares a small read the generator.
-        """
+        """Return the steps that read `readers[position]`. Segments start in order, but finish in any."""
         raise NotImplementedError
 
     def merge(self) -> Steps[None] | None:
         """Return the steps that leave the result as the only one of `parts`, or None if it is already."""
         raise NotImplementedError
 
+    def wait_for(self, statistics: ReadPlan[Any]) -> None:
+        """Have the drivers run another plan first, and pass it and its result to `use_statistics`."""
+        self._statistics = statistics
+
+    def use_statistics(self, statistics: Any, result: Any) -> None:
+        """Take the result of the plan that this one has waited for."""
+        raise NotImplementedError
+
     def record(self, span: Span) -> None:
-        """Record the steps in a profile, within `span`: a stage that has not been entered, and ends with the plan."""
+        """Record the steps in a profile, within `span`: a stage that has not been entered, and ends with the plan.
+
+        Beside sealed segments, each growing one gets a stage of its own.
+        """
+        if self._statistics is not None and (first := new_stage(span.name)) is not None:
+            self._statistics.record(first)
+        growing_count = sum(type(reader) is GrowingReader for reader in self.readers)
+        if 0 < growing_count < len(self.readers):
+            self._outer, self._siblings = copy_context(), []
+        span.note(segments=len(self.readers) - (0 if self._outer is None else growing_count))
         self._profile = span, copy_context()
         self._profile[1].run(span.__enter__)
 
     def run_inline(self, budget: LoopBudget, driver: str = "inline") -> T | None:
         """Run steps while the budget covers them. Return the result, or None if an `Offloader` must do the rest."""
+        if self._statistics is not None:
+            if (counted := self._statistics.run_inline(budget)) is None:
+                return None
+            self.finish_statistics(counted)
         count = len(self.readers)
         while self._started <= count:
             steps = self._start_next(budget)
@@ -99,10 +125,21 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             self.on_done()
         if self._profile is not None:
             span, context = self._profile
-            span.note(driver=driver)
+            for one in (span, *(self._siblings or ())):
+                one.note(driver=driver)
             context.run(span.__exit__, None, None, None)
         (result,) = self.parts.values()
         return result
+
+    @property
+    def current(self) -> ReadPlan[Any]:
+        """The plan whose steps come next: this one, or the one that it waits for."""
+        return self._statistics or self
+
+    def finish_statistics(self, result: Any) -> None:
+        """Pass on the result of the plan that this one has waited for."""
+        statistics, self._statistics = self._statistics, None
+        self.use_statistics(statistics, result)
 
     @property
     def pending_us(self) -> float:
@@ -122,18 +159,16 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         position = self._started
         self._started = position + 1
         try:
-            steps = self._steps_of(position, budget)
+            if self._profile is not None:
+                steps: Steps[None] | None = self._record_apart(position)
+            else:
+                steps = self.read_segment(position, budget) if position < len(self.readers) else self.merge()
         except CacheMissError as miss:
             self._restart(position, miss)
             return None
         if steps is not None:
             self._segment_of[steps] = position
         return steps
-
-    def _steps_of(self, position: int, budget: LoopBudget) -> Steps[None] | None:
-        if self._profile is not None:
-            return _in_context(self._profile[1].copy(), self._record_steps(position))
-        return self.read_segment(position, budget) if position < len(self.readers) else self.merge()
 
     def resume(self, steps: Steps[None], result: Any, budget: LoopBudget) -> Step | None:
         """Send a step's result, and run further steps inline. Return the first that the budget does not cover."""
@@ -170,7 +205,10 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
 
     def _steps_after_pause(self, position: int) -> Steps[None]:
         yield 0.0, lambda: None
-        yield from self._steps_of(position, LoopBudget(-1.0)) or ()
+        is_recorded = self._profile is not None
+        yield from (
+            self._record_apart(position) if is_recorded else self.read_segment(position, LoopBudget(-1.0))
+        ) or ()
 
     async def fetch_missed(self) -> None:
         """Fetch what the steps have missed, so that `take_segment` returns them again."""
@@ -185,6 +223,23 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         """Drop the unfinished steps, whose cycle with the plan would keep files mapped."""
         self._missed = self._repeated = ()
         self._segment_of = {}
+        if self._statistics is not None:
+            self._statistics.abandon()
+
+    def _record_apart(self, position: int) -> Steps[None]:
+        assert self._profile is not None
+        is_merge = position == len(self.readers)
+        if self._outer is None or not (is_merge or type(self.readers[position]) is GrowingReader):
+            return _in_context(self._profile[1].copy(), self._record_steps(position))
+        return _in_context(
+            self._outer.copy(), self._record_steps(position) if is_merge else self._record_growing(position)
+        )
+
+    def _record_growing(self, position: int) -> Steps[None]:
+        with stage("growing", segments=1) as span:
+            if span is not None and self._siblings is not None:
+                self._siblings.append(span)
+            yield from self._record_steps(position)
 
     def _record_steps(self, position: int) -> Steps[None]:
         if position == len(self.readers):
@@ -224,6 +279,11 @@ class Offloader:
     async def run(self, plan: ReadPlan[T]) -> T:
         """Run the steps that are left, and return the result."""
         try:
+            if (first := plan.current) is not plan:
+                first.fetch = plan.fetch
+                plan.finish_statistics(await self.run(first))
+                if (result := plan.run_inline(LoopBudget(), "threads")) is not None:
+                    return result
             while True:
                 # Each turn takes at least one segment, and turns after the last segment do nothing.
                 await self._lanes.each(range(plan.unfinished_count), lambda _: self._run_batch(plan, _take_batch(plan)))

@@ -1,165 +1,377 @@
-"""The plans of reads without a vector: a query's matching rows, their count or aggregates, and BM25 statistics."""
+"""The plans of reads without a vector: a query's matching rows, their count or aggregates, and BM25 statistics.
+
+Segments leave row numbers, and one collector chooses the result by the sort keys and fetches its fields. With a limit,
+segments are read best first by their min/max statistics, and the last row so far is a cutoff that rules out the rest.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from operator import itemgetter
+from typing import Any, Final
 
+import msgspec
 import numpy as np
 
-from elanus.base.cache_miss import CacheMissError
-from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
+from elanus.base.cache_miss import CacheMissError, map_gathering_misses
+from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
-from elanus.expr import Filter, element_positions, evaluate
+from elanus.expr import element_positions
 from elanus.expr.column_source import PlannedLookups
-from elanus.model.columns import Column, Rows, Values
-from elanus.model.reads import ELEMENT_POSITIONS_ID, PARTITION_IDS_ID, QueryResult, ShardRead
-from elanus.search.field_order_scan import scan_in_field_order, scans_in_field_order
+from elanus.index.contract import RowMask
+from elanus.model.columns import Column, Mask, Rows, concatenate
+from elanus.model.reads import ELEMENT_POSITIONS_ID, PARTITION_IDS_ID, OrderKey, QueryResult, TermStatistics
+from elanus.search.field_order_scan import (
+    comes_after,
+    first_value,
+    last_value,
+    scan_in_field_order,
+    scans_in_field_order,
+)
 from elanus.search.fulltext.bm25_stats import may_lack_terms, plan_term_count, sum_statistics
 from elanus.search.key_order_scan import probes_in_key_order, scan_in_key_order, scans_in_key_order
-from elanus.search.masks import matching_rows
+from elanus.search.locations import ROW_BITS, VISIT_US, LocatedRows, take_fields
+from elanus.search.masks import filter_row_us, matching_among, without_nulls
 from elanus.search.merging.aggregate import no_groups, partial_groups
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys
 from elanus.search.plan.drivers import Steps
-from elanus.search.plan.filtering import (
-    SEGMENT_US,
-    FilteredPlan,
-    name_missing_rows,
-    row_bytes,
-    take_fields,
-    take_keys,
-    without_nulls,
-)
-from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
+from elanus.search.plan.filtering import FilteredPlan
+from elanus.search.selection import Selection
+from elanus.search.sizing import SMALL_ROWS
 from elanus.segment.formats.files import TIMESTAMP_ID
-from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
+GROWTH: Final = 4
+"""Factor by which an ordered query's depth grows when newer rows have replaced some of its first."""
+_UNSET: Final[Any] = None
+
+
+class _SortedRows(msgspec.Struct, frozen=True):
+    """Rows in the query's order, with their primary keys and sort keys by field id."""
+
+    locations: Rows
+    columns: dict[int, Column]
+
+    def take(self, rows: Rows) -> _SortedRows:
+        return _SortedRows(self.locations[rows], {one: column.take(rows) for one, column in self.columns.items()})
+
 
 class SegmentQueryPlan(FilteredPlan[QueryResult]):
-    """Finds at most `read.limit` matching rows in key order or in `read.order`, or their count or aggregates."""
+    """Finds at most `read.limit` matching rows in key order or in `read.order`, or their count or aggregates.
 
-    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
-        reader, keys = self.readers[position], self.filter.keys
-        if (
-            keys is None
-            or self.read.with_deleted
-            or len(keys) > SMALL_ROWS
-            or not budget.covers(SEGMENT_US + HIT_US * len(keys))
-        ):
-            return self._query(position, None)
-        rows = matching_rows(reader, self.filter, self.visibility, self.schema, self.masking)
+    Of the matching rows that share a key, only the newest is a row of the result.
+    """
+
+    _selection: Selection = _UNSET
+    _count: int = 0
+    _depth: int = 0
+    """How many of the first rows are collected; -1 for all."""
+    _unsorted: list[Rows] = []
+    """The locations from each segment that has been read since the last sort."""
+    _sorted: list[_SortedRows] = []
+    _held_count: int = 0
+    _is_in_order: bool = True
+    """Whether each of `_unsorted` is in the query's order, without a repeated key."""
+    _firsts: Sequence[Any] = ()
+    """For each reader, a value that none of its rows precedes; None if unknown."""
+    _cutoff: Any = None
+
+    def __post_init__(self) -> None:
+        read = self.read
+        self._selection, self._depth = self.new_selection(), read.limit
+        if len(self.readers) > 2 and self.filter.keys is None and read.wants_first_rows:
+            key = self._leading_key()
+            pairs = [
+                (first_value(one.entry.ranges.get(key.field_id), key) if isinstance(one, SealedSegment) else None, one)
+                for one in self.readers
+            ]
+            known = sorted((pair for pair in pairs if pair[0] is not None), key=itemgetter(0), reverse=key.descending)
+            self._firsts, self.readers = zip(*(pair for pair in pairs if pair[0] is None), *known, strict=True)
+
+    def _leading_key(self) -> OrderKey:
+        return self.read.order[0] if self.read.order else OrderKey(self.readers[0].primary_id)
+
+    # --- each segment -----------------------------------------------------------------------------------------------
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
+        reader, read, filter_, depth = self.readers[position], self.read, self.filter, self._depth
+        if self._cutoff is not None and comes_after(self._firsts[position], self._cutoff, self._leading_key()):
+            return
+        rows: Rows | None = None
+        lookups: PlannedLookups = {}
+        if depth > 0 and filter_.keys is None and (scan := self._scan_first_rows(reader, lookups)) is not None:
+            rows = yield from scan
+        if rows is None:
+            mask = yield from self._selection.select(reader, budget, lookups)
+            if read.count_only and filter_.elements is None:
+                self._count += reader.row_count if mask is None else mask.count
+                return
+            rows = np.arange(reader.row_count) if mask is None else mask.rows
         if not len(rows):
-            return None
-        if len(rows) > SMALL_ROWS or not budget.covers(result_cost_us(reader, len(rows), self.read)):
-            return self._query(position, rows)
-        self.parts[position] = segment_result(reader, rows, self.read, self.filter, self.visibility.timestamp)
+            return
+        if read.count_only or read.aggregation is not None:
+            yield from self._summarize(position, rows)
+            return
+        if 0 <= depth < len(rows) and (read.order or reader.may_repeat_keys):
+            cost_us = HIT_US * len(rows) + reader.fetch_us(self._sort_ids(), len(rows))
+            rows = yield cost_us, partial(self._keep_first, reader, rows)
+        else:
+            rows = rows if depth < 0 else rows[:depth]
+            self._is_in_order &= len(rows) < 2 or not (read.order or reader.may_repeat_keys)
+        assert rows is not None
+        self._unsorted.append(rows.astype(np.int64, copy=False) | position << ROW_BITS)
+        self._held_count += len(rows)
+        has_cutoff = self._firsts and self._held_count >= depth and position + 2 < len(self.readers)
+        if has_cutoff or self._held_count > self.masking.thresholds.candidates_max:
+            yield from self._condense()
+
+    def _scan_first_rows(self, reader: SegmentReader, lookups: PlannedLookups) -> Steps[Rows | None] | None:
+        """Return a scan in the query's order that stops early, if that may cost less than selecting all rows."""
+        read, filter_, visibility, masking = self.read, self.filter, self.visibility, self.masking
+        if not read.order:
+            rows_min = masking.thresholds.probed_rows_min
+            if scans_in_key_order(read, filter_) or probes_in_key_order(reader, read, filter_, masking.cache, rows_min):
+                scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, self._cutoff, lookups)
+                return _record_scan("key order scan", scan)
+        elif isinstance(reader, SealedSegment) and scans_in_field_order(reader, read, filter_, masking.cache):
+            read = msgspec.structs.replace(read, limit=self._depth)
+            scan = scan_in_field_order(reader, filter_, read, visibility, masking, self._cutoff)
+            return _record_scan("field order scan", scan)
         return None
 
-    def _query(self, position: int, rows: Rows | None) -> Steps[None]:
-        """Read a segment whose matching `rows` may be known already."""
-        reader, read, filter_ = self.readers[position], self.read, self.filter
-        timestamp = self.visibility.timestamp
-        if read.count_only and filter_.keys is None and filter_.elements is None:
-            mask = yield from self.filter_rows(reader)
-            count = reader.row_count if mask is None else mask.count
-            self.parts[position] = QueryResult(row_count=count, read_timestamp=timestamp)
-            return
-        if rows is None:
-            rows = yield from self.find_rows(reader)
-        elif isinstance(reader, GrowingReader):
-            self.hold_columns(reader)
-        if not len(rows):
-            return
-        found: QueryResult = yield result_cost_us(reader, len(rows), read), partial(self._fetch, reader, rows)
-        self.parts[position] = found
-        if found.row_count > SMALL_ROWS and not read.count_only:
+    def _summarize(self, position: int, rows: Rows) -> Steps[None]:
+        """Count the matching elements of these rows, or aggregate them."""
+        reader, aggregation, elements = self.readers[position], self.read.aggregation, self.filter.elements
+        with stage("fetch", fields=len(self.read.output_field_ids)):
+            if self.read.count_only or aggregation is None:
+                assert elements is not None
+                cost_us = reader.fetch_us(tuple(self.filter.field_ids), len(rows))
+                positions = yield cost_us, partial(element_positions, elements, reader, rows)
+                self._count += len(positions.values)
+                return
+            field_ids = (
+                *aggregation.group_field_ids,
+                *(one.field_id for one in aggregation.aggregates if one.field_id),
+            )
+            cost_us = HIT_US * len(rows) + reader.fetch_us(field_ids, len(rows))
+            call = partial(partial_groups, reader, rows, aggregation, self.visibility.timestamp)
+            groups = self.parts[position] = yield cost_us, call
+        if groups.row_count > SMALL_ROWS:
             yield from self.bound_memory(position)
 
+    def _sort_ids(self) -> tuple[int, ...]:
+        return (self.readers[0].primary_id, *[key.field_id for key in self.read.order])
+
+    def _keep_first(self, reader: SegmentReader, rows: Rows) -> Rows:
+        """Return the first of a segment's ascending rows in the query's order. Runs on any thread."""
+        order, ranks = self.read.order, rows
+        if reader.may_repeat_keys:
+            ranks = rank_keys(reader.field_reader(reader.primary_id).take(rows))
+            newest = newest_rows(ranks, reader.timestamps_at(rows), -1 if order else self._depth)
+            rows, ranks = rows[newest], ranks[newest]
+        if not order:
+            return rows
+        columns = take_fields(reader, [key.field_id for key in order], rows)
+        return rows[ordered_rows([columns[key.field_id] for key in order], order, ranks, self._depth)]
+
+    # --- the collector ----------------------------------------------------------------------------------------------
     def combine(self, parts: Sequence[QueryResult]) -> QueryResult:
         return merge_query_results(parts, self.read)
 
     def merge(self) -> Steps[None] | None:
+        aggregation, timestamp = self.read.aggregation, self.visibility.timestamp
+        if self._unsorted or self._sorted:
+            return self._collect()
         if not self.parts:
-            self.parts[0] = self._empty_result()
-        return None if len(self.parts) == 1 else self._merge()
+            is_grouped = aggregation is not None and not self.read.count_only
+            count = QueryResult(row_count=self._count, read_timestamp=timestamp)
+            self.parts[0] = no_groups(self.schema, aggregation, timestamp) if aggregation and is_grouped else count
+        return None if len(self.parts) == 1 else self._merge_groups()
 
-    def _merge(self) -> Steps[None]:
+    def _merge_groups(self) -> Steps[None]:
         parts = self.take_parts()
         with stage("reduce", parts=len(parts)):
             self.parts[0] = yield merging_us(parts), partial(self.combine, parts)
 
-    def _empty_result(self) -> QueryResult:
-        if self.read.aggregation is not None:
-            return no_groups(self.schema, self.read.aggregation, self.visibility.timestamp)
-        return QueryResult(row_count=0, read_timestamp=self.visibility.timestamp)
+    def _collect(self) -> Steps[None]:
+        """Choose the rows of the result, and fetch their fields."""
+        read = self.read
+        is_final = self._is_in_order and not (read.order and len(self.readers) > 1)
+        if is_final and len(self._unsorted) == 1 and not self._sorted:
+            chosen = _SortedRows(self._unsorted.pop(), {})
+        else:
+            with stage("reduce", parts=len(self._unsorted) + len(self._sorted)):
+                chosen = yield from self._sort()
+                if read.order:
+                    chosen = yield from self._keep_newest(chosen)
+        located, fields = LocatedRows(self.readers, chosen.locations), chosen.columns
+        field_ids = (*read.output_field_ids, self.readers[0].primary_id, TIMESTAMP_ID)
+        if fields:
+            field_ids = tuple([one for one in field_ids if one not in fields])
+        with stage("fetch", fields=len(read.output_field_ids)):
+            self.parts[0] = yield located.estimate_us(field_ids), partial(self._fetch, located, field_ids, fields)
 
-    def find_rows(self, reader: SegmentReader, cutoff: Any = None) -> Steps[Rows]:
-        """Return the visible rows that match, in ascending order. Those that cannot be among the first `read.limit`,
-        or whose first sort key comes after `cutoff`, may be missing."""
-        read, filter_, visibility, masking = self.read, self.filter, self.visibility, self.masking
-        if isinstance(reader, GrowingReader):
-            self.hold_columns(reader)
-        rows: Rows | None = None
-        if filter_.keys is not None:
-            key_count, key_id = len(filter_.keys), self.schema.primary.field_id
-            looked_up: Rows = yield (
-                SEGMENT_US + HIT_US * key_count + reader.decode_us((key_id,), key_count),
-                partial(self._look_up, reader, filter_.keys),
-            )
-            self.account_caches(reader)
-            return looked_up
-        lookups: PlannedLookups = {}
-        if scans_in_key_order(read, filter_) or probes_in_key_order(reader, read, filter_, masking.cache):
-            scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, cutoff, lookups)
-            rows = yield from _record_scan("key order scan", scan)
-            self.account_caches(reader)
-        elif isinstance(reader, SealedSegment) and scans_in_field_order(reader, read, filter_, masking.cache):
-            scan = scan_in_field_order(reader, filter_, read, visibility, masking, cutoff)
-            rows = yield from _record_scan("field order scan", scan)
-        if rows is not None:
-            return rows
-        mask = yield from self.filter_rows(reader, lookups)
-        return np.arange(reader.row_count) if mask is None else mask.rows
+    def _condense(self) -> Steps[None]:
+        """Sort what has been collected, to bound its memory and to find the cutoff."""
+        chosen = yield from self._sort()
+        self._sorted.append(chosen)
+        count = len(chosen.locations)
+        if self._firsts and count == self._depth:
+            key = self._leading_key()
+            self._cutoff = last_value(chosen.columns[key.field_id], key)
+        elif self._firsts:
+            self._held_count += count
+        elif count > SMALL_ROWS and not self.read.order:
+            self._held_count -= count  # The next sort is due once there are twice as many.
+            located = LocatedRows(self.readers, chosen.locations)
+            yield located.estimate_us(self.read.output_field_ids), partial(located.check_size, self.read)
 
-    # --- steps, which run on any thread -----------------------------------------------------------------------------
-    def _look_up(self, reader: SegmentReader, keys: Values) -> Rows:
-        """Return the matching rows among those with these keys, in ascending order."""
-        with stage("filter", strategy="primary key lookup") as span:
-            if self.read.with_deleted:
-                rows = np.sort(reader.find(keys)[1])
-                rows = rows[evaluate(self.filter, reader, rows)] if len(rows) else rows
-            else:
-                rows = matching_rows(reader, self.filter, self.visibility, self.schema, self.masking)
-            if span is not None:
-                span.note(passed=len(rows))
-        return rows
+    def _sort(self) -> Steps[_SortedRows]:
+        """Remove what has been collected, and return its first rows."""
+        parts, unsorted = self._sorted, self._unsorted
+        self._sorted, self._unsorted, self._held_count = [], [], 0
+        locations = np.concatenate(unsorted) if unsorted else np.empty(0, np.int64)
+        located, field_ids = LocatedRows(self.readers, locations), self._sort_ids()
+        cost_us = located.estimate_us(field_ids) + HIT_US * sum([len(part.locations) for part in parts], len(locations))
+        chosen: _SortedRows = yield cost_us, partial(self._choose_first, parts, locations, located, field_ids)
+        return chosen
 
-    def _fetch(self, reader: SegmentReader, rows: Rows) -> QueryResult:
-        with stage("fetch", fields=len(self.read.output_field_ids)):
-            return segment_result(reader, rows, self.read, self.filter, self.visibility.timestamp)
+    def _choose_first(
+        self, parts: list[_SortedRows], locations: Rows, located: LocatedRows, field_ids: Sequence[int]
+    ) -> _SortedRows:
+        """Return the first `_depth` rows. In key order, each key is once among them. Runs on any thread."""
+        try:
+            found = _SortedRows(locations, located.take(field_ids))
+        except CacheMissError:
+            if not parts and not 0 <= self._depth < located.count:  # All will be fetched, so one trip does.
+                located.take((*field_ids, TIMESTAMP_ID, *self.read.output_field_ids), self.read)
+            raise
+        if parts:
+            parts = [*parts, found]
+            columns = {one: concatenate([part.columns[one] for part in parts]) for one in field_ids}
+            found = _SortedRows(np.concatenate([part.locations for part in parts]), columns)
+        order, ranks = self.read.order, rank_keys(found.columns[field_ids[0]])
+        if order:
+            return found.take(ordered_rows([found.columns[key.field_id] for key in order], order, ranks, self._depth))
+        first = self._find_newest(found.locations, ranks)
+        return found.take(first if self._depth < 0 else first[: self._depth])
+
+    def _find_newest(self, locations: Rows, ranks: Rows) -> Rows:
+        """Return the index of each key's newest row, in key order. Only repeated keys need timestamps."""
+        order = ranks.argsort(kind="stable")
+        ranks = ranks[order]
+        if not len((ranks[1:] == ranks[:-1]).nonzero()[0]):
+            return order
+        by_location = locations[order].argsort()  # Of equal timestamps, the later row counts.
+        order, ranks = order[by_location], ranks[by_location]
+        timestamps = LocatedRows(self.readers, locations[order]).take((TIMESTAMP_ID,))[TIMESTAMP_ID].values
+        return order[newest_rows(ranks, timestamps, -1)]
+
+    def _keep_newest(self, chosen: _SortedRows) -> Steps[_SortedRows]:
+        """Return the first `read.limit` rows of an ordered query that no newer row with the same key replaces.
+
+        Such a row may be anywhere in the order. Where too few are left, the segments are read to a greater depth.
+        """
+        limit = self.read.limit
+        while True:
+            count = len(chosen.locations)
+            is_complete = self._depth < 0 or count < self._depth or not count
+            cost_us = HIT_US * count
+            if not is_complete:
+                first, field_ids = self.readers[0], (self.readers[0].primary_id, TIMESTAMP_ID)
+                cost_us += len(self.readers) * (VISIT_US + cost_us + first.decode_us(field_ids, count))
+                cost_us += count * filter_row_us(first, self.filter)
+            is_newest: Mask = yield cost_us, partial(self._are_newest, chosen, is_complete)
+            rows = is_newest.nonzero()[0]
+            if is_complete or len(rows) >= limit:
+                return (
+                    chosen
+                    if len(rows) == count and self._depth == limit
+                    else chosen.take(rows[: limit if limit >= 0 else None])
+                )
+            self._depth, self._cutoff = GROWTH * self._depth, None
+            for position in range(len(self.readers)):
+                yield from self.read_segment(position, LoopBudget(-1.0))
+            chosen = yield from self._sort()
+
+    def _are_newest(self, chosen: _SortedRows, is_complete: bool) -> Mask:
+        """Return which rows are the newest matching one of their key. Runs on any thread."""
+        readers, primary_id = self.readers, self.readers[0].primary_id
+        locations, keys = chosen.locations, chosen.columns[primary_id]
+        others = locations[:0] if is_complete or self.filter.sample is not None else self._locate_keys(chosen)
+        if len(others):
+            locations = np.concatenate((locations, others))
+            keys = concatenate([keys, LocatedRows(readers, others).take((primary_id,))[primary_id]])
+        is_newest = np.zeros(len(locations), np.bool_)
+        is_newest[self._find_newest(locations, rank_keys(keys))] = True
+        return is_newest[: len(chosen.locations)]
+
+    def _locate_keys(self, chosen: _SortedRows) -> Rows:
+        """Return the locations of the other matching rows that have these rows' keys, and may be newer."""
+        readers, primary_id = self.readers, self.readers[0].primary_id
+        owners = set((chosen.locations >> ROW_BITS).tolist())
+        oldest = min(readers[position].timestamp_min for position in owners)
+        keys = chosen.columns[primary_id].values
+        listed = keys.tolist()
+        lowest, highest = min(listed), max(listed)
+
+        def locate(position: int) -> Rows:
+            reader = readers[position]
+            rows = np.unique(reader.find(keys)[1]).astype(np.int64) | position << ROW_BITS
+            rows = np.setdiff1d(rows, chosen.locations) - (position << ROW_BITS) if len(rows) else rows
+            return matching_among(reader, rows, self.filter, self.visibility, self.masking) | position << ROW_BITS
+
+        positions = []
+        for position, reader in enumerate(readers):
+            if reader.timestamp_max < oldest or (owners == {position} and not reader.may_repeat_keys):
+                continue
+            bounds = reader.entry.ranges.get(primary_id) if isinstance(reader, SealedSegment) else None
+            ascending, descending = OrderKey(primary_id), OrderKey(primary_id, descending=True)
+            if not comes_after(first_value(bounds, ascending), highest, ascending) and not comes_after(
+                first_value(bounds, descending), lowest, descending
+            ):
+                positions.append(position)
+        return np.concatenate([chosen.locations[:0], *map_gathering_misses(locate, positions)])
+
+    def _fetch(self, located: LocatedRows, field_ids: Sequence[int], known: dict[int, Column]) -> QueryResult:
+        """Return the result. Raises RequestError if it is too large. Runs on any thread."""
+        read, elements = self.read, self.filter.elements
+        columns = located.take((*field_ids, PARTITION_IDS_ID) if read.with_partitions else field_ids, read) | known
+        fields = {field_id: columns[field_id] for field_id in read.output_field_ids}
+        if elements is not None:
+            fields[ELEMENT_POSITIONS_ID] = located.compute(lambda *rows: Column(element_positions(elements, *rows)))
+        if read.with_partitions:
+            fields[PARTITION_IDS_ID] = columns[PARTITION_IDS_ID]
+        return QueryResult(
+            row_count=located.count,
+            keys=columns[self.readers[0].primary_id],
+            timestamps=np.asarray(columns[TIMESTAMP_ID].values),
+            fields=fields,
+            read_timestamp=self.visibility.timestamp,
+        )
 
 
 class TermCountPlan(SegmentQueryPlan):
     """Counts the BM25 statistics of `read.terms` over all visible rows. Its filter matches every row."""
 
+    _terms: list[TermStatistics] = []
+
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
         reader, request = self.readers[position], self.read.terms
         assert request is not None
-        mask = yield from self.filter_rows(reader)
+        mask: RowMask | None = yield from self._selection.select(reader, budget)
         if may_lack_terms(reader, request.field_id):
             mask = without_nulls(reader, request.field_id, mask)
-        terms = yield plan_term_count(reader, request, mask)
-        self.parts[position] = QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
+        cost_us, count = plan_term_count(reader, request, mask)
+        self._terms.append(count() if budget.covers(cost_us) else (yield cost_us, count))
 
-    def _empty_result(self) -> QueryResult:
+    def merge(self) -> None:
         assert self.read.terms is not None
-        terms = sum_statistics((), self.read.terms)
-        return QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
+        terms = sum_statistics(self._terms, self.read.terms)
+        self.parts[0] = QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
 
 
 def _record_scan(strategy: str, scan: Steps[Rows | None]) -> Steps[Rows | None]:
@@ -168,78 +380,3 @@ def _record_scan(strategy: str, scan: Steps[Rows | None]) -> Steps[Rows | None]:
         if span is not None and rows is not None:
             span.note(passed=len(rows))
     return rows
-
-
-def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> QueryResult:
-    """Build one segment's query result from its matching rows."""
-    if read.count_only:
-        count = len(rows) if filter_.elements is None else len(element_positions(filter_.elements, reader, rows).values)
-        return QueryResult(row_count=count, read_timestamp=timestamp)
-    if read.aggregation is not None:
-        return partial_groups(reader, rows, read.aggregation, timestamp)
-    if len(rows) > 1 or not read.limit:
-        rows = first_rows(reader, rows, read)
-    if len(rows) > SMALL_ROWS:
-        check_response_size(read, taken_bytes(reader, read.output_field_ids, rows))
-    result = rows_result(reader, rows, read.output_field_ids, filter_, timestamp)
-    if read.with_partitions:
-        result.fields[PARTITION_IDS_ID] = Column(_partition_ids(reader, rows))
-    return result
-
-
-def _partition_ids(reader: SegmentReader, rows: Rows) -> Rows:
-    if isinstance(reader, GrowingReader):
-        return reader.partition_ids_at(rows)
-    assert isinstance(reader, SealedSegment)
-    return np.full(len(rows), reader.entry.partition_id, np.int64)
-
-
-def first_rows(reader: SegmentReader, rows: Rows, read: ShardRead) -> Rows:
-    """Return the first `read.limit` of these ascending rows in the read's order, with only the newest of each key."""
-    if reader.may_repeat_keys:
-        rows = rows[newest_rows(rank_keys(take_keys(reader, rows)), reader.timestamps_at(rows), -1)]
-    if not read.order:
-        return rows if read.limit < 0 else rows[: read.limit]
-    columns = [reader.column(key.field_id).take(rows) for key in read.order]
-    return rows[ordered_rows(columns, read.order, np.arange(len(rows)), read.limit)]
-
-
-def rows_result(
-    reader: SegmentReader, rows: Rows, field_ids: Sequence[int], filter_: Filter, timestamp: int
-) -> QueryResult:
-    """Return the keys, timestamps and these fields of these rows."""
-    try:
-        timestamps = reader.timestamps_at(rows)
-    except CacheMissError:
-        name_missing_rows(reader, field_ids, rows, with_timestamps=True)
-        raise
-    fields = take_fields(reader, field_ids, rows)
-    if filter_.elements is not None:
-        fields[ELEMENT_POSITIONS_ID] = Column(element_positions(filter_.elements, reader, rows))
-    return QueryResult(
-        row_count=len(rows),
-        keys=take_keys(reader, rows),
-        timestamps=timestamps,
-        fields=fields,
-        read_timestamp=timestamp,
-    )
-
-
-def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
-    """Estimate the cost of `segment_result`: sorting or aggregating touches all rows, otherwise only the returned
-    ones."""
-    is_sorted = reader.may_repeat_keys or read.order or read.aggregation is not None
-    returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
-    field_ids = _result_fields(read)
-    fetch_us = BYTE_US * returned * row_bytes(reader, field_ids) + reader.decode_us(
-        (*field_ids, TIMESTAMP_ID), row_count if is_sorted else returned
-    )
-    return HIT_US * row_count * bool(is_sorted) + fetch_us
-
-
-def _result_fields(read: ShardRead) -> tuple[int, ...]:
-    """Return the ids of the fields that the result is built from."""
-    if read.aggregation is None:
-        return read.output_field_ids
-    aggregated = (one.field_id for one in read.aggregation.aggregates if one.field_id)
-    return (*read.aggregation.group_field_ids, *aggregated)

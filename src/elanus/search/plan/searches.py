@@ -1,107 +1,89 @@
-"""The plan of a search: each segment's nearest rows within its mask, as hits, and their merge."""
+"""The plan of a search: each segment selects and scores, and one collector chooses the hits and fetches their fields.
+
+Segments leave `candidates`, which hold neither keys nor fields. A search that ranks within each segment (groups, boosts
+and chains), or that has too many candidates, turns them into hits early. Those have locations in place of fields too.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final
 
-import msgspec
 import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.errors import check
-from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX, LoopBudget
+from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
-from elanus.index.columns.custom_metric import column_for_metric
-from elanus.index.columns.sparse import SparseVectors
-from elanus.index.columns.vector_arrays import MultiVectors
-from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import BestRows, RowMask, VectorIndex
-from elanus.index.effort import BACKGROUND, plan_search
+from elanus.index.contract import BestRows, RowMask
+from elanus.index.effort import BACKGROUND, EFFORT, plan_with_effort, scaled_params
 from elanus.index.inverted_index.posting_search import InvertedIndex
-from elanus.index.planner import VectorSearch, VectorSearchPlan
-from elanus.index.vectors import Vectors
-from elanus.model.columns import Rows
-from elanus.model.read_shape import ReadShape, check_plan, shape_of
-from elanus.model.reads import Hits, VectorQuery
+from elanus.index.planner import EXACT, VectorSearch, plan_estimates
+from elanus.index.rescoring import READ_ROW_US
+from elanus.model.columns import Column, Rows
+from elanus.model.read_shape import check_plan
+from elanus.model.reads import Hits, QueryResult, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
+from elanus.search.candidates import (
+    Candidates,
+    Source,
+    choose_hits,
+    estimate_choice_us,
+    locate_nearest,
+    rescore_estimates,
+)
+from elanus.search.fulltext.bm25_stats import apply_idf
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import group_positions, merge_searched
 from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
-from elanus.search.masks import among_elements, row_mask, uncached_mask
+from elanus.search.locations import LOCATIONS_ID, ROW_BITS, ROW_MASK, LocatedRows
+from elanus.search.masks import among_elements
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
-from elanus.search.plan.drivers import Steps
-from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
-from elanus.search.plan.late_fetch import SEGMENTS_MIN, encode_locations, fetch_located
+from elanus.search.plan.drivers import SEGMENT_US, Steps
+from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.profiling import note_vector_search
-from elanus.search.ranking.boost import apply_boosts
+from elanus.search.ranking.boost import boost_scores
 from elanus.search.ranking.function_chain import apply_chain
-from elanus.search.sizing import (
-    HIT_BYTES,
-    SMALL_ROWS,
-    SORTING_BYTES,
-    check_response_size,
-    of_all_chunks,
-    query_chunks,
-    taken_bytes,
-)
-from elanus.segment.growing import GrowingReader
+from elanus.search.scoring import SegmentScorer, build_scorer, find_scorer
+from elanus.search.selection import Selection
+from elanus.search.sizing import HIT_BYTES, SMALL_ROWS, SORTING_BYTES, check_response_size, of_all_chunks, query_chunks
 from elanus.segment.reader import SegmentReader
 from elanus.segment.vector_columns import query_array
 
 PARALLEL_QUERIES_MIN: Final = 16
 GROWTH: Final = 4
 """Factor by which k grows when the rows found so far do not determine the top k."""
-TARGETS_PER_SEGMENT_MAX: Final = 16
-"""The shapes of unfiltered searches for which a sealed segment caches its `SearchTarget`."""
-CACHED_COUNTS_MAX: Final = 32
 _FLOAT32: Final = np.dtype(np.float32)
-
-
-class SearchTarget(msgspec.Struct, frozen=True):
-    """What a search of one segment needs apart from its query vectors. It is cached, and references no segment.
-
-    `vector_index` is the segment's, which may have another `metric`. `passing` counts the rows in `mask` (None: all).
-    In an element-level search of `lists`, the vectors, the mask and the results refer to elements, not rows. `first_k`
-    rows are fetched in the first round, by `kernel` if that could be planned without the query vectors. If its hits
-    are few, `cost_us` is that round's whole cost.
-    """
-
-    vector_index: VectorIndex | None
-    metric: Metric
-    vectors: Vectors | ScoredVectors
-    mask: RowMask | None
-    lists: MultiVectors | None
-    passing: int
-    may_repeat_keys: bool
-    orders_ties: bool
-    """Whether ties need extra work: they are broken by key, and the rows are not in key order."""
-    row_bytes: float
-    first_k: int
-    kernel: VectorSearchPlan | None = None
-    cost_us: float = np.inf
+_METRICS: Final[dict[str, Metric]] = {metric.value: metric for metric in Metric}
+_LARGER_IS_BETTER: Final = frozenset(metric for metric in Metric if metric.larger_is_better)
+_UNSET: Final[Any] = None
+_NO_BUDGET: Final = LoopBudget(-1.0)
 
 
 class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     """Finds the top k hits of each query over all segments, with each key at most once.
 
-    `vector` is the read's. A step may split many queries among `threads` threads.
+    `vector` is the read's. A step may split many queries among `threads` threads. If `are_vectors_on_disk`, segments
+    that have codes only estimate scores, and the collector reads the vectors that can be among the top k of all.
     """
 
     vector: VectorQuery
     threads: int
     params: dict[str, Any] = {}
     checks_plans: bool = False
-    shape: ReadShape | None = None
-    """The key of the cached targets. It is computed when the first sealed segment needs it."""
-    _early_ids: Sequence[int] = ()
-    """The output fields that each segment fetches. If they follow the merge instead, `_positions` is set."""
-    _positions: dict[SegmentReader, int] | None = None
-    _is_rescored: bool = False
+    shape: Any = None
+    """The key of the segments' scorers."""
+    are_vectors_on_disk: bool = False
+    _selection: Selection = _UNSET
+    _request: VectorSearch = _UNSET
     _boosts: Sequence[Filter] = ()
+    _candidates: list[Candidates] = []
+    _estimates: dict[int, tuple[Source, BestRows]] = {}
+    _held_count: int = 0
+    _searched_row_count: int = 0
     _floor: float = -np.inf
     """A sparse query's rows that score at most this cannot be among the top k."""
 
@@ -109,243 +91,194 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         vector, read = self.vector, self.read
         queries, params = vector.queries, vector.params if vector.radius is None else with_range(vector)
         if queries.dtype is not _FLOAT32 or not queries.flags.c_contiguous:
-            self.vector = _as_searched(vector, self.schema)
+            vector = self.vector = _as_searched(vector, self.schema)
         if vector.boosting is not None:
             bind = partial(parse_filter, schema=self.schema, timezone=read.timezone, casts=read.casts)
             self._boosts = [bind(boost.filter) for boost in vector.boosting.boosts]
-        self.params, self.is_background = params, BACKGROUND in params
-        self._is_rescored = vector.boosting is not None or vector.segment_chain is not None
-        if read.output_field_ids and self._fetches_late():
-            self._positions = {reader: position for position, reader in enumerate(self.readers)}
-        else:
-            self._early_ids = read.output_field_ids
+        if self.are_vectors_on_disk:
+            self.are_vectors_on_disk = vector.is_plain and vector.radius is None and not params.get(EXACT)
+        self.params, self.is_background, self.shape = params, BACKGROUND in params, f"{vector.metric}{params}"
+        self._request = VectorSearch(vector.queries, vector.k, _METRICS[vector.metric], params)
+        self._selection = self.new_selection()
 
-    def _fetches_late(self) -> bool:
-        vector = self.vector
-        if vector.segment_chain is not None or vector.node_chain is not None:  # They read the fields.
-            return False
-        group_size = 1 if vector.grouping is None else vector.grouping.size
-        has_many_hits = vector.k * group_size * len(vector.queries) > SMALL_ROWS
-        segments_min = 2 if has_many_hits else SEGMENTS_MIN
-        return len(self.readers) >= segments_min
+    def use_statistics(self, statistics: FilteredPlan[QueryResult], result: QueryResult) -> None:
+        weighted = apply_idf(self.read, statistics.read, [result]).vector
+        assert weighted is not None
+        self.vector, self.params = weighted, with_range(weighted)
+        self.shape = f"{weighted.metric}{self.params}"
+        self._request = VectorSearch(weighted.queries, weighted.k, self._request.metric, self.params)
 
-    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
-        reader, filter_ = self.readers[position], self.filter
-        if isinstance(reader, GrowingReader):
-            self.hold_columns(reader, self._boosts)
-        is_known = filter_.root is None or uncached_mask(reader, filter_, self.masking.cache) is None
-        is_known = is_known and not self.masking.cache.living.pending_us(reader, self.visibility)
-        if is_known and self.vector.grouping is None and self._profile is None:
-            return self._search_mask(position, row_mask(reader, filter_, self.visibility, self.masking), budget)
-        return self._filter_and_search(position)
+    def abandon(self) -> None:
+        super().abandon()
+        self._candidates, self._estimates = [], {}
 
-    def _filter_and_search(self, position: int) -> Steps[None]:
-        reader, grouping = self.readers[position], self.vector.grouping
-        mask = yield from self.filter_rows(reader)
+    # --- each segment -----------------------------------------------------------------------------------------------
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
+        reader, vector, request = self.readers[position], self.vector, self._request
+        mask = yield from self._selection.select(reader, budget)
+        grouping = vector.grouping
         if grouping is not None and grouping.among is not None:
             mask = yield row_groups_us(reader, grouping), partial(rows_among, reader, grouping, grouping.among, mask)
-        yield from self._search_mask(position, mask, LoopBudget(-1.0)) or ()
-
-    def _search_mask(self, position: int, mask: RowMask | None, budget: LoopBudget) -> Steps[None] | None:
-        """Search the rows in `mask` (None: all), like `read_segment`."""
-        if mask is not None and not mask.count:
-            return None
-        reader = self.readers[position]
-        target = self._find_target(reader, mask, self._targets_of(reader, mask))
-        return None if target is None else self._search_target(position, target, budget)
-
-    def _search_target(self, position: int, target: SearchTarget, budget: LoopBudget) -> Steps[None] | None:
-        if target.kernel is not None and not target.may_repeat_keys and budget.covers(target.cost_us):
-            nearest = target.kernel.run(VectorSearch(self.vector.queries, target.first_k, target.metric, self.params))
-            self.parts[position] = self._fetch_hits(self.readers[position], target, nearest)
-            return None
-        return self._search(position, target) if target.passing else None
-
-    def _targets_of(self, reader: SegmentReader, mask: RowMask | None) -> dict[object, Any] | None:
-        """Return the cache of a sealed segment's targets. A target references its mask, and is evicted with it."""
-        return reader.plans if mask is None or reader.plans is None else self.masking.cache.plans_of(mask)
-
-    def _find_target(
-        self, reader: SegmentReader, mask: RowMask | None, targets: dict[object, Any] | None
-    ) -> SearchTarget | None:
-        """Return the segment's target, from `targets` if possible, or None if all its vectors are null."""
-        index = reader.index(self.vector.field_id)
-        if isinstance(index, InvertedIndex) and index.metric == self.vector.metric:
-            return self._describe_target(reader, index, mask)
-        if targets is not None:
-            self.shape = self.shape or shape_of(self.read)
-            cached: SearchTarget | None = targets.get(self.shape)
-            if cached is not None and cached.vector_index is index:
-                if self.checks_plans:
-                    check_plan(_decisions_of(cached), _decisions_of(self._describe_target(reader, index, mask)))
-                return cached
-        valid = reader.column(self.vector.field_id).valid
-        if valid is not None and not valid.any():
-            return None  # The field may be virtual, and reading its vectors would fill it in.
-        target = self._new_target(reader, index, mask)
-        if targets is not None and target.kernel is not None:
-            if len(targets) >= TARGETS_PER_SEGMENT_MAX:
-                del targets[next(iter(targets))]
-            targets[self.shape] = target
-        return target
-
-    def _search(self, position: int, target: SearchTarget) -> Steps[None]:
-        reader, vector = self.readers[position], self.vector
-        if vector.grouping is None and vector.k * len(vector.queries) <= SMALL_ROWS:
-            self.parts[position] = yield from self._search_rows(reader, target, vector)
+        if (mask is not None and not mask.count) or (source := self._find_source(position, mask)) is None:
+            return
+        hit_count = min(vector.k * (1 if grouping is None else grouping.size), source.passing) * len(vector.queries)
+        if hit_count > SMALL_ROWS and vector.radius is None and grouping is None:  # Otherwise there may be far fewer.
+            field_bytes = sum(map(reader.value_bytes, self.read.output_field_ids))
+            check_response_size(self.read, hit_count * (HIT_BYTES + field_bytes))
+        count_max = self.masking.thresholds.candidates_max
+        if grouping or vector.boosting or vector.segment_chain or hit_count > count_max:
+            self.parts[position] = yield from self._search_alone(source, hit_count)
+        elif self.are_vectors_on_disk and source.scorer.codes is not None:
+            self._estimates[position] = source, (yield from self._estimate(source, request))
+            self._held_count += hit_count
         else:
-            self.parts[position] = yield from self._search_many(reader, target)
+            found = yield from self._find_candidates(source, request, budget)
+            self._candidates.append(found)
+            self._held_count += hit_count
+        self._searched_row_count += reader.row_count
+        if self._held_count > count_max and position not in self.parts:
+            self.parts[position] = yield from self._collect()
+        if position in self.parts:
             yield from self.bound_memory(position)
 
-    def combine(self, parts: Sequence[Hits]) -> Hits:
-        return merge_searched(parts, replace(self.vector, node_chain=None))
+    def _find_source(self, position: int, mask: RowMask | None) -> Source | None:
+        """Return what the segment has to search among the rows in `mask`, or None if that is nothing."""
+        reader, metric = self.readers[position], self._request.metric
+        scorer = find_scorer(reader, self.vector, metric, self.shape)
+        if scorer is None:
+            return None
+        if self.checks_plans and not isinstance(scorer.vector_index, InvertedIndex):
+            check_plan(_describe(scorer), _describe(build_scorer(reader, scorer.vector_index, self.vector, metric)))
+        if scorer.non_null is not None:
+            mask = scorer.without_nulls(mask)
+        if scorer.lists is not None:
+            mask = among_elements(reader, self.filter, scorer.lists.elements_in(mask), self.masking.cache)
+        passing = scorer.planner.row_count if mask is None else mask.count
+        return Source(position, scorer, mask, passing) if passing else None
 
-    def merge(self) -> Steps[None] | None:
-        is_merged = len(self.parts) == 1 and self.vector.node_chain is None and self._positions is None
-        return None if is_merged else self._merge()
+    def _find_candidates(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[Candidates]:
+        """Return the source's `request.k` nearest rows, and one more if a tie would have to be broken by key."""
+        may_repeat_keys = self.readers[source.position].may_repeat_keys
+        k = min(request.k + may_repeat_keys, source.passing)
+        is_sparse = isinstance(source.scorer.planner.index, InvertedIndex)
+        if is_sparse and self._floor > self.params.get("radius", -np.inf):
+            request = VectorSearch(request.queries, k, request.metric, {**request.params, "radius": self._floor})
+        elif k != request.k:
+            request = VectorSearch(request.queries, k, request.metric, request.params)
+        nearest = yield from self._find_nearest(source, request, budget)
+        if is_sparse and not may_repeat_keys:
+            self._raise_floor(nearest)
+        return locate_nearest(source, nearest, may_repeat_keys)
 
-    def _merge(self) -> Steps[None]:
-        if parts := self.take_parts():
-            with stage("reduce", parts=len(parts)):
-                hits = self.parts[0] = yield merging_us(parts), partial(merged_on_node, parts, self.vector)
-            if self._positions is not None:
-                yield from fetch_located(self.readers, self.read, hits.fields)
-        else:
-            count, field_ids = len(self.vector.queries), self.read.output_field_ids
-            self.parts[0] = without_hits(self.readers, count, field_ids, self.visibility.timestamp)
-
-    def _describe_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
-        """Return the segment's target without a kernel."""
-        vector, metric = self.vector, Metric(self.vector.metric)
-        column: Vectors | ScoredVectors
-        if isinstance(index, InvertedIndex) and index.metric is metric:
-            column = index.unread_vectors  # A null is in no posting list.
-        else:
-            column, mask = reader.vectors(vector.field_id), without_nulls(reader, vector.field_id, mask)
-        lists = column if isinstance(column, MultiVectors) and not metric.compares_lists else None
-        if lists is None:
-            vectors = column_for_metric(column, metric, vector.params)
-        else:
-            vectors = lists.elements
-            mask = among_elements(reader, self.filter, lists.elements_in(mask), self.masking.cache)
-        passing = len(vectors) if mask is None else mask.count
-        may_repeat_keys = reader.may_repeat_keys
-        orders_ties = may_repeat_keys and not self._is_rescored
-        size_bytes, k = row_bytes(reader, self.read.output_field_ids), min(vector.k + orders_ties, passing)
-        return SearchTarget(index, metric, vectors, mask, lists, passing, may_repeat_keys, orders_ties, size_bytes, k)
-
-    def _new_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
+    def _raise_floor(self, nearest: BestRows) -> None:
+        """Let the remaining segments of one sparse query skip the rows that score below these k."""
         vector = self.vector
-        target = self._describe_target(reader, index, mask)
-        k = target.first_k
-        # The cost of a sparse query or of a list of vectors depends on its values. A mask of the non-null vectors is
-        # in no cache, so nothing would account for it.
-        has_nulls = reader.column(vector.field_id).valid is not None
-        is_dense = target.lists is None and not isinstance(target.vectors, (MultiVectors, SparseVectors))
-        if not target.passing or has_nulls or not is_dense:
-            return target
-        kernel = _plan_kernel(target, VectorSearch(vector.queries, k, target.metric, self.params))
-        if self._is_rescored or k * len(vector.queries) > SMALL_ROWS:
-            return replace(target, kernel=kernel)
-        hits_us = k * len(vector.queries) * (2 * HIT_US + BYTE_US * target.row_bytes)
-        return replace(target, kernel=kernel, cost_us=SEGMENT_US + kernel.cost_us + hits_us)
+        if (
+            nearest.rows.shape == (len(vector.queries), vector.k) == (1, vector.k)
+            and nearest.is_full
+            and vector.is_plain
+        ):
+            # Just below the worst score, because a row that ties with it may have a smaller key.
+            self._floor = max(self._floor, float(np.nextafter(nearest.scores[0, -1], np.float32(-np.inf))))
 
-    def _search_many(self, reader: SegmentReader, target: SearchTarget) -> Steps[Hits]:
-        """Search one segment, in chunks of queries if it has many hits. Raises RequestError if it has too many."""
-        vector, grouping = self.vector, self.vector.grouping
-        search = (
-            self._search_rows
-            if grouping is None
-            else self._search_groups
-            if target.lists is None
-            else self._search_owners
-        )
-        hit_count = min(vector.k * (1 if grouping is None else grouping.size), target.passing)
-        if hit_count * len(vector.queries) <= SMALL_ROWS:
-            return (yield from search(reader, target, vector))
-        field_bytes = sum(map(reader.value_bytes, self.read.output_field_ids))
-        if vector.radius is None and grouping is None:  # Otherwise there may be far fewer hits.
-            check_response_size(self.read, len(vector.queries) * hit_count * (HIT_BYTES + field_bytes))
-        chunks = query_chunks(vector.queries, hit_count * (SORTING_BYTES + field_bytes))
-        return (yield from self._search_chunks(search, reader, target, vector, chunks))
+    def _find_nearest(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
+        planner, queries = source.scorer.planner, request.queries
+        with stage("vector_search", k=request.k) as span:
+            if span is not None:
+                note_vector_search(span, self.readers[source.position], self.vector)
+            kernel = plan_with_effort(planner, request, source.mask)
+            cost_us = SEGMENT_US + kernel.cost_us + HIT_US * request.k * len(queries)
+            if budget.covers(cost_us):
+                return kernel.run(request)
+            if cost_us <= INLINE_US_MAX or self.threads < 2 or len(queries) < PARALLEL_QUERIES_MIN:
+                nearest: BestRows = yield cost_us, partial(kernel.run, request)
+                return nearest
+            k, metric, params = request.k, request.metric, request.params
+            blocks = [VectorSearch(one, k, metric, params) for one in np.array_split(queries, self.threads)]
+            found = yield cost_us, [partial(plan_with_effort(planner, one, source.mask).run, one) for one in blocks]
+            return BestRows(*map(np.concatenate, zip(*found, strict=True)))
 
-    def _search_chunks(
-        self,
-        search: Callable[[SegmentReader, SearchTarget, VectorQuery], Steps[Hits]],
-        reader: SegmentReader,
-        target: SearchTarget,
-        vector: VectorQuery,
-        chunks: Sequence[np.ndarray],
-    ) -> Steps[Hits]:
-        parts: list[Hits] = []
-        size_bytes = 0
-        for queries in chunks:
-            parts.append((yield from search(reader, target, replace(vector, queries=queries))))
-            size_bytes += parts[-1].nbytes
-            check_response_size(self.read, size_bytes)
+    def _estimate(self, source: Source, request: VectorSearch) -> Steps[BestRows]:
+        """Return the rows that may be among the source's k nearest, with scores from their codes."""
+        codes = source.scorer.codes
+        assert codes is not None
+        if EFFORT in request.params:
+            params = scaled_params(codes.index, request.k, request.params)
+            request = VectorSearch(request.queries, request.k, request.metric, params)
+        with stage("vector_search", k=request.k) as span:
+            if span is not None:
+                note_vector_search(span, self.readers[source.position], self.vector)
+            kernel = plan_estimates(codes, request, source.mask)
+            estimates: BestRows = yield SEGMENT_US + kernel.cost_us, partial(kernel.run, request)
+        return estimates
+
+    # --- hits of one segment ----------------------------------------------------------------------------------------
+    def _search_alone(self, source: Source, hit_count: int) -> Steps[Hits]:
+        """Return the hits of one segment, in chunks of queries. Raises RequestError if it has too many."""
+        vector = self.vector
+        search: Callable[[Source, VectorQuery], Steps[Hits]] = self._search_rows
+        if vector.grouping is not None:
+            search = self._search_groups if source.scorer.lists is None else self._search_owners
+        field_bytes = sum(map(self.readers[source.position].value_bytes, self.read.output_field_ids))
+        parts, size_bytes = list[Hits](), 0.0
+        for queries in query_chunks(vector.queries, hit_count // len(vector.queries) * (SORTING_BYTES + field_bytes)):
+            parts.append((yield from search(source, replace(vector, queries=queries))))
+            if hit_count > SMALL_ROWS:
+                size_bytes += len(parts[-1].scores) * (HIT_BYTES + field_bytes)
+                check_response_size(self.read, size_bytes)
         return parts[0] if len(parts) == 1 else (yield merging_us(parts), partial(of_all_chunks, parts))
 
-    def _search_rows(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
-        """Return the top k hits of one segment."""
-        k, field_ids, queries = target.first_k, self._early_ids, vector.queries
-        while True:
-            nearest = yield from self._find_nearest(reader, target, queries, k)
-            if k == target.first_k and k * len(queries) > SMALL_ROWS and field_ids:
-                found = nearest.rows[nearest.rows >= 0]
-                rows = found if target.lists is None else target.lists.rows_of(found)
-                size_bytes = yield reader.decode_us(field_ids, len(rows)), partial(taken_bytes, reader, field_ids, rows)
-                check_response_size(self.read, size_bytes)
-            with stage("fetch", fields=len(field_ids)):
-                cost_us = k * len(queries) * (HIT_US + BYTE_US * target.row_bytes)
-                if field_ids:
-                    cost_us += reader.decode_us(field_ids, k * len(queries))
-                fetch = self._rank_hits if target.may_repeat_keys or self._is_rescored else self._fetch_hits
-                hits: Hits = yield cost_us, partial(fetch, reader, target, nearest)
-            if not target.may_repeat_keys:
-                if isinstance(target.vector_index, InvertedIndex):
-                    self._raise_floor(hits)
-                return hits
-            if k >= target.passing or not _may_miss_hits(target, vector.k, nearest, hits):
-                return hits
-            k = min(GROWTH * k, target.passing)
-            if k * len(queries) > SMALL_ROWS:  # Ties can make k as large as the segment.
-                chunks = query_chunks(queries, k * (SORTING_BYTES + target.row_bytes))
-                if len(chunks) > 1:
-                    return (yield from self._search_chunks(self._search_rows, reader, target, vector, chunks))
+    def _search_rows(self, source: Source, vector: VectorQuery) -> Steps[Hits]:
+        """Return the segment's top k, after its boosts and its chain."""
+        request = VectorSearch(vector.queries, vector.k, self._request.metric, self.params)
+        hits = yield from self._choose([(yield from self._find_candidates(source, request, _NO_BUDGET))], request)
+        if vector.segment_chain is not None:
+            hits = yield from self._fetch(hits)
+        if vector.boosting is not None or vector.segment_chain is not None:
+            reader = self.readers[source.position]
+            field_ids = tuple({field_id for boost in self._boosts for field_id in boost.field_ids})
+            cost_us = merging_us([hits]) + reader.decode_us(field_ids, len(hits.scores))
+            hits = yield cost_us, partial(self._rank, reader, hits)
+        return hits
 
-    def _raise_floor(self, hits: Hits) -> None:
-        """Let the remaining segments of one sparse query skip the rows that score below these k hits."""
-        vector = self.vector
-        if len(hits.scores) == vector.k and len(vector.queries) == 1 and vector.is_plain:
-            # Just below the worst score, because a row that ties with it may have a smaller key.
-            floor = float(np.nextafter(hits.scores.min(), np.float32(-np.inf)))
-            self._floor = max(floor, self._floor)
+    def _rank(self, reader: SegmentReader, hits: Hits) -> Hits:
+        """Apply the boosts and the segment chain. Runs on any thread."""
+        vector, larger = self.vector, self._request.metric in _LARGER_IS_BETTER
+        if vector.boosting is not None:
+            rows = hits.fields[LOCATIONS_ID].values & ROW_MASK
+            scores = boost_scores(hits.scores, rows, reader, vector.boosting, self._boosts, self.masking.rng)
+            hits = merge_hits([replace(hits, scores=scores)], len(hits.counts), vector.k, larger)
+        if vector.segment_chain is None:
+            return hits
+        hits = apply_chain(hits, vector.segment_chain, turned=not larger)
+        return merge_hits([hits], len(hits.counts), vector.k, larger or vector.segment_chain.writes_score)
 
-    def _search_groups(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
-        """Return the top k groups of one segment."""
+    def _search_groups(self, source: Source, vector: VectorQuery) -> Steps[Hits]:
+        """Return the segment's top k groups."""
         assert vector.grouping is not None
+        metric = self._request.metric
 
         def find_nearest(queries: Rows, k: int, mask: RowMask | None) -> Steps[BestRows]:
-            return self._find_nearest(reader, replace(target, mask=mask, kernel=None), vector.queries[queries], k)
+            request = VectorSearch(vector.queries[queries], k, metric, self.params)
+            return self._find_nearest(replace(source, mask=mask), request, _NO_BUDGET)
 
-        search = GroupedSearch(
-            reader, vector, vector.grouping, target.mask, target.metric.larger_is_better, find_nearest
-        )
-        position = None if self._positions is None else self._positions[reader]
-        return search.steps(self._early_ids, self.visibility.timestamp, position)
+        reader, larger = self.readers[source.position], metric in _LARGER_IS_BETTER
+        search = GroupedSearch(reader, vector, vector.grouping, source.mask, larger, find_nearest)
+        return search.steps((), self.visibility.timestamp, source.position)
 
-    def _search_owners(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
+    def _search_owners(self, source: Source, vector: VectorQuery) -> Steps[Hits]:
         """Return the k rows with the best elements, each with its best elements.
 
         Fetch more and more of the nearest elements until there are enough rows (full ones, in a strict search).
         """
-        grouping, passing = vector.grouping, target.passing
+        grouping, passing = vector.grouping, source.passing
         assert grouping is not None
         k = min(max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * vector.k * grouping.size), passing)
         while True:
-            nearest = yield from self._find_nearest(reader, target, vector.queries, k)
-            cost_us = nearest.rows.size * (HIT_US + BYTE_US * target.row_bytes)
-            hits: Hits = yield cost_us, partial(self._group_by_row, reader, target, vector, nearest, k == passing)
+            request = VectorSearch(vector.queries, k, self._request.metric, self.params)
+            nearest = yield from self._find_nearest(source, request, _NO_BUDGET)
+            found = locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys)
+            hits: Hits = yield estimate_choice_us(self.readers, [found], k), partial(self._group_by_row, vector, found)
             if k == passing:
                 return hits
             queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
@@ -356,113 +289,126 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                 return hits
             k = min(GROWTH * k, passing)
 
-    def _find_nearest(
-        self, reader: SegmentReader, target: SearchTarget, queries: np.ndarray, k: int
-    ) -> Steps[BestRows]:
-        """Return each query's k nearest rows."""
-        params, kernel = self.params, target.kernel
-        if self._floor > params.get("radius", -np.inf) and isinstance(target.vector_index, InvertedIndex):
-            params = params | {"radius": self._floor}
-        with stage("vector_search", k=k) as span:
-            if span is not None:
-                note_vector_search(span, reader, self.vector)
-            request = VectorSearch(queries, k, target.metric, params)
-            if kernel is None or k != target.first_k or len(queries) != len(self.vector.queries):
-                kernel = _plan_kernel(target, request)
-            cost_us = SEGMENT_US + kernel.cost_us + HIT_US * k * len(queries)
-            if cost_us <= INLINE_US_MAX or self.threads < 2 or len(queries) < PARALLEL_QUERIES_MIN:
-                nearest: BestRows = yield cost_us, partial(kernel.run, request)
-                return nearest
-            blocks = [VectorSearch(one, k, target.metric, params) for one in np.array_split(queries, self.threads)]
-            found = yield cost_us, [partial(_plan_kernel(target, block).run, block) for block in blocks]
-            return BestRows(*map(np.concatenate, zip(*found, strict=True)))
-
-    # --- steps, which run on any thread -----------------------------------------------------------------------------
-    def _fetch_hits(self, reader: SegmentReader, target: SearchTarget, nearest: BestRows) -> Hits:
-        """Convert the nearest rows to hits: drop the padding, and fetch keys and fields."""
-        if nearest.is_full:
-            counts = _full_counts(*nearest.rows.shape)
-            rows, scores = nearest.rows.ravel(), nearest.scores.ravel()
-        else:
-            found = nearest.rows >= 0
-            counts = found.sum(axis=1, dtype=np.int64)
-            rows, scores = nearest.rows[found], nearest.scores[found]
-        elements: Rows | None = None
-        if target.lists is not None:
-            rows, elements = target.lists.rows_of(rows), rows
-            elements = elements - target.lists.bounds[rows]
-        if self._positions is not None:
-            fields = encode_locations(self._positions[reader], rows)
-        else:
-            fields = take_fields(reader, self._early_ids, rows) if self._early_ids else {}
-        return Hits(
-            counts=counts,
-            keys=take_keys(reader, rows),
-            scores=scores,
-            fields=fields,
-            elements=elements,
-            read_timestamp=self.visibility.timestamp,
-            searched_row_count=reader.row_count,
-        )
-
-    def _rank_hits(self, reader: SegmentReader, target: SearchTarget, nearest: BestRows) -> Hits:
-        """Like `_fetch_hits`, but apply boosts and the segment chain, and keep each key once."""
-        vector, larger = self.vector, target.metric.larger_is_better
-        if vector.boosting is not None:
-            nearest = apply_boosts(nearest, reader, vector.boosting, self._boosts, self.masking.rng, larger)
-        hits = self._fetch_hits(reader, target, nearest)
-        if vector.segment_chain is not None:
-            hits = apply_chain(hits, vector.segment_chain, turned=not larger)
-            larger |= vector.segment_chain.writes_score
-        return merge_hits([hits], len(hits.counts), vector.k, larger)
-
-    def _group_by_row(
-        self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery, nearest: BestRows, is_last: bool
-    ) -> Hits:
-        """Group the nearest elements by row.
-
-        If rows are not in key order and more elements may follow, elements that tie with the last one are ignored: an
-        unseen element with the same score may have a smaller key.
-        """
-        if target.may_repeat_keys and not is_last:
-            is_open = (nearest.scores == nearest.scores[:, -1:]) & (nearest.rows[:, -1:] >= 0)
-            nearest = BestRows(nearest.scores, np.where(is_open, -1, nearest.rows))
-        hits = self._fetch_hits(reader, target, nearest)
+    def _group_by_row(self, vector: VectorQuery, found: Candidates) -> Hits:
+        """Group the nearest elements by row. Runs on any thread."""
+        if found.frontier is not None:  # An unseen element with the same score may have a smaller key.
+            found = replace(found, locations=np.where(found.scores == found.frontier[:, None], -1, found.locations))
+        hits, _ = choose_hits(self.readers, [found], found.depth, self._request.metric in _LARGER_IS_BETTER)
         return merge_searched([replace(hits, groups=hits.keys)], vector)
 
+    # --- the collector ----------------------------------------------------------------------------------------------
+    def combine(self, parts: Sequence[Hits]) -> Hits:
+        return merge_searched(parts, replace(self.vector, node_chain=None))
 
-@lru_cache(maxsize=CACHED_COUNTS_MAX)
-def _full_counts(query_count: int, k: int) -> Rows:
-    """Return the read-only counts of queries that all have k hits."""
-    counts = np.full(query_count, k)
-    counts.flags.writeable = False
-    return counts
+    def merge(self) -> Steps[None]:
+        vector, found = self.vector, self._candidates
+        if len(found) == 1 and not self.parts and not self._estimates and self._is_in_key_order(found[0]):
+            hits = _as_hits(found.pop())
+        elif found or self._estimates or self.parts:
+            with stage("reduce", parts=len(found) + len(self._estimates) + len(self.parts)):
+                parts = self.take_parts() if self.parts else []
+                if found or self._estimates:
+                    parts.append((yield from self._collect()))
+                hits = parts[0] if len(parts) == 1 else (yield merging_us(parts), partial(self.combine, parts))
+        else:
+            field_ids = self.read.output_field_ids
+            self.parts[0] = without_hits(self.readers, len(vector.queries), field_ids, self.visibility.timestamp)
+            return
+        hits = yield from self._fetch(hits)
+        del hits.fields[LOCATIONS_ID]
+        if vector.node_chain is not None:
+            hits = yield merging_us([hits]), partial(merged_on_node, [hits], vector)
+        timestamp = self.visibility.timestamp
+        self.parts[0] = replace(hits, read_timestamp=timestamp, searched_row_count=self._searched_row_count)
+
+    def _is_in_key_order(self, found: Candidates) -> bool:
+        """Return whether the candidates are of a segment whose rows are."""
+        first = found.locations.item(0)
+        return first >= 0 and not self.readers[first >> ROW_BITS].may_repeat_keys
+
+    def _collect(self) -> Steps[Hits]:
+        """Remove the candidates so far, and return their top k."""
+        found, estimates = self._candidates, self._estimates
+        self._candidates, self._estimates, self._held_count = [], {}, 0
+        if estimates:
+            sources, rows = zip(*map(estimates.__getitem__, sorted(estimates)), strict=True)
+            found.append((yield from self._rescore(sources, rows, self._request)))
+        return (yield from self._choose(found, self._request))
+
+    def _rescore(
+        self, sources: Sequence[Source], estimates: Sequence[BestRows], request: VectorSearch
+    ) -> Steps[Candidates]:
+        call = partial(rescore_estimates, sources, estimates, request.queries, request.k, request.metric)
+        with stage("rescore", segments=len(sources)):
+            found: Candidates = yield READ_ROW_US * sum(one.rows.size for one in estimates), call
+        return found
+
+    def _choose(self, found: list[Candidates], request: VectorSearch) -> Steps[Hits]:
+        """Return the top k of the candidates, after searching deeper where repeated or tied keys require it."""
+        queries, k, metric = request.queries, request.k, request.metric
+        while True:
+            choose = partial(choose_hits, self.readers, found, k, metric in _LARGER_IS_BETTER)
+            chosen: tuple[Hits, list[int]] = yield estimate_choice_us(self.readers, found, k), choose
+            hits, open_ = chosen
+            if not open_:
+                return hits
+            chunks = query_chunks(queries, GROWTH * SORTING_BYTES * sum(found[number].depth for number in open_))
+            if len(chunks) > 1:  # Ties can make the depth as large as a segment.
+                parts = []
+                for start, chunk in zip(range(0, len(queries), len(chunks[0])), chunks, strict=True):
+                    own = [one.of_queries(slice(start, start + len(chunk))) for one in found]
+                    parts.append((yield from self._choose(own, VectorSearch(chunk, k, metric, self.params))))
+                joined: Hits = yield merging_us(parts), partial(of_all_chunks, parts)
+                return joined
+            for number in open_:
+                sources, deeper = (
+                    found[number].sources,
+                    VectorSearch(queries, GROWTH * found[number].depth, metric, self.params),
+                )
+                if found[number].are_rescored:
+                    estimates = []
+                    for source in sources:
+                        estimates.append((yield from self._estimate(source, deeper)))  # noqa: PERF401 (it yields)
+                    found[number] = yield from self._rescore(sources, estimates, deeper)
+                else:
+                    found[number] = yield from self._find_candidates(sources[0], deeper, _NO_BUDGET)
+
+    def _fetch(self, hits: Hits) -> Steps[Hits]:
+        """Return the hits with the output fields, and with their keys. Raises RequestError if they are too large."""
+        field_ids = self.read.output_field_ids
+        if field_ids and field_ids[0] in hits.fields:  # A segment's chain has read them.
+            return hits
+        primary_id = self.readers[0].primary_id
+        taken_ids = (*field_ids, primary_id) if hits.keys is _UNSET and primary_id not in field_ids else field_ids
+        with stage("fetch", fields=len(field_ids)):
+            if not taken_ids:
+                return hits
+            located = LocatedRows(self.readers, hits.fields[LOCATIONS_ID].values)
+            fields = yield located.estimate_us(taken_ids), partial(located.take, taken_ids, self.read)
+        keys = hits.keys if hits.keys is not _UNSET else fields[primary_id]
+        if taken_ids is not field_ids:
+            del fields[primary_id]
+        return replace(hits, keys=keys, fields=fields | hits.fields)
 
 
-def _decisions_of(target: SearchTarget) -> tuple[object, ...]:
-    """Return what determines a target's hits. Its costs may change while it is cached, and with them its kernel."""
-    return target.metric, id(target.mask), target.passing, target.may_repeat_keys, target.orders_ties, target.first_k
+def _as_hits(found: Candidates) -> Hits:
+    """Convert candidates that need no choice. Their keys are left to be fetched with the fields."""
+    is_row = found.locations >= 0
+    return Hits(
+        counts=np.add.reduce(is_row, axis=1, dtype=np.int64),
+        keys=_UNSET,
+        scores=found.scores[is_row],
+        fields={LOCATIONS_ID: Column(found.locations[is_row])},
+        elements=None if found.elements is None else found.elements[is_row],
+    )
 
 
-def _plan_kernel(target: SearchTarget, request: VectorSearch) -> VectorSearchPlan:
-    index = target.vector_index
-    usable = index if index is not None and index.metric is target.metric else None
-    return plan_search(usable, target.vectors, request, target.mask)
-
-
-def _may_miss_hits(target: SearchTarget, limit: int, nearest: BestRows, hits: Hits) -> bool:
-    """Return whether `hits`, made from the `nearest` rows, need a round with more rows.
-
-    They do if duplicate keys left too few, or if rows beyond the last one may tie with it and have smaller keys.
-    """
-    if len(hits.counts) == 1 and len(hits.scores):  # The same test on scalars, in a tenth of the time.
-        is_tied = target.orders_ties and nearest.scores.item(-1) == hits.scores.item(-1)
-        return bool((is_tied or len(hits.scores) < limit) and nearest.rows.item(-1) >= 0)
-    is_open = hits.counts < limit
-    if target.orders_ties:
-        last = np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
-        is_open |= nearest.scores[:, -1] == last
-    return bool((is_open & (nearest.rows[:, -1] >= 0)).any())
+def _describe(scorer: SegmentScorer | None) -> tuple[object, ...]:
+    """Return what determines a scorer's hits."""
+    if scorer is None:
+        return ()
+    planner = scorer.planner
+    return id(planner.index), type(planner.vectors), planner.row_count, scorer.non_null is None, scorer.lists is None
 
 
 def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:

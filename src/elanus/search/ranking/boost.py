@@ -1,4 +1,4 @@
-"""Boosts: rescore a segment's hits by filters, weights and random factors, and sort them again.
+"""Boosts: rescore a segment's hits by filters, weights and random factors.
 
 A boost only reorders the candidates that the segment search found; it fetches no others. Rows that match no boost's
 filter keep their score. Random factors are a function of the seed and a field's value (or the row's offset in the
@@ -15,7 +15,7 @@ import numpy.typing as npt
 
 from elanus.base.runtime.interfaces import Random
 from elanus.expr import Filter, evaluate
-from elanus.index.contract import BestRows
+from elanus.index.contract import Floats
 from elanus.model.columns import Rows
 from elanus.model.reads import Boost, BoostSet
 from elanus.segment.reader import SegmentReader
@@ -25,17 +25,10 @@ _FIRST: Final = np.uint64(0xBF58476D1CE4E5B9)
 _SECOND: Final = np.uint64(0x94D049BB133111EB)
 
 
-def apply_boosts(
-    nearest: BestRows,
-    reader: SegmentReader,
-    boosting: BoostSet,
-    filters: Sequence[Filter],
-    rng: Random,
-    larger: bool,
-) -> BestRows:
-    """Return the rescored hits, sorted. `filters` are the parsed filters of the boosts."""
-    found = nearest.rows >= 0
-    rows = nearest.rows[found]
+def boost_scores(
+    scores: Floats, rows: Rows, reader: SegmentReader, boosting: BoostSet, filters: Sequence[Filter], rng: Random
+) -> Floats:
+    """Return the new score of each of these rows. `filters` are the parsed filters of the boosts."""
     distinct, inverse = np.unique(rows, return_inverse=True)
     total = np.zeros(len(distinct), np.float64) if boosting.adds_boosts else np.ones(len(distinct), np.float64)
     touched = np.zeros(len(distinct), np.bool_)
@@ -45,17 +38,9 @@ def apply_boosts(
         combined = total + factors if boosting.adds_boosts else total * factors
         total = np.where(passes, combined, total)
         touched |= passes
-    scores = nearest.scores.astype(np.float64)
-    old, factor = scores[found], total[inverse]
+    old, factor = scores.astype(np.float64), total[inverse]
     changed = old + factor if boosting.adds_to_score else old * factor
-    scores[found] = np.where(touched[inverse], changed, old)
-    return _in_order(scores.astype(np.float32), nearest.rows, larger)
-
-
-def _in_order(scores: npt.NDArray[np.float32], rows: Rows, larger: bool) -> BestRows:
-    costs = np.where(rows < 0, np.inf, -scores if larger else scores)
-    order = np.lexsort((rows, costs, rows < 0), axis=-1)
-    return BestRows(np.take_along_axis(scores, order, axis=1), np.take_along_axis(rows, order, axis=1))
+    return np.where(touched[inverse], changed, old).astype(np.float32)
 
 
 def _fractions(boost: Boost, reader: SegmentReader, rows: Rows) -> npt.NDArray[np.float64]:

@@ -35,7 +35,6 @@ from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
 from elanus.segment.deletes import Deletes, decode_deletes
 from elanus.segment.formats.deletion_vectors import read_deletion_vector
 from elanus.segment.formats.files import (
-    TIMESTAMP_ID,
     ScalarFile,
     SegmentData,
     choose_costly_to_fetch,
@@ -309,8 +308,6 @@ async def apply_deletes(compute: Compute, segment: SealedSegment, deletes: Delet
 
     Whatever is applied meanwhile includes these deletes or precedes them, so the order of the log is kept.
     """
-    cost_us = HIT_US * len(deletes) + segment.decode_us((segment.sorted_field_id,), len(deletes))
-    if len(deletes) and deletes.timestamps.min() <= segment.entry.timestamp_max:
-        cost_us += segment.decode_us((TIMESTAMP_ID,), len(deletes))
+    cost_us = segment.estimate_deletes_us(deletes)
     segment.delete_rows(await run_or_offload(compute, cost_us, segment.resolve_deletes, deletes))
     segment.deletes_through = max(segment.deletes_through, through)

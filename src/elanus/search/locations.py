@@ -1,0 +1,94 @@
+"""Locations of rows, which stand in for their fields until a read has chosen its result (late materialization).
+
+A location is an int64: the position of the segment among the read's readers, then the row number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import numpy as np
+
+from elanus.base.cache_miss import CacheMissError, map_gathering_misses
+from elanus.model.columns import Column, Rows, concatenate
+from elanus.model.reads import ShardRead
+from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
+from elanus.segment.reader import SegmentReader
+
+LOCATIONS_ID: Final = -2
+"""The id under which a partial result has its rows' locations among its fields."""
+ROW_BITS: Final = 32
+ROW_MASK: Final = (1 << ROW_BITS) - 1
+VISIT_US: Final = 5.0
+"""The fixed cost of taking rows from one segment."""
+
+
+def encode_locations(position: int, rows: Rows) -> dict[int, Column]:
+    """Return the column that stands in for the output fields of these rows of the segment at `position`."""
+    return {LOCATIONS_ID: Column(rows.astype(np.int64) | position << ROW_BITS)}
+
+
+def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> dict[int, Column]:
+    """Return these fields of these rows. One CacheMissError names all that is absent."""
+    prepared, fields = reader.prepared, {}
+    try:
+        for field_id in field_ids:
+            fields[field_id] = (prepared.get(field_id) or reader.field_reader(field_id)).take(rows)
+    except CacheMissError:
+        map_gathering_misses(lambda field_id: reader.field_reader(field_id).take(rows), field_ids)
+        raise
+    return fields
+
+
+class LocatedRows:
+    """The rows at some locations, as `groups` by segment. Any thread may read them."""
+
+    __slots__ = ("_order", "count", "groups")
+
+    def __init__(self, readers: Sequence[SegmentReader], locations: Rows) -> None:
+        self.count = len(locations)
+        self._order: Rows | None = None
+        """Where each location is among the rows of all groups."""
+        counts = np.bincount(locations >> ROW_BITS, minlength=1)
+        if counts.item(-1) == self.count:
+            self.groups = [(readers[len(counts) - 1], locations & ROW_MASK)]
+            return
+        order = locations.argsort()
+        rows, self._order = locations[order] & ROW_MASK, order.argsort()
+        self.groups, start = [], 0
+        for position in counts.nonzero()[0].tolist():
+            stop = start + counts.item(position)
+            self.groups.append((readers[position], rows[start:stop]))
+            start = stop
+
+    def estimate_us(self, field_ids: tuple[int, ...]) -> float:
+        """Estimate the cost of `take`."""
+        cost_us = 0.0
+        for reader, rows in self.groups:
+            cost_us += VISIT_US + reader.fetch_us(field_ids, len(rows))
+        return cost_us
+
+    def take(self, field_ids: Sequence[int], read: ShardRead | None = None) -> dict[int, Column]:
+        """Return these fields, in the order of the locations. With `read`, check the size of its output first."""
+        if read is not None and self.count > SMALL_ROWS:
+            self.check_size(read)
+        if self._order is None:
+            reader, rows = self.groups[0]
+            return take_fields(reader, field_ids, rows)
+        parts = map_gathering_misses(lambda group: take_fields(group[0], field_ids, group[1]), self.groups)
+        fields = {}
+        for field_id in parts[0].copy():
+            fields[field_id] = concatenate([part.pop(field_id) for part in parts]).take(self._order)
+        return fields
+
+    def compute(self, function: Callable[[SegmentReader, Rows], Column]) -> Column:
+        """Return a column that is computed for each segment's rows, in the order of the locations."""
+        column = concatenate(map_gathering_misses(lambda group: function(*group), self.groups))
+        return column if self._order is None else column.take(self._order)
+
+    def check_size(self, read: ShardRead) -> None:
+        """Raise RequestError if the output fields of these rows exceed the read's limit."""
+        field_ids = read.output_field_ids
+        sizes = map_gathering_misses(lambda group: taken_bytes(group[0], field_ids, group[1]), self.groups)
+        check_response_size(read, sum(sizes))

@@ -1,0 +1,86 @@
+"""Scoring: the nearest rows of one segment, among the rows that the read has selected.
+
+A segment retains a `SegmentScorer` for each field, metric and set of parameters. The queries, k and the rows are its
+arguments, so no filter, delete or expiry invalidates it. `index.planner` chooses between the index and a scan.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from elanus.index.columns.custom_metric import column_for_metric
+from elanus.index.columns.vector_arrays import MultiVectors
+from elanus.index.contract import RowMask, VectorIndex
+from elanus.index.inverted_file.ivf import IvfIndex
+from elanus.index.inverted_index.posting_search import InvertedIndex
+from elanus.index.planner import Scorer
+from elanus.index.rescoring import CodedVectors
+from elanus.index.vectors import Vectors
+from elanus.model.columns import Mask
+from elanus.model.reads import VectorQuery
+from elanus.model.types import Metric
+from elanus.segment.reader import SegmentReader
+
+SCORERS_MAX: Final = 16
+"""For each segment and field. The bounds of a range search are among the parameters, and may never come again."""
+_SCORERS: Final = "scorers"
+
+
+class SegmentScorer(msgspec.Struct, frozen=True):
+    """Searches a field of a segment that has `row_count` rows and this `vector_index`, whose metric may be another.
+
+    Only the `non_null` rows (None: all) have a vector. In an element-level search of `lists`, the masks and results of
+    `planner` refer to elements, not rows. `codes` exist if the index can estimate scores without reading vectors.
+    """
+
+    vector_index: VectorIndex | None
+    row_count: int
+    planner: Scorer
+    non_null: Mask | None = None
+    lists: MultiVectors | None = None
+    codes: CodedVectors | None = None
+
+    def without_nulls(self, mask: RowMask | None) -> RowMask | None:
+        """Return the rows in `mask` (None: all) that have a vector."""
+        if self.non_null is None:
+            return mask
+        return RowMask.of(self.non_null) if mask is None else mask.intersect(self.non_null)
+
+
+def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key: str) -> SegmentScorer | None:
+    """Return the segment's scorer for the searches that have this `key`, or None if all its vectors are null."""
+    index = reader.index(vector.field_id)
+    if isinstance(index, InvertedIndex) and index.metric is metric:
+        # A null is in no posting list, and there is nothing to prepare. BM25's parameters change with each write.
+        return SegmentScorer(index, reader.row_count, Scorer(index, index.unread_vectors))
+    scorers: dict[str, SegmentScorer] = reader.prepared.get((_SCORERS, vector.field_id)) or {}
+    scorer = scorers.get(key)
+    if scorer is not None and scorer.vector_index is index and scorer.row_count == reader.row_count:
+        return scorer
+    scorer = build_scorer(reader, index, vector, metric)
+    if scorer is not None:
+        other = next(iter(scorers.values()), scorer)
+        if len(scorers) >= SCORERS_MAX or other.vector_index is not index or other.row_count != reader.row_count:
+            scorers = {}
+        reader.prepare((_SCORERS, vector.field_id), scorers | {key: scorer})
+    return scorer
+
+
+def build_scorer(
+    reader: SegmentReader, index: VectorIndex | None, vector: VectorQuery, metric: Metric
+) -> SegmentScorer | None:
+    """Return a new scorer, or None if all vectors are null."""
+    non_null = reader.column(vector.field_id).valid
+    if non_null is not None and not non_null.any():
+        return None  # The field may be virtual, and reading its vectors would fill it in.
+    column = reader.vectors(vector.field_id)
+    usable = index if index is not None and index.metric is metric else None
+    if isinstance(column, MultiVectors) and not metric.compares_lists:
+        return SegmentScorer(index, reader.row_count, Scorer(usable, column.elements), non_null, column)
+    vectors = column_for_metric(column, metric, vector.params)
+    codes = None
+    if isinstance(usable, IvfIndex) and not usable.scores_exactly and isinstance(vectors, Vectors):
+        codes = CodedVectors(usable, vectors)
+    return SegmentScorer(index, reader.row_count, Scorer(usable, vectors), non_null, None, codes)

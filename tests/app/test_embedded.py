@@ -36,6 +36,7 @@ from elanus.base.errors import ElanusError, InUseError, StorageError
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.exchange import bulk_import, file_readers
 from tests.support.directories import find_files
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 
@@ -495,6 +496,22 @@ def test_replaced_store_loses_no_acknowledged_write(folder: Path, put_back: Call
     assert count(elanus.connect(folder)) == expected
     elanus.stop(folder)
     assert count(client) == expected
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("put_back", [replace_files, overwrite_files, swap_directory])
+def test_a_server_whose_store_is_replaced_acknowledges_no_write_and_ends(
+    folder: Path, serve: Callable[..., LocalServer], put_back: Callable[[Path, Path], None]
+) -> None:
+    server = serve(directory=folder)
+    with contextlib.closing(elanus.connect(server.uri)) as client:
+        make_notes(client)
+        saved = shutil.copytree(folder, folder.with_name("saved"))
+        client.insert("notes", rows(0, 10))
+        put_back(folder, saved)
+        with pytest.raises(pymilvus.MilvusException):
+            client.insert("notes", rows(20, 1), timeout=2)
+    assert server.process.wait(60) != 0 and "start again" in server.errors()
 
 
 @pytest.mark.extended

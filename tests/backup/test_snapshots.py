@@ -8,6 +8,8 @@ import numpy as np
 import pytest
 
 from elanus.app.admin.backup_location import backup_in
+from elanus.app.admin.catalog_replay import CatalogDraft
+from elanus.app.admin.rebuild_snapshots import find_lost_snapshots
 from elanus.base.errors import ElanusError
 from elanus.legacy.backups import verify
 from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
@@ -198,3 +200,20 @@ def test_export_resumes_after_crash() -> None:
 def test_errors_from_external_file_are_blamed_on_that_file() -> None:
     with pytest.raises(BadParameterError, match="a bundle is inconsistent"), as_bad_parameter("a bundle"):
         np.uint64(-5)  # such as a negative delete timestamp
+
+
+def test_a_rebuild_names_the_snapshots_that_it_cannot_bring_back() -> None:
+    async def scenario(world: World) -> None:
+        client, objects = Client(world), world.process.objects
+        await client.create()
+        await client.insert(rows(range(5)))
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="nightly"))
+        recorded = CatalogDraft({item.key: item.value for item in await world.meta.range("")}, "catalog/1")
+        keys = await objects.list("")
+        assert await find_lost_snapshots(objects, keys, recorded) == []
+        (damaged,) = await find_lost_snapshots(objects, [key for key in keys if "/segments/" not in key], recorded)
+        assert damaged.startswith("nightly of default/c") and "files are missing" in damaged
+        (unrecorded,) = await find_lost_snapshots(objects, keys, CatalogDraft({}, "catalog/1"))
+        assert unrecorded.startswith("a snapshot or fork of default/c as of")
+
+    play(scenario)

@@ -16,12 +16,13 @@ from elanus.model.columns import Column
 from elanus.model.erasure import ErasureStage, ErasureState
 from elanus.model.errors import BadParameterError, CollectionNotFoundError, ReadTimeoutError
 from elanus.model.history import format_time
-from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, Consistency
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, Consistency, RenameCollectionRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.snapshots import CreateSnapshotRequest, RestoreSnapshotRequest, SnapshotRequest
 from elanus.model.types import DataType
-from elanus.nodes.proxy.reads.pinned import LEASE_MS_MIN, LEASE_SLACK_MS
+from elanus.nodes.coordinator.jobs.reader_leases import LEASE_SLACK_MS
+from elanus.nodes.proxy.reads.pinned import LEASE_MS_MIN
 from elanus.nodes.streaming.retention import DELETE_PERIODS_MAX, Periods, add_delete_periods
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.segment.deletes import Deletes
@@ -32,6 +33,7 @@ from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cl
 from elanus.testing.harness.standalone import Options, World, play
 from elanus.testing.invariants import check_all
 from elanus.wal.object_store.log import ObjectLog
+from tests.backup.backup_worlds import finished
 from tests.erasure.markers import MARKED_NUMBERS, MARKER, holds_marker
 
 RETENTION_S, DEADLINE_S = 10, 60
@@ -467,3 +469,32 @@ def test_a_vector_file_is_not_padded_with_a_purged_row(values: Any) -> None:
     for row_count in (1, 2):
         column = stacked([Column(values)], [Run(0, row_count)])
         assert holds_marker(b"".join(encode_vectors(column))) == (row_count == 2)
+
+
+@pytest.mark.parametrize("relation", ["source", "namesake", "renamed namesake"])
+def test_an_erasure_covers_dropped_relatives_and_lists_their_snapshots(relation: str) -> None:
+    async def scenario(world: World) -> None:
+        first_name = "first" if relation == "source" else "c"
+        first = Client(world, first_name, FIELDS)
+        await first.create()
+        await first.insert(LIVE)
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection=first.name, name="early"))
+        await first.insert([MARKED])
+        client = Client(world, "c", FIELDS)
+        if relation == "source":
+            request = RestoreSnapshotRequest(collection="first", name="early", new_name="c")
+            await finished(world, await world.proxy.restore_snapshot(request), "c")
+        if relation == "renamed namesake":
+            await world.proxy.rename_collection(RenameCollectionRequest(collection="c", new_name="retired"))
+            first.name = "retired"
+        await first.drop()
+        if relation != "source":
+            await client.create()
+        assert await marked_files(world)
+        assert (await erase(client)).snapshots == ("early",)
+        assert await marked_files(world) == []
+        request = RestoreSnapshotRequest(collection=first_name, name="early", new_name="again")
+        restored = await finished(world, await world.proxy.restore_snapshot(request), "again")
+        assert await restored.count() == len(LIVE)
+
+    play(scenario)

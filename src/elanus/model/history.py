@@ -74,6 +74,13 @@ class LeaseRequest(msgspec.Struct, frozen=True, kw_only=True):
     may_start: bool
 
 
+class LeaseReply(msgspec.Struct, frozen=True):
+    """With a `lease`, every change of definition after the one at `reads_changed_at` is dated above the timestamp."""
+
+    lease: ReaderLease | None
+    reads_changed_at: int
+
+
 class HistoryReply(msgspec.Struct, frozen=True, kw_only=True):
     """The restorable ranges, oldest first. `history_s` is the property in effect for the collection or database."""
 

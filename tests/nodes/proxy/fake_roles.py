@@ -30,7 +30,7 @@ from elanus.model.errors import (
     SchemaMismatchError,
     WriteConflictError,
 )
-from elanus.model.history import LeaseRequest
+from elanus.model.history import LeaseReply, LeaseRequest
 from elanus.model.index import IndexDefinition
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import (
@@ -559,8 +559,8 @@ class FakeCoordinator:
         self.next_id += count
         return Range(self.next_id - count, self.next_id)
 
-    async def renew_lease(self, request: LeaseRequest) -> None:
-        """Grant no lease."""
+    async def renew_lease(self, request: LeaseRequest) -> LeaseReply:
+        return LeaseReply(lease=None, reads_changed_at=0)
 
     async def allocate_timestamps(self) -> Range:
         now = self.oracle.draw()

@@ -1,6 +1,7 @@
 """Updates, undeletes and stable keys change rows in place, beside other writers and within every limit."""
 
 import asyncio
+import json
 import random
 from collections.abc import Callable
 from contextlib import closing
@@ -21,9 +22,9 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.proxy.writes import row_edits
 from elanus.quotas.errors import RateLimitError
-from elanus.testing.client import FIELDS, ID, VALUE, Client, row, rows, sent
+from elanus.testing.client import FIELDS, ID, NAME, VALUE, Client, row, rows, sent
 from elanus.testing.harness.standalone import Options, World, play
-from tests.backup.test_history import alter, now
+from tests.backup.test_history import HOUR, alter, now, restore
 from tests.row_security.reference import RefusedError, Server
 from tests.support.servers import LocalServer
 
@@ -34,7 +35,9 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def edit(world: World, **body: Any) -> tuple[int, int]:
-    reply = await Server(world).post("/elanus/undelete" if "asOf" in body else "/elanus/update", **body)
+    reply = await Server(world).post(
+        "/elanus/undelete" if {"asOf", "source"} & body.keys() else "/elanus/update", **body
+    )
     return reply["matched"], reply["written"]
 
 
@@ -168,6 +171,113 @@ def test_an_update_waits_for_its_quota_reports_its_progress_and_outlasts_its_tim
     play(scenario, Options(retention_ms=0))
 
 
+@pytest.mark.usefixtures("small_pages")
+def test_a_sample_is_drawn_once() -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world, 400)
+        matched, written = await edit(world, filter="id >= 0 and random_sample(0.25)", set={"value": 1})
+        assert 60 < matched == written == await client.count("value == 1") < 140
+        as_of = await now(world)
+        await client.delete("id >= 0")
+        matched, written = await edit(world, filter="random_sample(0.25)", asOf=as_of)
+        assert 60 < matched == written == await client.count() < 140
+
+    play(scenario)
+
+
+def test_an_update_ends_beside_a_writer_that_changes_one_of_its_rows_all_the_time() -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world, 60)
+        rng = random.Random(0)
+        updating = asyncio.ensure_future(edit(world, filter="id >= 0", set={"name": "new"}))
+
+        async def write() -> None:
+            while not updating.done():
+                await client.upsert([{"id": rng.randrange(60), "value": 1}], partial_update=True)
+
+        await asyncio.gather(write(), write(), write())
+        assert updating.result() == (60, 60) and await client.count('name == "new"') == 60
+
+    play(scenario, Options(codec=True))
+
+
+def test_an_update_sets_json_paths() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(*FIELDS, FieldSchema(0, "meta", DataType.JSON, nullable=True)))
+        await client.create(dynamic=True)
+        await client.insert([row(0, meta={"a": [1, 2], "b": 0}, extra={"x": 1}), row(1, meta={"a": [3, 4]}, extra={})])
+        values = {'meta["a"][1]': 9, "meta['c']['d']": "it's", 'extra["y"]': None, "value": 5}
+        assert await edit(world, filter="id >= 0", set=values) == (2, 2)
+        stored = [(json.loads(each["meta"]), json.loads(each["$meta"]), each["value"]) for each in await client.rows()]
+        assert stored == [
+            ({"a": [1, 9], "b": 0, "c": {"d": "it's"}}, {"extra": {"x": 1, "y": None}}, 5),
+            ({"a": [3, 9], "c": {"d": "it's"}}, {"extra": {"y": None}}, 5),
+        ]
+        for name, text in {'value["a"]': "not a JSON field", "meta[a]": "as in a filter", 'meta["a"][7]': "a"}.items():
+            with pytest.raises(RefusedError, match=text):
+                await edit(world, filter="id >= 0", set={name: 1})
+
+    play(scenario)
+
+
+@pytest.mark.usefixtures("small_pages")
+@pytest.mark.parametrize("is_automatic", [False, True])
+def test_undelete_brings_rows_back_from_a_restored_collection_with_their_keys(is_automatic: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(replace(ID, auto_id=is_automatic), *FIELDS[1:]))
+        await client.create(shard_count=2, properties=HOUR)
+        await client.create_partition("other")
+        for partition in ("_default", "other"):
+            new_rows = rows(range(100, 120) if partition == "other" else range(20))
+            await client.insert(without_automatic_keys(new_rows), partition=partition)
+        expected, in_other = await client.rows(), await client.ids(partitions=("other",))
+        await restore(world, await now(world))
+        await client.delete("value == 0")
+        assert await edit(world, source="restored", filter='name != "n3"') == (39, 39)
+        assert await edit(world, source="restored") == (40, 1)
+        assert await client.rows() == expected and await client.ids(partitions=("other",)) == in_other
+
+    def without_automatic_keys(new_rows: list[Any]) -> list[Any]:
+        return [{name: each[name] for name in each if name != "id" or not is_automatic} for each in new_rows]
+
+    play(scenario)
+
+
+def test_undelete_obeys_the_row_policies_of_its_source_and_refuses_another_schema() -> None:
+    async def scenario(world: World) -> None:
+        client, server = await create(world, 4, properties=HOUR), Server(world)
+        await server.protect()
+        await server.add_policy("own", "name == $current_principal")
+        await restore(world, await now(world))
+        await client.delete("id >= 0", skip_rls=True)
+        await server.protect(False)
+        with pytest.raises(RefusedError, match="principal"):
+            await edit(world, source="restored")
+        assert await edit(world, source="restored", rlsPrincipal="n2") == (1, 1) and await client.ids() == [2]
+        wider = replace(NAME, type_params={"max_length": "999"})
+        other = Client(world, "other", (*FIELDS[:3], wider))
+        await other.create()
+        await other.insert(rows([9]))
+        with pytest.raises(RefusedError, match="its field name has another type, or wider limits"):
+            await edit(world, source="other")
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_partial", [False, True])
+def test_an_upsert_that_names_no_partition_finds_a_stable_key_in_any(is_partial: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(replace(ID, auto_id=True), *FIELDS[1:]))
+        await client.create(shard_count=2, properties={"primary_key.stable": "true"})
+        await client.create_partition("other")
+        (key,) = (await client.insert([{"vector": [0, 0], "value": 0}], partition="other")).keys.values.tolist()
+        reply = await client.upsert([row(1, 1, id=key)], partial_update=is_partial)
+        assert reply.keys.values.tolist() == [key]
+        assert await client.values() == await client.values(partitions=("other",)) == {key: 1}
+
+    play(scenario)
+
+
 def test_pages_shrink_when_rows_grow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(row_edits, "PAGE_BYTES", 200_000)
 
@@ -215,6 +325,12 @@ def test_the_client_needs_query_and_upsert_and_rejects_as_of_elsewhere(serve: Ca
                 with pytest.raises(MilvusException, match=privilege):
                     ada.undelete("notes", as_of="0s")
                 root.grant_privilege_v2("editor", privilege, "notes", db_name="default")
+            root.create_collection("private", dimension=2)
+            root.insert("private", [{"id": 2, "vector": [1, 2]}])
+            with pytest.raises(MilvusException, match="Query"):
+                ada.undelete("notes", source="private")
+            root.grant_privilege_v2("editor", "Query", "private", db_name="default")
+            assert ada.undelete("notes", source="private") == {"matched": 1, "written": 1}
         for method in (root.query, root.search, root.get, root.hybrid_search, root.query_iterator):
             with pytest.raises(MilvusException, match="does not take as_of"):
                 method("notes", as_of="10m")

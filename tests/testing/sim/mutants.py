@@ -17,12 +17,15 @@ from elanus.meta.store import TransactionResult, absent
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.coordinator.api.snapshots import Snapshots
+from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTasks
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
+from elanus.nodes.coordinator.jobs.imports import ImportJobRunner
 from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import WriteReply
 from elanus.nodes.proxy.proxy import Proxy
+from elanus.nodes.proxy.reads.pinned import PinnedReader
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.channel import Channel
@@ -129,14 +132,7 @@ class Hasty(Collector):
 
 def collectors(kind: type[Collector]) -> type[Roles]:
     """Return roles that use this collector."""
-
-    class Collecting(Roles):
-        def leader(self, *arguments: Any) -> Leader:
-            leader = super().leader(*arguments)
-            leader.collector.__class__ = kind
-            return leader
-
-    return Collecting
+    return leaders(lambda leader: leader.collector, kind)
 
 
 class Inheriting(Merges):
@@ -162,14 +158,7 @@ class Claiming(Merges):
 
 def backgrounds(kind: type[Merges]) -> type[Roles]:
     """Return roles that run merges with this class."""
-
-    class Working(Roles):
-        def leader(self, *arguments: Any) -> Leader:
-            leader = super().leader(*arguments)
-            leader.background.merges.__class__ = kind
-            return leader
-
-    return Working
+    return leaders(lambda leader: leader.background.merges, kind)
 
 
 class Overlooking(DataNode):
@@ -417,6 +406,46 @@ class TimelessRoles(Roles):
         return coordinator
 
 
+class Unleased(BackgroundTasks):
+    """Purges dead rows after the retention period, whatever the leases."""
+
+    def purge_before(self, collection: Any) -> int:
+        return self.retained_from(collection)
+
+
+class Backdating(ImportJobRunner):
+    """Leaves imported rows with the timestamp of their job's start."""
+
+    async def _take_commit_timestamp(self, job: Any) -> int:
+        return 0
+
+
+def leaders(part_of: Callable[[Any], object], kind: type) -> type[Roles]:
+    """Return roles in which one part of the leader has this class."""
+
+    class Leading(Roles):
+        def leader(self, *arguments: Any) -> Leader:
+            leader = super().leader(*arguments)
+            part_of(leader).__class__ = kind
+            return leader
+
+    return Leading
+
+
+class Forgetting(PinnedReader):
+    """Reads the past with today's definition."""
+
+    async def _rewind(self, entry: Any, timestamp: int, *, is_leased: bool) -> Any:
+        return entry
+
+
+class ForgettingRoles(Roles):
+    def proxy(self, *arguments: Any, **named: Any) -> Any:
+        proxy = super().proxy(*arguments, **named)
+        proxy._reads._pinned.__class__ = Forgetting
+        return proxy
+
+
 class Resending(ShardRouter):
     """Treats a lost reply as a failed write, and sends it afresh under a new write id."""
 
@@ -496,6 +525,9 @@ MUTANTS: dict[str, Mutant] = {
     "unguarded-conditional-upsert": Mutant("rivals", make_cluster(broken.nodes(Careless))),
     "unique-within-a-partition": Mutant("unique", make_cluster(broken.nodes(Parochial))),
     "restore-without-its-time": Mutant("history", make_cluster(TimelessRoles)),
+    "purge-under-a-lease": Mutant("timeline", make_cluster(leaders(lambda leader: leader.background._tasks, Unleased))),
+    "import-dated-at-its-start": Mutant("timeline", make_cluster(leaders(lambda leader: leader.imports, Backdating))),
+    "past-read-with-todays-definition": Mutant("timeline", make_cluster(ForgettingRoles)),
     "guarded-in-one-batch-with-its-rival": Mutant("rivals", make_cluster(broken.nodes(Joining))),
     "collected-while-still-named": alone(broken.Sweeping),
     "one-timestamp-per-batch": alone(broken.nodes(broken.Stamping)),

@@ -111,6 +111,21 @@ class TimestampOracle:
         self._floor = max(self._floor, timestamp)
         return await self.next()
 
+    async def reach(self, timestamp: int) -> bool:
+        """Make all later timestamps higher than a reader's, and return True; False if it is too far in the future.
+
+        It waits for a timestamp from a clock that is ahead, so that later ones still tell the time.
+        """
+        ahead_ms = physical_ms(timestamp) - max(self._clock.now_ms(), physical_ms(self._floor))
+        if ahead_ms > TIMESTAMP_WINDOW_MS:
+            return False
+        if ahead_ms > 0:
+            await self._clock.sleep(ahead_ms / 1000)
+        self._floor = max(self._floor, timestamp + 1)
+        if timestamp >= self._bound:
+            await self.window()
+        return True
+
     async def _raise_bound(self, end: int) -> None:
         end, gaps = max(end, self._bound), self._gaps
         if end == self._bound and gaps == self._stored_gaps:

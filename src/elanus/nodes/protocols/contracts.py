@@ -25,7 +25,7 @@ from elanus.meta.integrity import FileDamage
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.file_resources import FileResource
-from elanus.model.history import LeaseRequest, ReaderLease
+from elanus.model.history import LeaseReply, LeaseRequest
 from elanus.model.index import IndexDefinition, Warmup
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import (
@@ -349,8 +349,8 @@ class Coordinator(
         ...
 
     @idempotent
-    async def renew_lease(self, request: LeaseRequest) -> ReaderLease | None:
-        """Return the lease on a timestamp once it is stored, or None if that has none and gets none."""
+    async def renew_lease(self, request: LeaseRequest) -> LeaseReply:
+        """Extend or start the lease on a timestamp, and return once it is stored."""
         ...
 
     @reads

@@ -102,7 +102,7 @@ class BucketServers:
             inline_us_max=plan.inline_us_max,
             growing_bytes_max=plan.growing_bytes_max,
             growing_idle_s=plan.growing_idle_s,
-            retention_ms=60_000,
+            retention_ms=plan.retention_ms,
         )
         self._worlds: dict[str, _BucketWorld] = {}
         self._serving: dict[str, Host] = {}

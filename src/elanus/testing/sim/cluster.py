@@ -98,7 +98,7 @@ class Cluster:
                 flush_bytes_max=plan.growing_bytes_max,
                 flush_idle_s=plan.growing_idle_s,
             ),
-            compaction=CompactionSettings(retention_ms=60_000, deleted_ratio_min=plan.deleted_ratio_min),
+            compaction=CompactionSettings(retention_ms=plan.retention_ms, deleted_ratio_min=plan.deleted_ratio_min),
             cluster=ClusterSettings(
                 lease_s=plan.lease_s, reply_bytes_max=REPLY_BYTES_MAX, rollback_window_s=ROLLBACK_WINDOW_S
             ),

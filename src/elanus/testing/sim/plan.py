@@ -85,6 +85,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     growing_bytes_max: int = 3000
     growing_idle_s: float = 1.0
     deleted_ratio_min: float = 0.2
+    retention_ms: int = 60_000
     lease_s: float = 2.0
     controls_access: bool = False
     log_on_broker: bool = False
@@ -231,6 +232,13 @@ def plan_history(seed: int) -> Plan:
     return msgspec.structs.replace(plan, load=load)
 
 
+def plan_timeline(seed: int) -> Plan:
+    """Plan a cluster run in which queries are repeated at their timestamps, long after the retention period."""
+    plan = plan_cluster(seed)
+    load = msgspec.structs.replace(plan.load, clients=1, operations=5, collections=0, changes=40)
+    return msgspec.structs.replace(plan, load=load, shard_count=1 + seed % 2, retention_ms=500, deleted_ratio_min=0.1)
+
+
 class Shape(msgspec.Struct, frozen=True):
     """A kind of deployment that can be simulated.
 
@@ -277,6 +285,7 @@ SHAPES: Final[Mapping[str, Shape]] = {
     "rivals": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_rivals),
     "unique": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_unique),
     "history": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_history),
+    "timeline": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_timeline),
     "damaged": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_damaged),
     "upgraded": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_upgraded),
 }

@@ -40,6 +40,7 @@ from elanus.testing.client import Client
 from elanus.testing.fakes.small_cache import open_small_cache
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import GuaranteeViolation
+from elanus.testing.sim.bucket import BucketClient
 from elanus.testing.sim.bucket_servers import BucketServers
 from elanus.testing.sim.cluster import Cluster
 from elanus.testing.sim.conflict_workload import ConflictWorker
@@ -50,6 +51,7 @@ from elanus.testing.sim.linearizability import ClientHistory, check
 from elanus.testing.sim.loop import Crashed, SimLoop, nap
 from elanus.testing.sim.network import Network, SimTransport
 from elanus.testing.sim.plan import LASTS_S, Plan
+from elanus.testing.sim.repeated_read_workload import TIMELINE, RepeatedReadWorker
 from elanus.testing.sim.standalone import Standalone
 from elanus.testing.sim.trace import Trace
 from elanus.testing.sim.unique_workload import UniqueKeysWorker, create_unique_collection
@@ -201,6 +203,13 @@ class Run:
             site = ClientSite(self, "restorer")
             restorer = HistoryWorker(site, plan.load, self.record, random.Random(f"{plan.seed} restorer"))
             working.append(site.incarnation.start(restorer.run(), site.name))
+        if plan.load.changes:
+            site = ClientSite(self, "repeater")
+            cluster = self.shape
+            assert isinstance(cluster, Cluster)
+            rng, objects = random.Random(f"{plan.seed} repeater"), BucketClient(cluster.bucket, site.host)
+            repeater = RepeatedReadWorker(site, plan.load, self.record, rng, cluster, objects)
+            working.append(site.incarnation.start(repeater.run(), site.name))
         await asyncio.wait(working, timeout=LASTS_S)
         self.injector.heal()
         await self.until(working)
@@ -224,6 +233,8 @@ class Run:
                     await create_unique_collection(site, self.plan.shard_count)
                 if load.restores:
                     await create_history_collection(site, self.plan.shard_count)
+                if load.changes:
+                    await Client(site, TIMELINE).create(shard_count=self.plan.shard_count, replicas=load.replicas)
                 return
             except ElanusError as error:
                 self.trace.note(site.name, "refused", f"create: {type(error).__name__}: {error.message}")

@@ -93,7 +93,7 @@ class Standalone:
             growing_bytes_max=plan.growing_bytes_max,
             growing_idle_s=plan.growing_idle_s,
             log_file_bytes_max=4096,
-            retention_ms=60_000,
+            retention_ms=plan.retention_ms,
         )
         self._parts = parts or Roles
         self.world = self._new_world()

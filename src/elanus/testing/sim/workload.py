@@ -84,7 +84,8 @@ class Load(msgspec.Struct, frozen=True):
     collection; with two, nodes follow channels that others own. An `index_type` other than FLAT indexes segments of any
     size. `rivals` is the number of extra clients that write a few rows conditionally, and
     `unique_writers` of those that insert into a collection with unique keys. `restores` is how often a further client
-    restores a collection of its own as of an earlier time.
+    restores a collection of its own as of an earlier time, and `changes` how often another changes a collection whose
+    queries are repeated at their timestamps.
     """
 
     clients: int = 4
@@ -97,6 +98,7 @@ class Load(msgspec.Struct, frozen=True):
     rivals: int = 0
     unique_writers: int = 0
     restores: int = 0
+    changes: int = 0
 
 
 @dataclass

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import wraps
 from typing import Any, Final, TypeVar
 
@@ -85,15 +85,17 @@ class DdlRunner:
         leader = self.leader
         stored = leader.catalog.collections[collection_id]
         changed = msgspec.structs.replace(stored.record, **changes)
-        if changes_definition(stored.record, changed):
-            timestamp = await self.timestamp_after_reads(stored.record)
-        else:
-            timestamp = await leader.oracle.next()
-        if "updated_timestamp" not in changes:
-            changed = msgspec.structs.replace(changed, updated_timestamp=timestamp)
-        changed = retain_definition(leader, stored.record, changed, timestamp)
-        check_size(changed)
-        await self.commit(replace(stored, changed), collection_id)
+        async with AsyncExitStack() as stack:
+            if changes_definition(stored.record, changed):
+                await stack.enter_async_context(leader.background.leases.lock)
+                timestamp = await self.timestamp_after_reads(stored.record)
+            else:
+                timestamp = await leader.oracle.next()
+            if "updated_timestamp" not in changes:
+                changed = msgspec.structs.replace(changed, updated_timestamp=timestamp)
+            changed = retain_definition(leader, stored.record, changed, timestamp)
+            check_size(changed)
+            await self.commit(replace(stored, changed), collection_id)
         await (self.announce if is_addition else self.changed)(collection_id)
 
     async def record_names(self, *collection_ids: int) -> Transaction:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from elanus.meta.backup_manifest import CollectionBackupManifest
-from elanus.meta.definitions import gained_ttl, rewind_definition
-from elanus.model.history import LeaseRequest, ReaderLease, unretained_timestamp
+from elanus.meta.definitions import gained_ttl, reads_changed_at, rewind_definition
+from elanus.model.history import LeaseReply, LeaseRequest, unretained_timestamp
 from elanus.model.requests import CollectionRequest
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import Service, confirmed
@@ -16,10 +16,16 @@ from elanus.nodes.protocols.contracts import CollectionView
 class PinnedReads(Service):
     """Leases timestamps to readers, and describes a collection as it was at one."""
 
-    async def renew_lease(self, request: LeaseRequest) -> ReaderLease | None:
-        background = self.leader.background
-        record = self.leader.catalog.collection(CollectionRequest(collection_id=request.collection_id)).record
-        return await background.leases.renew(record, request, background.retention_ms(record))
+    @confirmed
+    async def renew_lease(self, request: LeaseRequest) -> LeaseReply:
+        leader = self.leader
+        collection = CollectionRequest(collection_id=request.collection_id)
+        lease = None
+        if await leader.oracle.reach(request.timestamp):
+            record = leader.catalog.collection(collection).record
+            lease = await leader.background.leases.renew(record, request, leader.background.retention_ms(record))
+        # The renewal has waited for a change that was dated before the oracle reached the timestamp.
+        return LeaseReply(lease, reads_changed_at(leader.catalog.collection(collection).record))
 
     @confirmed
     async def describe_as_of(self, collection_id: int, timestamp: int) -> CollectionView:

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from elanus.base.errors import DiskFullError, OutcomeUnknownError
 from elanus.meta.catalog import fetch_all, run
 from elanus.meta.records import READER_LEASES, Collection, ReaderLeaseRecord, encode
 from elanus.meta.store import Compare, Delete, Put, Transaction
@@ -22,6 +23,8 @@ LEASES_MAX: Final = 128
 """For one collection. Beyond it, the two that are nearest to each other become one."""
 RANGES_PER_RETENTION: Final = 64
 """A new lease covers the timestamps of the retention period divided by this."""
+LEASE_SLACK_MS: Final = 15_000
+"""A lease is granted for this much longer than asked, so that the pages within that time store nothing."""
 EXPIRY_CHECK_S: Final = 10.0
 
 
@@ -33,7 +36,8 @@ class ReaderLeases:
         self._clock = context.runtime.clock
         self._guard = guard
         self._leases: dict[int, tuple[ReaderLease, ...]] = {}
-        self._lock = asyncio.Lock()
+        self.lock = asyncio.Lock()
+        """A change of definition holds it from taking its timestamp until its commit, so no reader misses it."""
 
     async def load(self) -> None:
         """Read the leases that earlier leaders have granted."""
@@ -52,30 +56,41 @@ class ReaderLeases:
     async def renew(self, collection: Collection, request: LeaseRequest, retention_ms: int) -> ReaderLease | None:
         """Extend or start the lease on a timestamp, and return it. Return None if the timestamp gets none."""
         timestamp = request.timestamp
-        async with self._lock:
+        async with self.lock:
             leases = self.active(collection)
             lease = next((lease for lease in leases if lease.covers(timestamp)), None)
-            if lease is not None:
+            needed_ms = self._clock.now_ms() + request.period_ms
+            if lease is None:
+                if not request.may_start or timestamp < _ended_before(collection):
+                    return None
+                last = timestamp + compose(retention_ms // RANGES_PER_RETENTION)
+                renewed = ReaderLease(timestamp, last, needed_ms + LEASE_SLACK_MS)
+            elif lease.expires_ms < needed_ms:
                 leases.remove(lease)
-            elif request.may_start and timestamp >= _ended_before(collection):
-                lease = ReaderLease(timestamp, timestamp + compose(retention_ms // RANGES_PER_RETENTION), 0)
+                renewed = ReaderLease(lease.first, lease.last, needed_ms + LEASE_SLACK_MS)
             else:
-                return None
-            expires_ms = max(lease.expires_ms, self._clock.now_ms() + request.period_ms)
-            renewed = ReaderLease(lease.first, lease.last, expires_ms)
-            await self._store(collection.collection_id, _limit_count([*leases, renewed]))
+                return lease
+            try:
+                await self._store(collection.collection_id, _limit_count([*leases, renewed]))
+            except DiskFullError:
+                return lease  # Reads go on while the metadata store is full.
+            except OutcomeUnknownError:
+                # It may be stored, so it holds back the purge. Its early end makes the next renewal store it again.
+                doubtful = ReaderLease(renewed.first, renewed.last, needed_ms - 1)
+                self._leases[collection.collection_id] = tuple(_limit_count([*leases, doubtful]))
+                raise
             return renewed
 
     async def end_before(self, collection: Collection, timestamp: int) -> None:
         """End the leases that begin below `timestamp`."""
-        async with self._lock:
+        async with self.lock:
             remaining = [lease for lease in self.active(collection) if lease.first >= timestamp]
             await self._store(collection.collection_id, remaining)
 
     async def remove_ended(self, find: Callable[[int], Collection | None], released: Callable[[int], None]) -> None:
         """Remove the leases that have ended, and pass their collections' ids to `released`."""
         for collection_id in list(self._leases):
-            async with self._lock:
+            async with self.lock:
                 collection = find(collection_id)
                 if await self._store(collection_id, () if collection is None else self.active(collection)):
                     released(collection_id)

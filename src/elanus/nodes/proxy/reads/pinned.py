@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from elanus.base.errors import DiskFullError, suppress_transient
 from elanus.base.runtime.interfaces import Runtime
-from elanus.model.history import LeaseRequest, ReaderLease
+from elanus.model.errors import StaleCacheError
+from elanus.model.history import LeaseReply, LeaseRequest
 from elanus.model.reads import ShardRead
 from elanus.model.requests import Consistency, QueryRequest, SearchRequest
 from elanus.model.timestamp import compose, physical_ms
@@ -32,8 +33,6 @@ T = TypeVar("T")
 
 LEASE_MS_MIN: Final = 300_000
 """A lease lasts for the retention period after each page, and at least this long."""
-LEASE_SLACK_MS: Final = 15_000
-"""A renewal asks for this much more, so that the pages within that time need no call."""
 RENEWAL_S_MAX: Final = 1.0
 """How long a page waits for a lease that it can do without. The next page asks again."""
 RENEWAL_PAUSE_MS: Final = 5_000
@@ -123,27 +122,31 @@ class PinnedReader:
         request = LeaseRequest(
             collection_id=entry.collection_id,
             timestamp=timestamp,
-            period_ms=period_ms + LEASE_SLACK_MS,
+            period_ms=period_ms,
             may_start=may_start,
         )
         is_leased = expires_ms > now_ms
-        if not is_leased and not may_start:  # Only the coordinator knows whether the page may be read.
-            with suppress(DiskFullError):
-                return await self._request_lease(entry, request)
-        elif now_ms >= self._paused_until_ms:
-            with suppress(TimeoutError, DiskFullError), suppress_transient():
-                return await self._tasks.timeout(RENEWAL_S_MAX, self._request_lease(entry, request))
-            self._paused_until_ms = self._clock.now_ms() + RENEWAL_PAUSE_MS
-        return is_leased
-
-    async def _request_lease(self, entry: CollectionEntry, request: LeaseRequest) -> bool:
-        granted = await self._coordinator.renew_lease(request)
-        now_ms = self._clock.now_ms()
-
-        def is_outdated(lease: ReaderLease) -> bool:
-            return lease.covers(request.timestamp) or lease.expires_ms <= now_ms
-
-        retained = [lease for lease in entry.leases if not is_outdated(lease)]
+        reply: LeaseReply | None
+        if is_leased or may_start:
+            reply = await self._try_renewal(request)
+        else:  # Only the coordinator knows whether the page may be read.
+            reply = await self._coordinator.renew_lease(request)
+        if reply is None:
+            return is_leased
+        if reply.reads_changed_at > entry.view.reads_changed_at:
+            raise StaleCacheError(f"the definition of {entry.name} has changed")
+        retained = [lease for lease in entry.leases if lease.expires_ms > now_ms and not lease.covers(timestamp)]
         entry.leases.clear()
-        entry.leases.extend(retained if granted is None else [*retained, granted])
-        return granted is not None
+        entry.leases.extend(retained)
+        if reply.lease is not None:  # For a higher timestamp, the coordinator must confirm the definition again.
+            entry.leases.append(replace(reply.lease, last=timestamp))
+        return reply.lease is not None
+
+    async def _try_renewal(self, request: LeaseRequest) -> LeaseReply | None:
+        """Return None if no coordinator responds soon, since reads go on without one."""
+        if self._clock.now_ms() < self._paused_until_ms:
+            return None
+        with suppress(TimeoutError, DiskFullError), suppress_transient():
+            return await self._tasks.timeout(RENEWAL_S_MAX, self._coordinator.renew_lease(request))
+        self._paused_until_ms = self._clock.now_ms() + RENEWAL_PAUSE_MS
+        return None

@@ -1,0 +1,1 @@
+"""What a timestamp shows never changes, and a long read ends."""

@@ -3,5 +3,7 @@
 A seed chooses the features (`config`) and a sequence of `operations`. After each, `reads` compares new and repeated
 reads with the model (`state`, `filters`). To cover a new feature, add a function with `@operation`.
 
-Not modelled: BM25 scores, struct arrays, and a collection's TTL.
+A long read is a query that is repeated at its timestamp after later operations.
+
+Not modelled: BM25 scores, struct arrays, and a collection's TTL that expires only some of its rows.
 """

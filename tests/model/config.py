@@ -31,6 +31,10 @@ class Config:
         return self.keys in ("automatic", "stable")
 
     @property
+    def purges_soon(self) -> bool:
+        return "compaction.retention_ms" in self.settings and not self.has_history
+
+    @property
     def has_history(self) -> bool:
         return "history.seconds" in self.properties
 
@@ -47,6 +51,8 @@ def choose_config(seed: int) -> Config:
     }
     if deployment == "standalone":
         settings |= rng.choice(({}, {"access.enabled": "true"}, {"memory.limit": "500M"}, {"server.processes": "2"}))
+    if seed % 2:  # Then only leases and the history keep dead rows readable.
+        settings["compaction.retention_ms"] = "1000"
     return Config(
         deployment=deployment,
         keys=keys,

@@ -35,6 +35,7 @@ class Deployment:
         self._config = config
         self._token = "root:Milvus" if config.settings.get("access.enabled") == "true" else ""
         self._running = ExitStack()
+        self._server = ExitStack()
         self._minio: services.Service | None = None
 
     def start(self, *, read_only: bool = False) -> None:
@@ -50,8 +51,11 @@ class Deployment:
         else:
             if read_only:
                 settings = settings | {"storage.read_only": "true", "server.processes": "1"}
+            running.callback(self.kill)
             self.location = self._serve(directory, dict(settings))
-            self.clients = [connect(self.location, token=self._token) for connect in (elanus.connect, MilvusClient)]
+            # A killed cluster answers only once its coordinator's lease has expired.
+            options = {"token": self._token, "timeout": WAIT_S_MAX}
+            self.clients = [connect(self.location, **options) for connect in (elanus.connect, MilvusClient)]
         self.client = self.clients[0]
         for client in self.clients:
             running.enter_context(closing(client))
@@ -60,12 +64,12 @@ class Deployment:
         processes = settings.pop("server.processes", "1")
         flags = [f"--set={name}={value}" for name, value in settings.items()]
         if self._config.deployment == "cluster":
-            return f"http://{self._running.enter_context(servers.cluster(directory, *flags))}"
+            return f"http://{self._server.enter_context(servers.cluster(directory, *flags))}"
         if self._config.deployment == "bucket":
             server = self._serve_bucket(directory, flags)
         else:
             server = servers.LocalServer(directory, "--processes", processes, *flags, spawn=processes != "1")
-        self._running.callback(_kill, server)
+        self._server.callback(_kill, server)
         return server.wait_ready().uri
 
     def _serve_bucket(self, cache: Path, flags: list[str]) -> servers.LocalServer:
@@ -86,8 +90,12 @@ class Deployment:
             if self._minio is not None:
                 self._minio.kill()
 
+    def kill(self) -> None:
+        """Kill the server, and leave its clients open."""
+        self._server.close()
+
     def stop(self) -> None:
-        """Kill the server, or stop the embedded store's helper."""
+        """Close the clients and kill the server, or stop the embedded store's helper."""
         self._running.close()
 
     def post(self, path: str, **body: Any) -> Any:

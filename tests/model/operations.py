@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+import grpc
 import pytest
 from pymilvus import DataType, MilvusException
 
 import elanus
 from tests.model.deployment import wait_until
 from tests.model.filters import EVERY_ROW
-from tests.model.reads import check_export, check_reads, check_rows, drain
+from tests.model.reads import begin_long_read, check_export, check_long_read, check_reads, check_rows, drain
 from tests.model.session import NAME, Past, Session, is_refused
-from tests.model.state import FIELDS, Row, State, newest_by_key
+from tests.model.state import EXPIRED, FIELDS, Row, State, newest_by_key
 
 Operation = Callable[[Session], None]
 WEIGHTS: dict[Operation, float] = {}
@@ -48,7 +51,9 @@ def insert(session: Session, count: int = 0) -> None:
 @operation(12)
 def upsert(session: Session) -> None:
     state, config, partition = session.state, session.config, session.choose_partition()
-    scope = "" if config.keys == "unique" else partition or "_default"
+    scope = partition or "_default"
+    if config.keys == "unique" or (config.keys == "stable" and not partition):
+        scope = ""
     stored = session.sample(newest_by_key(state.select(EVERY_ROW.matches, partition=scope)))
     if not stored:
         return
@@ -69,7 +74,9 @@ def upsert(session: Session) -> None:
     written = []
     for (old, new), key in zip(pairs, call()["ids"], strict=True):
         assert (key != old["id"]) == (config.keys == "automatic" and kind != "conditional")
-        retained = {"partition": "_default"} if kind == "whole" else old
+        retained = old
+        if kind == "whole":
+            retained = {"partition": old["partition"] if config.keys == "stable" else "_default"}
         written.append(retained | new | {"id": key, "partition": partition or retained["partition"]})
     session.state = state.delete([old for old, _ in pairs], scope).insert(written)
 
@@ -140,28 +147,60 @@ def undelete(session: Session) -> None:
     assert call()["written"] == 0
 
 
-@operation(2)
-def bulk_import(session: Session) -> None:
-    config, post = session.config, session.deployment.post
-    if config.keys not in ("distinct", "repeated") or config.deployment in ("cluster", "bucket"):
-        return
-    rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
-    name = f"import/{session.next_serial()}.json"
+def _can_import(session: Session) -> bool:
+    return session.config.keys in ("distinct", "repeated") and session.config.deployment != "bucket"
+
+
+def _start_import(session: Session, rows: list[Row], partition: str, **options: str) -> str:
+    name = f"import/{session.rng.choice(('daily', 'nightly'))}.json"  # A name that returns has new rows.
     path = session.deployment.home / "data" / "objects" / name
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(rows), encoding="utf-8")
-    options = {"skip_rls": "true"} if config.has_policies else {}
-    job = post(
-        "/v2/vectordb/jobs/import/create", collectionName=NAME, partitionName=partition, files=[[name]], options=options
-    )
+    options |= {"skip_rls": "true"} if session.config.has_policies else {}
+    body = {"collectionName": NAME, "partitionName": partition, "files": [[name]], "options": options}
+    return session.deployment.post("/v2/vectordb/jobs/import/create", **body)["jobId"]
 
-    def is_done() -> bool:
-        status = post("/v2/vectordb/jobs/import/describe", jobId=job["jobId"])
+
+def _wait_for_import(session: Session, job_id: str, state: str) -> None:
+    def is_reached() -> bool:
+        status = session.deployment.post("/v2/vectordb/jobs/import/describe", jobId=job_id)
         assert status["state"] != "Failed", status
-        return status["state"] == "Completed"
+        return status["state"] == state
 
-    wait_until(is_done)
+    wait_until(is_reached)
+
+
+@operation(3)
+def bulk_import(session: Session) -> None:
+    if not _can_import(session):
+        return
+    rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
+    _wait_for_import(session, _start_import(session, rows, partition), "Completed")
     session.state = session.state.insert(row | {"partition": partition or "_default"} for row in rows)
+
+
+@operation(3)
+def staged_import(session: Session) -> None:
+    """Until its commit, no read sees an import's rows, and only a write by key changes them."""
+    if not _can_import(session):
+        return
+    rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
+    if session.config.keys == "repeated":
+        for row, stored in zip(rows, session.sample(newest_by_key(session.state.rows)), strict=False):
+            row["id"] = stored["id"]
+    job_id = _start_import(session, rows, partition, auto_commit="false")
+    _wait_for_import(session, job_id, "Uncommitted")
+    deleted = session.sample(rows)
+    session.client.delete(NAME, [row["id"] for row in deleted], **session.acting_as())
+    session.state = session.state.delete(deleted)
+    for change in session.rng.sample((delete_by_filter, flush, compact, start_long_read, _restart), 3):
+        change(session)
+    session.mark_time()
+    check_reads(session)
+    session.deployment.post("/v2/vectordb/jobs/import/commit", jobId=job_id)
+    _wait_for_import(session, job_id, "Completed")
+    committed = (row for row in rows if row not in deleted)
+    session.state = session.state.insert(row | {"partition": partition or "_default"} for row in committed)
 
 
 # --- segments and definitions ---------------------------------------------------------------------------------------
@@ -199,6 +238,48 @@ def toggle_field(session: Session) -> None:
         session.state = replace(state, added={"extra": default}).with_rows(state.rows)
 
 
+@operation(1.5)
+def set_wrong_ttl(session: Session) -> None:
+    """A TTL hides every row, but not from a reader of an earlier time. Its removal brings them back."""
+    if session.config.has_ttl_field:
+        return
+    state, client = session.state, session.client
+    client.alter_collection_properties(NAME, {"collection.ttl.seconds": 1})
+    wait_until(lambda: not client.query(NAME, "", ["count(*)"], **session.acting_as())[0]["count(*)"])
+    session.state = state.with_rows(())
+    session.rng.choice((flush, compact, export, restore))(session)
+    check_reads(session)
+    client.drop_collection_properties(NAME, ["collection.ttl.seconds"])
+    session.state = state
+    if session.config.purges_soon:  # Some of the rows may be gone.
+        truncate(session)
+
+
+@operation(2)
+def toggle_alias(session: Session) -> None:
+    if session.aliases:
+        session.client.drop_alias(*session.aliases)
+        session.aliases = ()
+    else:
+        session.client.create_alias(NAME, "current")
+        session.aliases = ("current",)
+
+
+@operation(1.5)
+def rename(session: Session) -> None:
+    """Another collection has the name for a while."""
+    client = session.client
+    client.rename_collection(NAME, "renamed")
+    client.create_collection(NAME, dimension=2)
+    check_export(session, session.state, "renamed")
+    for time, state in map(session.rewind, session.readable[-1:]):
+        check_export(session, state, "renamed", as_of=time)
+    for read in tuple(session.long_reads):
+        check_long_read(session, read, "renamed")
+    client.drop_collection(NAME)
+    client.rename_collection("renamed", NAME)
+
+
 @operation(2)
 def create_partition(session: Session) -> None:
     if not session.config.has_partition_key:
@@ -212,6 +293,7 @@ def create_partition(session: Session) -> None:
 def release_partition(session: Session) -> None:
     if names := session.state.partitions[1:]:
         name = session.rng.choice(names)
+        session.allow_refusal("rows of this iterator were released")
         session.client.release_partitions(NAME, [name])
         session.state = replace(session.state, released=session.state.released | {name})
 
@@ -228,6 +310,7 @@ def drop_partition(session: Session) -> None:
     if state.released:
         dropped = min(state.released)
         session.archive_history()
+        session.allow_refusal(f"rows of this iterator are gone, because partition {dropped} was dropped")
         session.client.drop_partition(NAME, dropped)
         partitions = tuple(name for name in state.partitions if name != dropped)
         session.state = replace(
@@ -238,9 +321,16 @@ def drop_partition(session: Session) -> None:
 @operation(0.5)
 def truncate(session: Session) -> None:
     session.archive_history()
+    session.allow_refusal("rows of this iterator are gone, because collection .* was truncated")
     session.client.truncate_collection(NAME)
     session.state = session.state.with_rows(())
     insert(session, session.config.row_count)
+
+
+@operation(5)
+def start_long_read(session: Session) -> None:
+    if not session.state.released:  # Otherwise a later load adds rows.
+        session.long_reads.append(begin_long_read(session))
 
 
 @operation(4)
@@ -303,6 +393,7 @@ def _check_restored(session: Session, state: State) -> None:
 @operation(0.7)
 def erase(session: Session) -> None:
     post = partial(session.deployment.post, collectionName=NAME)
+    session.allow_refusal("older than what is kept")
     post("/elanus/erase")
     wait_until(lambda: post("/elanus/erase/describe")["stage"] == "done")
     for time, _ in session.readable[-1:]:
@@ -314,8 +405,45 @@ def erase(session: Session) -> None:
 # --- restarts -------------------------------------------------------------------------------------------------------
 @operation(2)
 def restart(session: Session) -> None:
-    deployment = session.deployment
     session.rng.choice((compact, insert, delete_keys))(session)
+    _restart(session)
+
+
+@operation(2)
+def kill_during_writes(session: Session) -> None:
+    """Every acknowledged row is there afterwards, and the row in flight is there whole or not at all."""
+    deployment = session.deployment
+    if session.config.deployment == "embedded":
+        return  # An embedded store's client would start a new helper.
+    client, options = session.client, {"timeout": 1.0, "retry_times": 0, **session.acting_as()}
+    rows = [session.new_row() for _ in range(500)]
+    rows = [row for row in rows if row.get("expires") != EXPIRED]
+    keys: list[object] = []
+
+    def write() -> None:
+        with suppress(MilvusException, grpc.RpcError):
+            for row in rows:
+                keys.extend(client.insert(NAME, [row], **options)["ids"])
+
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(write)
+        count = session.rng.randint(1, 20)
+        wait_until(lambda: len(keys) >= count or writing.done())
+        deployment.kill()
+    writing.result()
+    assert len(keys) >= count
+    deployment.stop()
+    deployment.start()
+    known_keys = {*keys, *(row["id"] for row in session.state.rows)}
+    stored = drain(deployment.client.query_iterator(NAME, 5000, output_fields=["id"], **session.acting_as()))
+    in_flight = [row["id"] for row in stored if row["id"] not in known_keys]
+    assert len(in_flight) <= 1
+    written = zip(rows, [*keys, *in_flight], strict=False)
+    session.state = session.state.insert(row | {"id": key, "partition": "_default"} for row, key in written)
+
+
+def _restart(session: Session) -> None:
+    deployment = session.deployment
     deployment.stop()
     if session.config.deployment not in ("cluster", "bucket") and session.rng.random() < 0.3:
         deployment.start(read_only=True)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from pymilvus import AnnSearchRequest, RRFRanker
+from pymilvus import AnnSearchRequest, MilvusException, RRFRanker
 
 import elanus
 from tests.model.filters import EVERY_ROW, Filter
-from tests.model.session import NAME, Session, is_refused
+from tests.model.session import NAME, LongRead, Session, is_refused
 from tests.model.state import Row, State, newest_by_key, random_values
 
+LONG_READ_ROWS = 400
 REPEATED = Filter("note < 3", lambda row: row["note"] < 3)
 """It is read after every operation, so its cached plans and masks must follow every change."""
 
@@ -24,16 +27,44 @@ def check_reads(session: Session) -> None:
     for condition in (REPEATED, session.choose_filter()):
         _check_query(session, condition, session.choose_principal())
         _check_search(session, condition, session.choose_principal())
+    if session.long_reads:
+        check_long_read(session, session.rng.choice(session.long_reads), session.choose_name())
     earlier = session.rng.choice([state, *(past.state for past in session.readable)])
     if keys := {row["id"] for row in session.sample(list(earlier.rows))}:
         rows = session.client.get(NAME, sorted(keys), state.field_names, **session.acting_as())
         check_rows(state, rows, newest_by_key(state.select(lambda row: row["id"] in keys)))
 
 
+def begin_long_read(session: Session) -> LongRead:
+    rows = _read_first_rows(session, NAME, 0)
+    check_rows(session.state, rows, newest_by_key(session.state.rows)[:LONG_READ_ROWS])
+    return LongRead(rows.extra["iterator_session_ts"], session.state)
+
+
+def check_long_read(session: Session, read: LongRead, name: str = NAME) -> None:
+    """A query that is repeated at its timestamp returns the same rows, or is refused for a named reason."""
+    try:
+        rows = _read_first_rows(session, name, read.timestamp)
+    except MilvusException as error:
+        assert read.refusal and re.search(read.refusal, error.message), error.message
+        session.long_reads.remove(read)
+        return
+    check_rows(replace(read.state, added={}), rows, newest_by_key(read.state.rows)[:LONG_READ_ROWS])
+
+
+def _read_first_rows(session: Session, name: str, timestamp: int) -> Any:
+    """Make the call of an iterator's page. Unlike an iterator, it can go to a server that has restarted."""
+    options = {"guarantee_timestamp": timestamp} if timestamp else {}
+    fields = session.state.field_names
+    connection = session.client._get_connection()
+    return connection.query(name, "", fields, limit=LONG_READ_ROWS, iterator="True", **options, **session.acting_as())
+
+
 def _check_query(session: Session, condition: Filter, principal: str) -> None:
     state, partition = session.state.loaded(), session.choose_partition()
     names = [partition] if partition else None
-    query = partial(session.client.query, NAME, condition.text, partition_names=names, **session.acting_as(principal))
+    options = {"partition_names": names, **session.acting_as(principal)}
+    query = partial(session.client.query, session.choose_name(), condition.text, **options)
     if is_refused(partial(query, limit=1), state.released & {partition}):
         return
     matching = state.select(condition.matches, principal, partition)

@@ -28,6 +28,14 @@ class Past(NamedTuple):
     state: State
 
 
+class LongRead(NamedTuple):
+    """A query's timestamp and rows. `refusal` matches the errors that a change since then allows."""
+
+    timestamp: int
+    state: State
+    refusal: str = ""
+
+
 class Session:
     def __init__(self, seed: int, config: Config, deployment: Deployment) -> None:
         self.rng = random.Random(seed)
@@ -38,6 +46,8 @@ class Session:
         """Times that the collection itself holds."""
         self.archived: list[Past] = []
         """Snapshots, and times that automatic snapshots hold."""
+        self.long_reads: list[LongRead] = []
+        self.aliases: tuple[str, ...] = ()
         self._serial = 0
 
     @property
@@ -119,6 +129,13 @@ class Session:
     def rewind(self, past: Past) -> Past:
         """Return a readable time with the fields and partitions that were added since."""
         return Past(past.name, replace(self.state.with_rows(past.state.rows), indexed=past.state.indexed))
+
+    def choose_name(self) -> str:
+        return self.rng.choice((NAME, *self.aliases))
+
+    def allow_refusal(self, pattern: str) -> None:
+        """Note that a change may end the long reads with an error that the manual names."""
+        self.long_reads = [read._replace(refusal=f"{read.refusal}|{pattern}".lstrip("|")) for read in self.long_reads]
 
     def archive_history(self) -> None:
         """Note that the next change makes the server take an automatic snapshot."""

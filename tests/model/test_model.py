@@ -31,6 +31,13 @@ def test_a_server_on_a_bucket_with_a_tiny_cache_agrees_with_the_model(tmp_path: 
     run_model(tmp_path, seed, 30, replace(choose_config(seed), deployment="bucket"))
 
 
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=() if seed == 1 else pytest.mark.soak) for seed in range(20)]
+)
+def test_a_cluster_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
+    run_model(tmp_path, seed, 30, replace(choose_config(seed), deployment="cluster"))
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("is_enabled", ["true", "false"])
 def test_segments_with_and_without_default_indexes_agree_with_the_model(tmp_path: Path, is_enabled: str) -> None:

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from elanus.base.errors import DiskFullError, OutcomeUnknownError
+from elanus.base.errors import DiskFullError
 from elanus.meta.catalog import fetch_all, run
 from elanus.meta.records import READER_LEASES, Collection, ReaderLeaseRecord, encode
 from elanus.meta.store import Compare, Delete, Put, Transaction
@@ -70,15 +70,14 @@ class ReaderLeases:
                 renewed = ReaderLease(lease.first, lease.last, needed_ms + LEASE_SLACK_MS)
             else:
                 return lease
+            # It holds back the purge at once, also if the outcome of storing it stays unknown. Until it is known to be
+            # stored, it ends just too early for a renewal, which therefore stores it again.
+            pending = ReaderLease(renewed.first, renewed.last, needed_ms - 1)
+            self._leases[collection.collection_id] = tuple(_limit_count([*leases, pending]))
             try:
                 await self._store(collection.collection_id, _limit_count([*leases, renewed]))
             except DiskFullError:
                 return lease  # Reads go on while the metadata store is full.
-            except OutcomeUnknownError:
-                # It may be stored, so it holds back the purge. Its early end makes the next renewal store it again.
-                doubtful = ReaderLease(renewed.first, renewed.last, needed_ms - 1)
-                self._leases[collection.collection_id] = tuple(_limit_count([*leases, doubtful]))
-                raise
             return renewed
 
     async def end_before(self, collection: Collection, timestamp: int) -> None:

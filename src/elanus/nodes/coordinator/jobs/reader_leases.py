@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from elanus.base.errors import DiskFullError
-from elanus.meta.catalog import fetch_all, run
-from elanus.meta.records import READER_LEASES, Collection, ReaderLeaseRecord, encode
-from elanus.meta.store import Compare, Delete, Put, Transaction
+from elanus.meta.catalog import create_or_replace, fetch, fetch_all, remove, run
+from elanus.meta.records import READER_LEASES, Collection, ReaderLeaseRecord
+from elanus.meta.store import Compare
 from elanus.model.history import LeaseRequest, ReaderLease
 from elanus.model.timestamp import compose
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -99,8 +99,12 @@ class ReaderLeases:
         record = ReaderLeaseRecord(collection_id=collection_id, leases=tuple(leases))
         if record.leases == self._leases.get(collection_id, ()):
             return False
-        operation = Put(record.key, encode(record)) if leases else Delete(record.key)
-        await run(self._meta, Transaction((), (operation,)), (self._guard,))
+        # The condition keeps an earlier write of unknown outcome from arriving after this one.
+        stored = await fetch(self._meta, ReaderLeaseRecord, record.key)
+        if leases:
+            await run(self._meta, create_or_replace(stored, record), (self._guard,))
+        elif stored is not None:
+            await run(self._meta, remove(stored), (self._guard,))
         if leases:
             self._leases[collection_id] = record.leases
         else:

@@ -34,8 +34,10 @@ USER 10001
 VOLUME ["/data", "/cache"]
 EXPOSE 19530 9091
 STOPSIGNAL SIGTERM
+# Swarm and ECS restart an unhealthy container. While the bucket is unreachable, that could undo a takeover.
 HEALTHCHECK --interval=10s --timeout=15s --start-period=60s --retries=6 \
-    CMD ["python", "-c", "from urllib.request import *; \
-        build_opener(ProxyHandler({})).open('http://127.0.0.1:9091/healthz', timeout=10)"]
+    CMD ["python", "-c", "from http.client import HTTPConnection; \
+        probe = HTTPConnection('127.0.0.1:9091', timeout=10); probe.request('GET', '/healthz'); \
+        reply = probe.getresponse(); raise SystemExit(reply.status != 200 and b'does not confirm' not in reply.read())"]
 ENTRYPOINT ["elanus"]
 CMD ["serve", "--data", "/data", "--host", "0.0.0.0"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import threading
+import time
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -170,6 +171,12 @@ def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> N
     assert check(plain, rows.mean(axis=0), "does not say how", **assumed) == assumed
     # This is all that a function of 0.3.0, or its copy, has.
     assert "pooling" not in check(export, rows.mean(axis=0), "not the model's own", revision=recorded["revision"])
+    server.kill()
+    server = serve()
+    deadline_s = time.monotonic() + 60
+    while "model_pooling" not in str(call(server, "/elanus/status")["warnings"]):
+        assert time.monotonic() < deadline_s
+        time.sleep(0.1)
 
 
 def test_long_texts_stay_within_the_budget(tmp_path: Path) -> None:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import os
+import re
+import subprocess
+import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -13,6 +18,7 @@ from pathlib import Path
 import grpc
 import obstore
 import pytest
+import urllib3
 from pymilvus import MilvusClient, MilvusException
 
 from elanus.app.config import settings
@@ -20,6 +26,7 @@ from elanus.app.config.object_store_urls import open_objects
 from elanus.app.server.serve import EXIT_REPLACED
 from elanus.base.runtime.system import real_runtime
 from elanus.objects import paths, remote
+from tests.objects import slow_s3
 from tests.support import certificates, services
 from tests.support.servers import LocalServer, StartRefusedError, cluster, elanus
 
@@ -232,6 +239,7 @@ def test_start_with_a_wrong_setting_leaves_the_healthy_server_serving(serve: Ser
         ["--access", "--reset-root-password"],
         ["--access", "--host=0.0.0.0"],
         ["--set=audit.classes=all"],
+        ["--set=log.pchannel_count=1"],
         [*oidc, "--set=access.oidc_roles=admin"],
     ]
     for setting in settings.describe():
@@ -259,3 +267,33 @@ def test_secured_store_is_not_taken_over_without_access_control(serve: Serve) ->
     with closing(MilvusClient(secured.uri, token="root:Milvus")) as client:
         client.create_collection("docs", 2)
     assert read_keys(serve("--access", "false").uri) == set()
+
+
+def test_readiness_follows_the_claim_but_no_supervisor_restarts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dockerfile = (Path(__file__).parents[3] / "deploy" / "Dockerfile").read_text().replace("\\\n", "")
+    health_check = json.loads(re.search(r"HEALTHCHECK .* CMD (.*)", dockerfile)[1])[2]
+
+    def wait_for_status(status: int) -> None:
+        deadline_s = time.monotonic() + WAIT_S_MAX
+        while urllib3.request("GET", f"http://{probes}/healthz", retries=False).status != status:
+            assert time.monotonic() < deadline_s
+            time.sleep(0.1)
+
+    with slow_s3.slow_s3() as bucket:
+        for name, value in services.s3_environment(bucket.server_port).items():
+            monkeypatch.setenv(name, value)
+        server = LocalServer(f"s3://{slow_s3.BUCKET}/p", "--cache", str(tmp_path), "--metrics-port", "0")
+        try:
+            probes = f"127.0.0.1:{server.wait_ready().announcement.rpartition(' ')[2]}"
+            for refusal in ((400, "ExpiredToken"), (404, "404 page not found")):
+                bucket.refusal = lambda _, refusal=refusal: refusal
+                wait_for_status(503)
+                assert urllib3.request("GET", f"http://{probes}/livez").status == 200
+                subprocess.run([sys.executable, "-c", health_check.replace("127.0.0.1:9091", probes)], check=True)
+                bucket.refusal = lambda _: None
+                wait_for_status(200)
+            assert "ExpiredToken" in server.errors()
+        finally:
+            server.kill()

@@ -43,6 +43,9 @@ from elanus.base.process.private_directory import private_cache_directory, priva
 from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.access import fetch_policy
+from elanus.meta.store import MetaStore
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
+from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.store import ObjectStore
@@ -88,7 +91,7 @@ class BucketServer(SingleServer):
         host.prepare_libraries()
         bucket = await open_objects(runtime, settings.storage.data, os.environ)
         await check_not_secured(bucket, settings)
-        await _check_stored_password(runtime, bucket, settings)
+        await _check_against_metadata(runtime, bucket, settings)
         stores = await take_over(runtime, bucket, host.fail, self.events)
         self._claim, self.meta = stores.claim, stores.meta
         cluster_id = await settle_cluster_id(runtime, self.meta, bucket, meta_name="the metadata in the bucket")
@@ -165,16 +168,26 @@ def _check_settings(settings: Settings) -> None:
         bind(settings.server.host.strip("[]"), settings.server.port, "server.port (--port)").close()
 
 
-async def _check_stored_password(runtime: Runtime, bucket: ObjectStore, settings: Settings) -> None:
-    """Raise SettingsError now if root would have the default password on an open port. Only reads the store."""
-    if not settings.access.enabled or not is_network_reachable(settings.server):
+async def _check_against_metadata(runtime: Runtime, bucket: ObjectStore, settings: Settings) -> None:
+    """Raise now what the start would raise for root's password or the number of channels. Only reads the store."""
+    needs_password = settings.access.enabled and is_network_reachable(settings.server)
+    if not needs_password and not settings.log.pchannel_count:
         return
+    try:
+        meta = await load_metadata(runtime, bucket) if await find_newest_term(bucket) else None
+    except UnavailableError:  # Its server is too busy for a copy. The start makes the same checks.
+        return
+    if meta is not None:
+        await resolve_channel_count(meta, ClusterProtocol(), settings.log.pchannel_count, is_cluster=False)
+    if needs_password:
+        await _check_future_password(meta, settings)
+
+
+async def _check_future_password(meta: MetaStore | None, settings: Settings) -> None:
+    """Check the password that root will have after the start. `meta` is None for a new store."""
     policy, has_policy = FIRST_POLICY, False
-    if await find_newest_term(bucket):
-        try:
-            stored = await fetch_policy(await load_metadata(runtime, bucket))
-        except UnavailableError:  # Its server is too busy for a copy. The listener makes the same check.
-            return
+    if meta is not None:
+        stored = await fetch_policy(meta)
         policy, has_policy = stored.policy, stored.stored is not None
     password = read_root_password(settings.access)
     if password and (settings.access.reset_root_password or not has_policy):

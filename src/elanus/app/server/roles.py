@@ -182,7 +182,7 @@ class Roles:
         except ValueError as error:
             raise SettingsError(f"a setting under models is invalid: {error}") from error
         models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, self.context.events)
-        self.monitor.misread_models = models.local.list_misread
+        self.monitor.local_models = models.local
         return Services(runtime, models, self.context.events)
 
     def streaming(self, node_id: int) -> StreamingNode:

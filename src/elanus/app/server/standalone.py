@@ -32,6 +32,7 @@ from elanus.app.server.standalone_roles import NODE_ID, StandaloneRoles
 from elanus.app.server.start_checks import (
     check_listener_settings,
     check_not_secured,
+    check_port_is_free,
     check_role_settings,
     record_secured,
 )
@@ -163,6 +164,8 @@ class Standalone(SingleServer):
         if self._mode != "embedded":  # Its helper has no listener to configure, and must open quickly.
             check_role_settings(self._settings)
             check_listener_settings(self.runtime, self._settings)
+            if self._worker_config is None:  # Otherwise the parent process has reserved it.
+                check_port_is_free(self._settings.server)
             await check_not_secured(PosixObjectStore(self.runtime, f"{directory}/objects"), self._settings)
         if self._settings.access.enabled and not SYSTEM.is_private_directory(SYSTEM.canonical_path(directory)):
             note = "other users of this machine may be able to read the rows and password hashes; run chmod 700 on it"

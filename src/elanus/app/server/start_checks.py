@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from operator import attrgetter
 from typing import Final
 from urllib.parse import urlsplit
 
 from elanus.app.config.object_store_urls import StoreUrlError, parse_locations
-from elanus.app.config.settings import Settings, SettingsError
+from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.server.access import read_root_password
 from elanus.app.server.audit import check_audit_settings
+from elanus.app.server.health import bind
 from elanus.app.server.listener import check_oidc_has_access, load_certificates
 from elanus.app.server.oidc import read_oidc_settings
 from elanus.app.server.telemetry import import_tracer
 from elanus.base.addresses import is_http_url, parse_origins
+from elanus.base.errors import InUseError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
 from elanus.objects.store import ObjectStore
+from elanus.wire.serving.addresses import address_in_use
 
 _FILE_SETTINGS: Final = (
     *("access.root_password_file", "access.oidc_keys_file"),
@@ -52,6 +56,17 @@ def check_listener_settings(runtime: Runtime, settings: Settings) -> None:
     if settings.server.unix_path:
         _check_socket_directory("server.unix_path", settings.server.unix_path)
     check_audit_settings(settings)
+
+
+def check_port_is_free(server: ServerSettings) -> None:
+    """Raise InUseError if the listener's port is taken. Other faults of its address are left to the listener."""
+    if server.unix_path or not server.port:
+        return
+    try:
+        bind(server.host.strip("[]"), server.port, "server.port (--port)").close()
+    except InUseError as error:
+        if getattr(error.__cause__, "errno", None) == errno.EADDRINUSE:
+            raise address_in_use(f"{server.host}:{server.port}") from error
 
 
 def check_named_resources(settings: Settings) -> None:

@@ -23,6 +23,8 @@ PADDING_TOKENS_MAX: Final = 8
 """More padding in a batch costs more than another call of the network."""
 CONCURRENT_ATTENTION_MAX: Final = 4096**2
 """Bounds the squared lengths of the inputs that run at once, and so the memory of their attention scores."""
+SHORT_TOKENS_MAX: Final = 512
+"""A model that takes no longer texts needs so little memory for them that it may keep it."""
 REFUSED_ATTENTION_FACTOR: Final = 3
 """A text is refused if its attention exceeds the usual limit this many times, which is most of the memory budget."""
 SAME_COSINE_MIN: Final = 0.999
@@ -181,7 +183,7 @@ def load_encoder(files: ModelFiles, attention_bytes_max: int = 0) -> Encoder:
     try:
         network: Network
         if weights.suffix == ".onnx":
-            network = OnnxNetwork(weights)
+            network = OnnxNetwork(weights, keeps_memory=config.tokens_max <= SHORT_TOKENS_MAX)
         else:
             network = BertNetwork(read_safetensors(weights, copies=files.may_change), config.architecture)
         tokenizer = load_tokenizer(files.paths[files.tokenizer], config)

@@ -39,12 +39,13 @@ class OnnxNetwork:
 
     engine = "onnxruntime"
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, keeps_memory: bool = True) -> None:
+        """`keeps_memory` saves allocations, but holds on to what the longest text has needed."""
         runtime = import_runtime()
         options = runtime.SessionOptions()
         options.intra_op_num_threads = 1
         options.enable_mem_pattern = False  # It would keep a plan for every shape of a batch.
-        options.enable_cpu_mem_arena = False  # It would keep the memory of the longest text.
+        options.enable_cpu_mem_arena = keeps_memory
         options.log_severity_level = _LOG_ERRORS_ONLY
         self._session = runtime.InferenceSession(str(path), options, providers=["CPUExecutionProvider"])
         self._input_types = {

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache
 from http import HTTPStatus
@@ -24,9 +24,10 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.errors import OverloadedError
+from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.platform.interpreter import module_command
 from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, RpcSubprocess
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.functions.encoders.config import Encoding
@@ -161,10 +162,30 @@ class LocalModels:
         """Least recently used first."""
         self._resolutions = asyncio.Semaphore(RESOLUTIONS_MAX)
         self._misread: deque[tuple[str, str, str]] = deque(maxlen=MISREAD_MODELS_MAX)
+        self._checked: set[tuple[str, str]] = set()
 
     def list_misread(self) -> tuple[tuple[str, str, str], ...]:
-        """Return the name, revision and pooling of each model that has run with a pooling other than its export's."""
+        """Return the name, revision and pooling of each model whose export is known to pool in another way."""
         return tuple(self._misread)
+
+    def check_pooling(self, models: Iterable[tuple[str, str]]) -> None:
+        """Find out in the background, once, whether these names and revisions belong into `list_misread`."""
+        for model in models:
+            if model not in self._checked and len(self._checked) < MISREAD_MODELS_MAX:
+                self._checked.add(model)
+                self._runtime.tasks.spawn(self._check_pooling(*model), name="pooling of a local model")
+
+    async def _check_pooling(self, name: str, revision: str) -> None:
+        try:
+            with isolate_errors(self._runtime.tasks, "pooling of a local model"):
+                await self.inspect(name, revision, Encoding())
+        except ElanusError as error:
+            self._events.warning("model.not_checked", model=name, error=error.message)
+
+    def _note_pooling(self, key: _ModelKey, reply: ArrayReply) -> None:
+        model = (key.name, key.revision, key.encoding.pooling)
+        if reply.differs_from_graph and model not in self._misread:
+            self._misread.append(model)
 
     async def call(
         self,
@@ -188,11 +209,6 @@ class LocalModels:
         except ValueError as error:
             raise FunctionUnavailableError(f"local model {key.name} gives a wrong answer: {error}") from None
 
-    async def resolve_revision(self, name: str, revision: str) -> str:
-        """Fetch an embedding model, and return its commit or digest; "" for a built-in model or a plug-in."""
-        reply = await self.inspect(name, revision, Encoding())
-        return "" if reply is None else reply.revision
-
     async def inspect(self, name: str, revision: str, encoding: Encoding) -> ArrayReply | None:
         """Fetch an embedding model, and return its revision and how a new function runs it.
 
@@ -205,6 +221,8 @@ class LocalModels:
             process = self._create_process(key)
             try:
                 reply = await _request(process, key, Task([]))
+                if key.revision:
+                    self._note_pooling(key, reply)
                 if reply.pooling_source == ASSUMED and not encoding.pooling:
                     note = (
                         "the model does not say how to pool its tokens; if not by their mean, set the parameter pooling"
@@ -258,11 +276,7 @@ class LocalModels:
             if not model.size_bytes:
                 self._events.info("model.loaded", model=key.name, revision=reply.revision, engine=reply.engine)
                 model.size_bytes = reply.model_bytes
-            if (
-                reply.differs_from_graph
-                and (misread := (key.name, key.revision, key.encoding.pooling)) not in self._misread
-            ):
-                self._misread.append(misread)
+            self._note_pooling(key, reply)
             await self._unload_idle(MODELS_MAX)
             return reply
         except ProviderRefusedError:

@@ -80,7 +80,13 @@ class ModelWorker:
         if self._encoder.has_graph_pooling:
             modes, source = GRAPH_POOLING, pooling.GRAPH
         tokens_max = min(config.tokens_max, self._encoding.tokens_max or config.fitting_tokens(self._bytes_max))
-        return _to_reply([], revision=self._files.revision, encoding=Encoding(modes, tokens_max), pooling_source=source)
+        return _to_reply(
+            [],
+            revision=self._files.revision,
+            encoding=Encoding(modes, tokens_max),
+            pooling_source=source,
+            differs_from_graph=self._differs_from_graph,
+        )
 
     def _run_plugin(self, task: Task) -> ArrayReply:
         if self._group == RERANKERS:

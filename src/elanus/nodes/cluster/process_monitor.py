@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from elanus.base.limits import MIB
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, MemoryBudget
 from elanus.base.telemetry.events import Events, Level
+from elanus.functions.providers.local import LocalModels
 from elanus.model.recall import IndexRecall
 from elanus.model.status import MemoryUse, MethodCounts, SettingValue, SlowQuery, StatusWarning
 from elanus.nodes.protocols.monitoring import ProcessReport
@@ -43,7 +44,7 @@ class ProcessMonitor:
         """The progress of the data node's builds, if the process has one."""
         self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
         """A proxy registers its measurements here when it is created."""
-        self.misread_models: Callable[[], tuple[tuple[str, str, str], ...]] = tuple
+        self.local_models: LocalModels | None = None
         self.purge_cache: Callable[[], Awaitable[None]] | None = None
 
     @property
@@ -61,8 +62,12 @@ class ProcessMonitor:
             warnings=(*report.warnings, *_memory_warnings(memory)),
             requests=self.requests(),
             built_rows=self.built_rows(),
-            misread_models=self.misread_models(),
+            misread_models=() if self.local_models is None else self.local_models.list_misread(),
         )
+
+    async def check_pooling(self, models: tuple[tuple[str, str], ...]) -> None:
+        if self.local_models is not None:
+            self.local_models.check_pooling(models)
 
     async def ping(self) -> None:
         """Do nothing: the reply shows that the process is running."""

@@ -32,7 +32,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
-from elanus.nodes.coordinator.status.models import warn_of_pooling
+from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
@@ -69,6 +69,7 @@ class StoreMonitor(Service):
         counts = await self._counts(wals, loaded)
         counts.built.update(summed_built_rows(reports.values()))
         records = self._records()
+        await self._check_models(records)
         collections = [CollectionStatus(leader, record, counts, self._sums) for record in records]
         for vchannel in self._sums.keys() - leader.placement.shards.keys():
             del self._sums[vchannel]
@@ -138,6 +139,14 @@ class StoreMonitor(Service):
 
         await asyncio.gather(*(request(node_id, node) for node_id, node in list(nodes.items())))
         return dict(sorted(responses.items()))
+
+    async def _check_models(self, records: Sequence[Collection]) -> None:
+        """Have one proxy compare the pooling of earlier releases' functions with their models'."""
+        peers, models = self.leader.peers, list_unrecorded_models(records)
+        proxy_ids = sorted(peers.proxies.keys() & peers.monitors.keys())
+        if models and proxy_ids:
+            first_proxy = {proxy_ids[0]: peers.monitors[proxy_ids[0]]}
+            await self._call_nodes(first_proxy, lambda node: node.check_pooling(models), None)
 
     async def _call_proxies(self) -> tuple[dict[int, WalUsage], dict[int, NodeStatus]]:
         peers = self.leader.peers

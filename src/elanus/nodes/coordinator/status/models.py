@@ -11,6 +11,17 @@ from elanus.model.status import StatusWarning
 from elanus.nodes.protocols.monitoring import ProcessReport
 
 
+def list_unrecorded_models(records: Iterable[Collection]) -> tuple[tuple[str, str], ...]:
+    """Return the name and revision of each local model that a function uses without a recorded pooling."""
+    all_params = (lowercase_keys(function.params) for record in records for function in record.schema.functions)
+    models = {
+        (params.get("model_name", ""), params["revision"])
+        for params in all_params
+        if params.get("provider", "").lower() == "local" and params.get("revision") and not pooling.is_recorded(params)
+    }
+    return tuple(sorted(models))
+
+
 def warn_of_pooling(
     records: Iterable[Collection], reports: Iterable[ProcessReport], database_name: Callable[[int], str]
 ) -> Iterator[StatusWarning]:

@@ -540,6 +540,7 @@ class RemoteObjectStore:
                 reply = parse_error_reply(error)
                 if reply.code in MISSING_CODES:
                     self._missing_wording = reply.code
+                if reply.code in MISSING_CODES or reply.is_missing_from_batch:
                     raise ObjectNotFoundError(f"object {key} not found") from None
                 if reply.lacks_bucket:
                     raise self._classify_failure(key, error) from None

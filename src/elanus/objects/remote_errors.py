@@ -79,6 +79,11 @@ class ErrorReply(NamedTuple):
         return is_client_error or self.status == HTTPStatus.NOT_IMPLEMENTED or self.code in _REMEDIES
 
     @property
+    def is_missing_from_batch(self) -> bool:
+        """Whether this is how Azure reports a missing object, inside its successful reply to a batch of deletes."""
+        return not self.status and self.code == "404"
+
+    @property
     def lacks_bucket(self) -> bool:
         return self.code in ("NoSuchBucket", "ContainerNotFound")
 

@@ -31,7 +31,9 @@ from elanus.model.types import Metric
 
 REMOVED_SHARE_MAX: Final = 0.5
 EFFORT_RATIO_MAX: Final = 1.3
-"""How much more `ef` than after its last full build a graph may need. Two full builds differ by about a tenth."""
+"""How much more `ef` than after its last full build a graph may need. Two full builds differ by up to a quarter."""
+EFFORT_MIN: Final = 24
+"""A smaller `ef` counts as this: there, one or two hard sample queries can double it."""
 EFFORT_GROWTH: Final = 0.25
 """The `ef` of a given recall rises with about this power of the row count."""
 
@@ -76,8 +78,10 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
 
 def has_lost_recall(trailer: Trailer) -> bool:
     """Return whether a graph that was started from another needs much more `ef` than a full build would."""
-    expected = {point.rank: point.value for point in trailer.full_build_efforts}
-    ratios = [point.value / expected[point.rank] for point in trailer.efforts if point.rank in expected]
+    expected = {point.rank: max(point.value, EFFORT_MIN) for point in trailer.full_build_efforts}
+    ratios = [
+        max(point.value, EFFORT_MIN) / expected[point.rank] for point in trailer.efforts if point.rank in expected
+    ]
     return bool(ratios) and geometric_mean(ratios) > EFFORT_RATIO_MAX
 
 

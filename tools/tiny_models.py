@@ -58,10 +58,11 @@ def write_bert(directory: Path, architecture: str = "BertModel") -> None:
     write_safetensors(directory / "model.safetensors", arrays)
 
 
-def write_lookup(directory: Path, seed: int = 0, *, has_pooling: bool = False) -> np.ndarray:
+def write_lookup(directory: Path, seed: int = 0, *, has_pooling: bool = False, has_past: bool = False) -> np.ndarray:
     """Write an ONNX model whose hidden state for each token is its row of the returned table.
 
-    With `has_pooling`, the graph also has the output `sentence_embedding`: the maximum over the tokens.
+    With `has_pooling`, the graph also has the output `sentence_embedding`: the maximum over the tokens. With
+    `has_past`, it demands the cache of earlier tokens, as a decoder's export does.
     """
     _write_config(directory)
     table = np.random.default_rng(seed).normal(size=(len(WORDS), WIDTH)).astype(np.float32)
@@ -73,6 +74,10 @@ def write_lookup(directory: Path, seed: int = 0, *, has_pooling: bool = False) -
         for name, element in ((b"input_ids", int64), (b"last_hidden_state", float32))
     )
     graph = _message((1, node), (2, b"lookup"), (5, tensor), (11, ids), (12, hidden))
+    if has_past:
+        sizes = _message((2, b"batch")), _message((1, 2)), _message((2, b"past")), _message((1, 8))
+        kind = _message((1, _message((1, float32), (2, _message(*((1, size) for size in sizes))))))
+        graph += _message((11, _message((1, b"past_key_values.0.key"), (2, kind))))
     if has_pooling:
         axes, keeps_axis = _message((1, b"axes"), (8, 1), (20, 7)), _message((1, b"keepdims"), (3, 0), (20, 2))
         pool = _message(

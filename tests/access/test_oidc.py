@@ -66,10 +66,11 @@ def server(issuer: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lo
         "issuer": issuer,
         "audience": "elanus",
         "roles_claim": "realm.roles",
-        "roles": "analysts=reader, ops=admin",
         "principal_claim": "tenant",
     }
-    flags = [f"--set=access.oidc_{name}={value}" for name, value in settings.items()]
+    config = tmp_path_factory.mktemp("config") / "elanus.toml"
+    config.write_text('[access.oidc_roles]\nanalysts = "reader"\nops = ["admin"]\n')
+    flags = [f"--config={config}", *(f"--set=access.oidc_{name}={value}" for name, value in settings.items())]
     with serve_books(tmp_path_factory.mktemp("oidc"), *flags) as running:
         yield running
 
@@ -77,6 +78,7 @@ def server(issuer: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lo
 def test_only_mapped_claims_give_roles(server: LocalServer, issuer: str) -> None:
     assert call(server, "collections/list", sign(issuer)) == ["books"]
     assert call(server, "/elanus/session", sign(issuer))["user"] == "oidc:kim"
+    assert '\\"analysts\\": \\"reader\\"' in json.dumps(call(server, "/elanus/settings"))
     for user in ("kim", "root", "ada"):
         refusal = post(server, "collections/list", sign(issuer, sub=user, realm={"roles": ["admin", "reader"]}))
         assert refusal["code"] == UNAUTHENTICATED and "(no_role)" in refusal["message"]

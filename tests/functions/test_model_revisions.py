@@ -179,6 +179,11 @@ def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> N
         time.sleep(0.1)
 
 
+def test_decoder_runs_without_earlier_tokens(tmp_path: Path) -> None:
+    table = write_lookup(tmp_path, has_past=True)
+    np.testing.assert_allclose(load(tmp_path).embed(["owl"])[0], token_rows(table, "owl").mean(axis=0), atol=1e-5)
+
+
 def test_long_texts_stay_within_the_budget(tmp_path: Path) -> None:
     write_lookup(tmp_path)
     write_json(

@@ -34,6 +34,16 @@ def is_available() -> bool:
     return True
 
 
+def _is_past(entry: Any) -> bool:
+    """Return whether an input is a decoder's cache of earlier tokens, with shape (inputs, heads, tokens, width)."""
+    has_sizes = len(entry.shape) == 4 and all(isinstance(size, int) for size in entry.shape[1::2])
+    return bool(entry.name.startswith("past_key_values") and entry.type == "tensor(float)" and has_sizes)
+
+
+def _empty_past_shape(entry: Any) -> tuple[int, int, int]:
+    return entry.shape[1], 0, entry.shape[3]
+
+
 class OnnxNetwork:
     """An inference session that computes on the calling thread, and that threads may share."""
 
@@ -48,8 +58,12 @@ class OnnxNetwork:
         options.enable_cpu_mem_arena = keeps_memory
         options.log_severity_level = _LOG_ERRORS_ONLY
         self._session = runtime.InferenceSession(str(path), options, providers=["CPUExecutionProvider"])
+        inputs = self._session.get_inputs()
+        self._past_shapes = {entry.name: _empty_past_shape(entry) for entry in inputs if _is_past(entry)}
         self._input_types = {
-            entry.name: np.int32 if entry.type == "tensor(int32)" else np.int64 for entry in self._session.get_inputs()
+            entry.name: np.int32 if entry.type == "tensor(int32)" else np.int64
+            for entry in inputs
+            if not _is_past(entry)
         }
         self._outputs = [entry.name for entry in self._session.get_outputs()]
         if unknown := self._input_types.keys() - _INPUTS:
@@ -74,6 +88,8 @@ class OnnxNetwork:
         output = next((name for name in usual_names if name in self._outputs), self._outputs[0])
         arrays = {**batch._asdict(), "position_ids": np.indices(batch.input_ids.shape)[1]}
         inputs = {name: np.asarray(arrays[name], dtype) for name, dtype in self._input_types.items()}
+        for name, shape in self._past_shapes.items():
+            inputs[name] = np.zeros((len(batch.input_ids), *shape), np.float32)
         (values,) = self._session.run([output], inputs)
         if values.ndim != rank:
             raise UnusableModelError(f"its ONNX export has no output {usual_names[0]} with {rank} axes")

@@ -117,31 +117,9 @@ class Embedder:
         keys: list[Hashable] = []
         accepted = np.ones(len(words), np.bool_)
 
-        async def call(batch: list[str]) -> Vectors:
-            if self.context.is_paused():
-                raise FunctionUnavailableError("an embedded store calls no model while it has no client")
-            return await self.call(batch, are_queries)
-
-        async def call_or_blame(batch: list[str]) -> Vectors:
-            """Some servers answer 500 to a text that is too long. That is a refusal if they keep serving others."""
-            try:
-                return await call(batch)
-            except ProviderFailedError as error:
-                if are_queries or batch == [PROBE_TEXT]:
-                    raise
-                failure = error
-            await call([PROBE_TEXT])
-            if len(batch) == 1:
-                try:
-                    return await call(batch)  # An outage may have ended just before the probe.
-                except ProviderFailedError:
-                    await call([PROBE_TEXT])
-            refusal = ProviderRefusedError(failure.message)
-            refusal.http_status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
-            raise refusal
-
         async def skip(position: int) -> None:
-            await call([PROBE_TEXT])  # A wrong model or parameter is refused with the same statuses as a wrong text.
+            # A wrong model or parameter is refused with the same statuses as a wrong text.
+            await self._call_once([PROBE_TEXT])
             vectors[position], accepted[position] = 0, False
 
         async def fill(part: slice) -> None:
@@ -150,12 +128,14 @@ class Embedder:
             found = finished.find(key)
             if found is None:
                 try:
-                    found = await call_or_blame(batch)
+                    found = await (
+                        self._call_once(batch, are_queries=True) if are_queries else self._call_or_blame(batch)
+                    )
                 except ProviderRefusedError as refusal:
                     if len(batch) == 1 and len(texts) > 1 and may_concern_text(refusal):
                         row = pc.index(texts, words[part.start]).as_py()
-                        refusal.message += f" (for the text of {'query' if are_queries else 'row'} {row})"
-                        refusal.args = (refusal.message,)
+                        item = "query" if are_queries else "row"
+                        raise _refuse_text(f"{refusal.message} (for the text of {item} {row})") from None
                     raise
                 finished.keep(key, found, "")
             vectors[part] = found
@@ -175,6 +155,23 @@ class Embedder:
         positions, size = np.asarray(distinct.indices), vectors[:1].nbytes * len(texts)
         return await run_or_offload(compute, BYTE_US * size, column.take, positions)
 
+    async def _call_once(self, batch: list[str], *, are_queries: bool = False) -> Vectors:
+        if self.context.is_paused():
+            raise FunctionUnavailableError("an embedded store calls no model while it has no client")
+        return await self.call(batch, are_queries)
+
+    async def _call_or_blame(self, batch: list[str]) -> Vectors:
+        """Embed documents. A server error is a refusal of the batch if the provider keeps embedding another text."""
+        for _ in range(2 if len(batch) == 1 else 1):  # An outage may end between a text's failure and the probe.
+            try:
+                return await self._call_once(batch)
+            except ProviderFailedError as error:
+                if batch == [PROBE_TEXT]:
+                    raise
+                message = error.message
+            await self._call_once([PROBE_TEXT])
+        raise _refuse_text(message)
+
     async def embed_queries(self, texts: pa.Array) -> Vectors:
         """Embed query texts through the cache, so that a cached text always gets the same vector."""
         words, cached = texts.to_pylist(), self.context.query_cache
@@ -186,6 +183,13 @@ class Embedder:
                 known[word] = vector
                 cached.keep((self.identity, word), vector, word)
         return np.stack([known[word] for word in words])
+
+
+def _refuse_text(message: str) -> ProviderRefusedError:
+    """Return a refusal after which `split_on_refusal` halves the batch, or skips its only text."""
+    refusal = ProviderRefusedError(message)
+    refusal.http_status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    return refusal
 
 
 @dataclass(frozen=True, slots=True)

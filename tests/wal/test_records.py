@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from elanus.base.errors import CorruptedError
-from elanus.model.columns import BINARY, NUMPY_DTYPES, STRING, Batch, Column, FewStrings, to_arrow
+from elanus.model.columns import BINARY, NUMPY_DTYPES, STRING, Batch, Column, FewLists, FewStrings, to_arrow
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.model.wal_records import (
@@ -25,7 +25,7 @@ from elanus.model.wal_records import (
 )
 from elanus.model.write_ids import WriteId
 from elanus.wal import records
-from elanus.wal.compact_records import encode_compact
+from elanus.wal.compact_records import ARRAYS_PREFIX, encode_compact
 from elanus.wal.records import RECORD_VERSION, decode_record, encode_record, peek_record
 
 STORED = Path(__file__).parent / "records"
@@ -84,6 +84,13 @@ def test_older_reader_sees_ddl_record_as_empty_write() -> None:
 def random_column(rng: np.random.Generator, count: int) -> Column:
     """Return a column of any type that a compact record holds."""
     valid = rng.random(count) < 0.7 if rng.random() < 0.4 else None
+    if rng.random() < 0.2:
+        element = [STRING, pa.bool_(), pa.int8(), pa.int64(), pa.float32()][rng.integers(5)]
+        values = ["é", ""] if element == STRING else pa.array([1, 0]).cast(element).tolist()
+        lists = pa.array([[*values, None][:size] for size in rng.integers(0, 4, count)], pa.large_list(element))
+        if lists.values.null_count or rng.random() < 0.5:
+            return Column(lists, valid)
+        return FewLists((lists.view(pa.large_list(BINARY)) if element == STRING else lists).tolist(), lists.type, valid)
     if rng.random() < 0.3:
         items = [("é" * int(size)).encode() for size in rng.integers(0, 6, count)]
         few = FewStrings(items, STRING if rng.random() < 0.5 else BINARY, valid)
@@ -110,8 +117,9 @@ def test_compact_record_reads_like_one_written_by_arrow(seed: int) -> None:
     rows = (batch, np.arange(count)) if seed % 5 else (None, None)
     write_id = WriteId("proxy", 1 << 50, 9) if seed % 2 else None
     record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7, write_id)
-    compact = encode_compact(record)
+    compact = encode_compact(record, with_arrays=True)
     assert compact is not None
+    assert encode_compact(record) == (None if compact.startswith(ARRAYS_PREFIX) else compact)
     assert comparable(decode_record(compact)) == comparable(decode_record(encode_record(record))) == comparable(record)
     for data in (compact, encode_record(record)):
         assert peek_record(memoryview(data)) == WriteRecord(SHARD, 1 << 60, 2, write_id=write_id)

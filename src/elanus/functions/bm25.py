@@ -7,23 +7,25 @@ weights are applied at search time (`index.inverted_index.bm25`), because they d
 from __future__ import annotations
 
 import struct
+import zlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from itertools import chain
+from operator import attrgetter, itemgetter
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
 from elanus.functions.contract import FieldFunction, Services
-from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, hash_term, pack_sparse_queries
-from elanus.model.channel import hash_keys
-from elanus.model.columns import Column
+from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, pack_sparse_queries
+from elanus.model.channel import HASHED_BYTES_MAX, hash_keys
+from elanus.model.columns import BINARY, Column, FewStrings
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
-from elanus.text.analyzer import Analyzer, as_texts
+from elanus.text.analyzer import SHORT_CHARACTERS, Analyzer, as_texts
 from elanus.text.fields import analysis_blocks, blank_nulls, field_analyzer, is_analyzed, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.multi_analyzer import MultiAnalyzer
@@ -33,6 +35,8 @@ FEW_CHARACTERS: Final = 2048
 """Query texts up to this total length are analyzed one by one."""
 TEXT_BYTE_US: Final = 0.05
 """Cost of analyzing and counting one byte of text."""
+_HAS_SHORT_PATH: Final = attrgetter("has_short_path")
+_HASHED_BYTES: Final = itemgetter(slice(HASHED_BYTES_MAX))
 
 
 class Bm25:
@@ -86,7 +90,16 @@ class TermCounter:
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
         """Return the term frequencies of the rows. A null counts as an empty text."""
-        return {self.output_ids[0]: Column(await self._count(blank_nulls(inputs[self._text.field_id]), inputs, {}))}
+        texts = inputs[self._text.field_id]
+        if isinstance(texts, FewStrings) and texts.nbytes <= SHORT_CHARACTERS and not self._waits:
+            analyzers = self._analyzers_of_rows(inputs, len(texts.items))
+            if all(map(_HAS_SHORT_PATH, analyzers)):
+                counts = map(few_counts, map(Analyzer.terms, analyzers, _decode_texts(texts)))
+                return {self.output_ids[0]: FewStrings(list(counts), BINARY)}
+        return {self.output_ids[0]: Column(await self._count(blank_nulls(texts), inputs, {}))}
+
+    def _analyzers_of_rows(self, inputs: Mapping[int, Column], row_count: int) -> list[Analyzer]:
+        return [self._one] * row_count
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
         """Return the term frequencies of each query text, in the packed format of `index.columns.sparse`."""
@@ -128,15 +141,26 @@ class MultiTermCounter(TermCounter):
     def _analyzer_of(self, params: Mapping[str, str]) -> Analyzer:
         return self._analyzer.analyzer(params.get("analyzer_name"))
 
+    def _analyzers_of_rows(self, inputs: Mapping[int, Column], row_count: int) -> list[Analyzer]:
+        return list(map(self._analyzer.analyzer, _decode_texts(inputs[self._language_id])))
+
     def _tokens(self, texts: pa.Array, inputs: Mapping[int, Column], params: Mapping[str, str]) -> Tokens:
         if self._language_id in inputs:
             return self._analyzer.tokens(texts, blank_nulls(inputs[self._language_id]))
         return super()._tokens(texts, inputs, params)
 
 
+def _decode_texts(column: Column) -> list[str]:
+    """Return a short column's strings, with an empty one for a null."""
+    if isinstance(column, FewStrings) and column.valid is None:
+        return list(map(bytes.decode, column.items))
+    return list(blank_nulls(column).to_pylist())
+
+
 def few_counts(terms: Sequence[str]) -> bytes:
     """Return the same sparse vector as `term_counts` for one text. Faster for a few terms."""
-    counts = Counter(map(hash_term, terms))
+    # `hash_term`, without a call of Python code for each term.
+    counts = Counter(map(PADDING.__rmod__, map(zlib.crc32, map(_HASHED_BYTES, map(str.encode, terms)))))
     return struct.pack(f"<{'If' * len(counts)}", *chain.from_iterable(sorted(counts.items())))
 
 

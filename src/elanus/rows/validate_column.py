@@ -5,9 +5,11 @@ There is no Python loop over rows: Arrow and NumPy check whole columns, and one 
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from math import isfinite
 from operator import methodcaller
 from typing import Any, Final, NoReturn
@@ -19,7 +21,19 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX
-from elanus.model.columns import BINARY, FEW_ROWS, NUMPY_DTYPES, STRING, Column, FewStrings, Mask, Values, arrow_type
+from elanus.model.columns import (
+    BINARY,
+    FEW_ROWS,
+    NUMPY_DTYPES,
+    STRING,
+    STRING_LISTS,
+    Column,
+    FewLists,
+    FewStrings,
+    Mask,
+    Values,
+    arrow_type,
+)
 from elanus.model.elements import element_vectors, is_nan, non_null_mask, vector_bytes, with_nulls
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.nesting import first_too_deep
@@ -104,7 +118,19 @@ def storable_check(field: FieldSchema) -> Callable[[Column, int], bool]:
         return partial(_are_storable_strings, BINARY, JSON_BYTES_MAX)
     if kind in _PLAIN_DTYPES:
         return partial(_are_storable_numbers, _PLAIN_DTYPES[kind], (field.dimension,) if kind.is_vector else ())
+    if kind is DataType.ARRAY:
+        length_max = field.max_length if field.element_type.is_string else 0
+        return partial(_are_storable_lists, arrow_type(kind, field.element_type), field.max_capacity, length_max)
     return lambda column, row_count: False
+
+
+def _are_storable_lists(kind: pa.DataType, capacity: int, length_max: int, column: Column, row_count: int) -> bool:
+    if not isinstance(column, FewLists) or column.kind != kind or len(column.items) != row_count:
+        return False
+    if max(map(len, column.items), default=0) > capacity:
+        return False
+    elements = chain.from_iterable(column.items)
+    return max(map(len, elements), default=0) <= length_max if kind == STRING_LISTS else math.isfinite(sum(elements))
 
 
 def _are_storable_strings(kind: pa.DataType, length_max: int, column: Column, row_count: int) -> bool:

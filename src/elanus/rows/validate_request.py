@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final
 
-from elanus.model.columns import FEW_ROWS, Column, FewStrings
+from elanus.model.columns import FEW_ROWS, Column, FewStrings, FewValues
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import IncomingField, InsertRequest
 from elanus.model.schema import FieldSchema
@@ -123,5 +123,5 @@ def _validate(field: FieldSchema, incoming: IncomingField, row_count: int, zone:
     if checked.valid is None:
         return checked
     if checked.valid.all():
-        return FewStrings(checked.items, checked.kind) if isinstance(checked, FewStrings) else Column(checked.values)
+        return type(checked)(checked.items, checked.kind) if isinstance(checked, FewValues) else Column(checked.values)
     return checked if field.default is None else fill_nulls(field, checked, field.default)

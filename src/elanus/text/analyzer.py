@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, lru_cache
 from importlib.metadata import version
@@ -30,10 +31,11 @@ from elanus.text.filters import (
 from elanus.text.grpc_tokenizer import remote_tokenizer
 from elanus.text.languages import language_identifier
 from elanus.text.parameters import Parameters, decode_parameters, words
-from elanus.text.splitting import SHORT_BYTES
 from elanus.text.tokenizers import STANDARD, WHITESPACE, WHOLE_WORDS, Tokenizer, char_group
 from elanus.text.tokens import Tokens, check_expansion
 
+SHORT_CHARACTERS: Final = 8192
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 WORD_CACHE_MAX: Final = 1 << 14
 """The size of each analyzer's cache of filtered words from short texts."""
 ANALYZERS_MAX: Final = 128
@@ -51,6 +53,7 @@ class Analyzer:
         self._parameters = parameters
         self.waits = tokenizer.waits
         self.is_remote = tokenizer.is_remote
+        self.has_short_path = tokenizer.short_words is not None
         self._known: dict[str, list[str]] = {}
 
     def tokens(self, texts: Sequence[str] | pa.Array) -> Tokens:
@@ -71,14 +74,15 @@ class Analyzer:
         For a short text such as a query this is much faster than `tokens`, because filter results are cached per word.
         """
         short_words = self._tokenizer.short_words
-        if short_words is None or len(text) > SHORT_BYTES or not text.isascii():
+        is_ascii = text.isascii()
+        if short_words is None or len(text) > SHORT_CHARACTERS or (not is_ascii and _SURROGATE.search(text)):
             tokens = self.tokens([text])
             terms = tokens.terms.to_pylist()
             return [terms[number] for number in tokens.term_numbers.tolist()], tokens.positions.tolist()
         split = short_words(text)
         if self._filter is None:
             return split, range(len(split))
-        if self._only_lowercases:
+        if self._only_lowercases and is_ascii:  # Python and Arrow differ on some other letters.
             return list(map(str.lower, split)), range(len(split))
         cached = self._known
         by_word = {word: cached[word] for word in split if word in cached}

@@ -72,6 +72,15 @@ def split(texts: pa.Array, inside: Mask) -> Tokens:
     )
 
 
+def split_words(text: str, inside: Mask) -> list[str]:
+    """Return the runs of one text, without NumPy's fixed costs."""
+    is_inside = inside.data
+    separators = [code for code in map(ord, set(text)) if not is_inside[code]]
+    if not separators:
+        return [text] if text else []
+    return list(filter(None, text.translate(dict.fromkeys(separators, separators[0])).split(chr(separators[0]))))
+
+
 def short_runs(text: str, inside: Mask) -> list[tuple[int, int]]:
     """Return the (start, end) of each run in an ASCII text."""
     return [run.span() for run in _MARKED.finditer(text.encode().translate(inside[:256].tobytes()))]

@@ -25,7 +25,7 @@ from elanus.text.characters import (
 )
 from elanus.text.errors import AnalyzerError
 from elanus.text.parameters import Parameters, words
-from elanus.text.splitting import short_runs, split
+from elanus.text.splitting import split, split_words
 from elanus.text.tokens import Tokens
 
 
@@ -35,7 +35,7 @@ class Tokenizer:
 
     `packages` are those whose version affects the result. `waits` means that it calls another process, and
     `is_remote` that this is a server (see `grpc_tokenizer`). `short_words`, if set, is an equivalent fast path for one
-    ASCII text.
+    short text.
     """
 
     tokenize: Callable[[pa.Array], Tokens]
@@ -48,10 +48,9 @@ class Tokenizer:
 def _by_characters(inside: Callable[[], Mask], packages: tuple[str, ...] = ()) -> Tokenizer:
     """Build a tokenizer whose tokens are maximal runs of these characters."""
 
-    def short_words(text: str) -> list[str]:
-        return [text[start:end] for start, end in short_runs(text, inside())]
-
-    return Tokenizer(lambda texts: split(texts, inside()), packages, short_words=short_words)
+    return Tokenizer(
+        lambda texts: split(texts, inside()), packages, short_words=lambda text: split_words(text, inside())
+    )
 
 
 STANDARD: Final = _by_characters(alphanumeric, (f"unicode=={UNICODE_VERSION}",))

@@ -83,6 +83,8 @@ ROW_ADDRESSED_COLUMNS: Final = 3
 """From this version, wide strings, JSON and full-text indexes are written in segment format 4."""
 DATES_COMMITS: Final = 4
 """From this version, imported rows are dated by their commit, and a write by a filter spares rows that it never saw."""
+COMPACT_ARRAYS: Final = 4
+"""From this version, a write of a few rows is logged in the compact format even if it has arrays."""
 LEASES_TIMESTAMPS: Final = 4
 """From this version, flushes and compactions obey readers' leases."""
 KEEPS_COMBINING_MARKS: Final = 4

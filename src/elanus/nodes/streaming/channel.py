@@ -88,7 +88,7 @@ from elanus.model.wal_records import (
     WriteRecord,
 )
 from elanus.model.write_ids import WriteId
-from elanus.nodes.cluster.protocol_version import COMPACT_RECORDS, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import COMPACT_ARRAYS, COMPACT_RECORDS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.applied_writes import AppliedWrites
 from elanus.nodes.streaming.deferred_shard import DeferredShard
@@ -466,12 +466,12 @@ class Channel:
         submitted: asyncio.Event | None = None,
     ) -> None:
         """Append a batch, and apply it after the `previous` one. `submitted` is set once its WAL order is fixed."""
-        size_bytes, is_compact = sum(map(_SIZE_BYTES, batch)), self._protocol.active >= COMPACT_RECORDS
+        size_bytes, protocol = sum(map(_SIZE_BYTES, batch)), self._protocol.active
         try:
             try:
                 with self._encoding:
                     payloads = await run_or_offload(
-                        self._runtime.compute, BYTE_US * size_bytes, _encode, records, is_compact
+                        self._runtime.compute, BYTE_US * size_bytes, _encode, records, protocol
                     )
             finally:
                 if submitted is not None:
@@ -765,11 +765,11 @@ def record_name(record: Record) -> str:
     return f"{record.vchannel}@{record.timestamp}"
 
 
-def _encode(records: Sequence[Record], is_compact: bool) -> list[Payload]:
+def _encode(records: Sequence[Record], protocol: int) -> list[Payload]:
     payloads: list[Payload] = []
     for record in records:
         compact = None
-        if is_compact and isinstance(record, WriteRecord) and not record.needs_format_5:
-            compact = encode_compact(record)
+        if protocol >= COMPACT_RECORDS and isinstance(record, WriteRecord) and not record.needs_format_5:
+            compact = encode_compact(record, with_arrays=protocol >= COMPACT_ARRAYS)
         payloads.append(compact or encode_record(record))
     return payloads

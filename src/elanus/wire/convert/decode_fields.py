@@ -28,7 +28,9 @@ from elanus.model.columns import (
     NUMPY_DTYPES,
     STRING,
     Column,
+    FewLists,
     FewStrings,
+    FewValues,
     Values,
     arrow_type,
     as_stored,
@@ -89,6 +91,13 @@ _PARSED_SCALARS: Final[Mapping[int, tuple[DataType, Callable[[Any], Any]]]] = {
     if data_type not in (DataType.INT8, DataType.INT16)
 }
 """The scalar types that need no conversion, each with a function that returns the values in a `ScalarField`."""
+_PARSED_LISTS: Final[Mapping[int, tuple[DataType, pa.DataType, str, Callable[[Any], Any]]]] = {
+    element: (element, arrow_type(DataType.ARRAY, element), member, attrgetter(f"{member}.data"))
+    for element, member in ELEMENT_MEMBERS.items()
+    if element not in (DataType.INT8, DataType.INT16)
+}
+_FEW_ELEMENTS: Final = 512
+_MEMBER: Final = methodcaller("WhichOneof", "data")
 _OWN_FLAGS: Final = attrgetter("valid_data")
 """Gets the validity flags of the elements in one row of an array or vector array."""
 _DIMENSION_MAX: Final = DIMENSION_MAX * 8
@@ -115,7 +124,7 @@ def decode_parsed(message: Any) -> tuple[IncomingField, ...]:
     Columns of the common types are taken from the message if it has a value for every row. That spares walking its
     bytes in Python, which costs more than a few values do.
     """
-    column, dimension = None, 0
+    column, dimension, element_type = None, 0, DataType.NONE
     known = _PARSED_SCALARS.get(message.type)
     if known is not None:
         data_type, values_of = known
@@ -123,6 +132,9 @@ def decode_parsed(message: Any) -> tuple[IncomingField, ...]:
         values = values_of(payload)[:]
         if 0 < len(values) <= FEW_ROWS:
             column = _column_of(values, data_type)
+    elif message.type == DataType.ARRAY:
+        data_type, payload = DataType.ARRAY, message.scalars
+        element_type, column = _few_lists(payload.array_data)
     elif message.type == DataType.FLOAT_VECTOR:
         data_type, payload = DataType.FLOAT_VECTOR, message.vectors
         floats, dimension = payload.float_vector, payload.dim
@@ -135,7 +147,16 @@ def decode_parsed(message: Any) -> tuple[IncomingField, ...]:
         serialized = message.SerializeToString()
         return decode_fields(serialized, 0, len(serialized))
     name, is_dynamic = message.field_name, message.is_dynamic
-    return (IncomingField(name=name, data_type=data_type, column=column, dimension=dimension, is_dynamic=is_dynamic),)
+    return (
+        IncomingField(
+            name=name,
+            data_type=data_type,
+            column=column,
+            dimension=dimension,
+            element_type=element_type,
+            is_dynamic=is_dynamic,
+        ),
+    )
 
 
 def _column_of(values: list[Any], data_type: DataType) -> Column:
@@ -145,13 +166,28 @@ def _column_of(values: list[Any], data_type: DataType) -> Column:
     return FewStrings(list(map(str.encode, values)), STRING) if data_type.is_string else FewStrings(values, BINARY)
 
 
+def _few_lists(message: Any) -> tuple[DataType, Column | None]:
+    """Convert an `ArrayArray` of a few short rows. There is no column if its type is narrow or not stated, or if an
+    element is null or of another type."""
+    known, rows = _PARSED_LISTS.get(message.element_type), message.data
+    if known is None or not 0 < len(rows) <= FEW_ROWS or any(map(_OWN_FLAGS, rows)):
+        return DataType.NONE, None
+    element_type, kind, member, values_of = known
+    lists = list(map(values_of, rows))
+    if sum(map(len, lists)) > _FEW_ELEMENTS or not set(map(_MEMBER, rows)) <= {member, None}:
+        return DataType.NONE, None
+    if element_type.is_string:
+        return element_type, FewLists([list(map(str.encode, one)) for one in lists], kind)
+    return element_type, FewLists(list(map(list, lists)), kind)
+
+
 def _with_flags(column: Column, flags: list[bool]) -> Column | None:
     """Return the column with these validity flags, or None if it lacks the null rows."""
     if len(flags) != len(column):
         return None
     valid = np.array(flags)
-    if isinstance(column, FewStrings):
-        return FewStrings(column.items, column.kind, valid)
+    if isinstance(column, FewValues):
+        return type(column)(column.items, column.kind, valid)
     return Column(column.values, valid)
 
 

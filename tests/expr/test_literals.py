@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from elanus.expr import FilterError, filters, parse_filter
-from elanus.expr.binding.binder import Context
 from elanus.expr.binding.bound_tree import And, Between
 from elanus.expr.parsing.literals import split_literals
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -62,7 +61,7 @@ def describe(value: Any) -> Any:
 
 def bind_text(text: str) -> Any:
     try:
-        return describe(filters._bind_text(text, Context(SCHEMA, {"n": 4}, UTC)))
+        return describe(filters._bind_text(text, SCHEMA, {"n": 4}, UTC))
     except FilterError as error:
         return error.message
 

@@ -72,7 +72,8 @@ class LruCache(Generic[K, V]):
         An entry larger than `bytes_max` is evicted at once, and displaces no other.
         """
         with self._lock:
-            self._remove(key)
+            if key in self._entries:
+                self._remove(key)
             if size_bytes > self._bytes_max:
                 evicted = [(key, value)]
             else:
@@ -80,8 +81,11 @@ class LruCache(Generic[K, V]):
                 if size_bytes:
                     self._sizes[key] = size_bytes
                     self.nbytes += size_bytes
+                if self.nbytes <= self._bytes_max and len(self._entries) <= self._entries_max:
+                    return value
                 evicted = self._shrink_to(self._bytes_max)
-        self._notify(evicted)
+        if self._on_evict is not None:
+            self._notify(evicted)
         return value
 
     def pop(self, key: K) -> V | None:

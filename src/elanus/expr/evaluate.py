@@ -46,7 +46,7 @@ _CHEAP_SHARE: Final = 16
 _EXPENSIVE_SHARE: Final = 2
 LISTED_SHARE: Final = 16
 """Rows are listed if they are at most one in this many, or few in any case."""
-_LISTED_COST: Final = 16
+LISTED_COST: Final = 16
 """Cost of sorting or fetching one listed row, in numeric comparisons."""
 _SHREDDED_SHARE: Final = 0.2
 """The share of a JSON predicate's cost that remains once its path is cached: that of a string column."""
@@ -133,9 +133,9 @@ class Listing(msgspec.Struct, frozen=True):
     def estimate_cost(self, decode_cost: DecodeCost) -> float:
         """Estimate the cost of `run`, in numeric comparisons."""
         count = self.row_estimate
-        total: float = _LISTED_COST * count
+        total: float = LISTED_COST * count
         for tree in self.tested:
-            total += _LISTED_COST * cost(tree) * count + _decoding(tree, count, decode_cost)
+            total += LISTED_COST * cost(tree) * count + _decoding(tree, count, decode_cost)
         return total
 
 

@@ -6,7 +6,9 @@ import hashlib
 import re
 from collections.abc import Mapping, Sized
 from contextlib import suppress
+from datetime import tzinfo
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -61,6 +63,8 @@ _LISTED_CHARACTER_US: Final = 0.04
 _STRING_LISTS: Final = re.compile(r""""[^"]*"|'[^']*'|(\[(?:"[^"]*", ?)*"[^"]*"\])""")
 """A string, which is skipped, or such a list."""
 _TEMPLATE_VALUE_US: Final = 0.2
+_FIELD_ID: Final = attrgetter("field_id")
+_IS_PRIMARY: Final = attrgetter("is_primary")
 
 
 class _Request(tuple[str, bytes, str, tuple[CastPath, ...], bytes]):
@@ -80,6 +84,8 @@ class _Request(tuple[str, bytes, str, tuple[CastPath, ...], bytes]):
 
 _DIGESTS: Final = LruCache[int, tuple[CollectionSchema, bytes]](MEMO_ENTRIES_MAX)
 """By a schema's id. An entry holds its schema, so the id cannot be reused."""
+_LAST_BOUND: Final[list[tuple[object, object, Filter]]] = [(None, None, MATCH_ALL)]
+"""A text, its context and its filter. Each role of the process binds a read's filter in turn."""
 
 
 def schema_digest(schema: CollectionSchema) -> bytes:
@@ -108,21 +114,28 @@ def parse_filter(
         zone_of(timezone)
     if not text:
         return MATCH_ALL
+    digest = schema_digest(schema)
+    last_text, context, bound = _LAST_BOUND[0]
+    if text is last_text and not templates and context == (digest, timezone, casts):
+        return bound
     is_short = len(text) <= MEMO_TEXT_CHARACTERS_MAX
-    return (is_short and _KEY_LISTS.bind(text, schema, templates)) or _parse_cached(
-        text, schema, templates, timezone, casts
-    )
+    listed = _KEY_LISTS.bind(text, schema, templates) if is_short else None
+    bound = listed or _parse_cached(text, schema, digest, templates, timezone, casts)
+    if is_short and not templates:
+        _LAST_BOUND[0] = text, (digest, timezone, casts), bound
+    return bound
 
 
 def _parse_cached(
     text: str,
     schema: CollectionSchema,
+    digest: bytes,
     templates: Mapping[str, object] | None,
     timezone: str,
     casts: tuple[CastPath, ...],
 ) -> Filter:
     template_values = template_key(templates) if templates else b""
-    request = _Request((text, schema_digest(schema), timezone, casts, template_values))
+    request = _Request((text, digest, timezone, casts, template_values))
     request.schema, request.templates = schema, templates or {}
     if len(text) + len(template_values) <= MEMO_TEXT_CHARACTERS_MAX:
         return cached_filter(request)
@@ -177,15 +190,16 @@ def _bound(request: _Request) -> Filter:
     (text, _, timezone, casts, template_values), schema = request, request.schema
     zone = zone_of(timezone)
     identity = f"{schema.name}\0{schema.version}\0{timezone}\0{casts}\0"
-    if request.size > MEMO_TEXT_CHARACTERS_MAX:
+    if len(text) + len(template_values) > MEMO_TEXT_CHARACTERS_MAX:
         identity += hashlib.blake2b(
             text.encode("utf-8", "replace") + b"\0" + template_values, digest_size=32
         ).hexdigest()
     else:
         identity += f"{text}\0{template_values.decode('latin-1')}"
     try:
-        require_unicode(text)
-        if (term := _bind_text(text, Context(schema, request.templates, zone, casts))) is None:
+        if not text.isascii():
+            require_unicode(text)
+        if (term := _bind_text(text, schema, request.templates, zone, casts)) is None:
             return Filter(text, None, frozenset(), identity)
     except UnknownFunctionError as error:
         raise UnknownFunctionError(error.message, hint(text, error.message)) from error
@@ -193,23 +207,27 @@ def _bound(request: _Request) -> Filter:
         reason = f"cannot parse expression: {_printable(text)}, error: {error.message}"
         raise FilterError(reason, hint(text, error.message)) from error
     predicate = _predicate(term, text)
-    fields: frozenset[int] = frozenset() if predicate.tree is None else _field_ids(predicate.tree)
+    read = () if predicate.tree is None else operands(predicate.tree)
     key = identity if predicate.sample is None else None
-    bound = Filter(text, predicate.tree, fields, key, predicate.sample, predicate.elements)
-    primary = next((field for field in schema.fields if field.is_primary), None)
+    bound = Filter(text, predicate.tree, frozenset(map(_FIELD_ID, read)), key, predicate.sample, predicate.elements)
+    primary = next(filter(_IS_PRIMARY, read), None)
     return bound if primary is None else msgspec.structs.replace(bound, keys=named_values(bound, primary.field_id))
 
 
-def _bind_text(text: str, context: Context) -> Term | None:
+def _bind_text(
+    text: str, schema: CollectionSchema, templates: Mapping[str, object], zone: tzinfo, casts: tuple[CastPath, ...] = ()
+) -> Term | None:
     """Parse and bind a filter, or return None if it is blank. The parse tree is cached without the literals."""
     shape, literals = split_literals(text)
     if literals:
-        with suppress(FilterError):
+        try:
             node = parsed_tree(shape)
             assert node is not None
-            return bind(node, shape, Context(context.schema, {**context.templates, **literals}, *context[2:]))
+            return bind(node, shape, Context(schema, {**templates, **literals}, zone, casts))
+        except FilterError:
+            pass
     node = parsed_tree(text) if len(text) <= MEMO_TEXT_CHARACTERS_MAX else parse(text)
-    return None if node is None else bind(node, text, context)
+    return None if node is None else bind(node, text, Context(schema, templates, zone, casts))
 
 
 class _KeyLists:
@@ -221,31 +239,26 @@ class _KeyLists:
     def __init__(self) -> None:
         self._schemas: LruCache[int, tuple[CollectionSchema, Any, Any]] = LruCache(MEMO_ENTRIES_MAX)
         """By a schema's id: the schema, its primary key, and `key in []` bound against it (None: no such filter)."""
-        self._last: tuple[object, object, object, Filter | None] = None, None, None, None
-        """A read binds its filter once on each role."""
 
     def bind(self, text: str, schema: CollectionSchema, templates: Mapping[str, object] | None) -> Filter | None:
         """Return the filter if the text is such a list, and otherwise None."""
-        last_text, last_digest, last_templates, bound = self._last
-        digest = schema_digest(schema)
-        if text is last_text and digest == last_digest and not templates and not last_templates:
-            return bound
         _, primary, empty = self._schemas.peek(id(schema)) or self._learn(schema)
         keys = None if empty is None else parse_key_list(text, primary, templates)
         if keys is None:
-            bound = None
-        else:
-            members = NumberSet.of_sorted(keys) if isinstance(keys, np.ndarray) else StringSet(keys)
-            cache_key = f"{text}\0{template_key(templates)!r}" if templates else text
-            bound = Filter(text, InSet(empty.root.operand, members), empty.field_ids, cache_key, keys=keys)
-        self._last = text, digest, templates, bound
-        return bound
+            return None
+        members = NumberSet.of_sorted(keys) if isinstance(keys, np.ndarray) else StringSet(keys)
+        cache_key = f"{text}\0{template_key(templates)!r}" if templates else text
+        return Filter(text, InSet(empty.root.operand, members), empty.field_ids, cache_key, keys=keys)
 
     def _learn(self, schema: CollectionSchema) -> tuple[CollectionSchema, Any, Any]:
         primary = next((field for field in schema.fields if field.is_primary), None)
         empty = None
         with suppress(FilterError):  # The name may be a keyword.
-            empty = None if primary is None else _parse_cached(f"{primary.name} in []", schema, None, "UTC", ())
+            empty = (
+                None
+                if primary is None
+                else _parse_cached(f"{primary.name} in []", schema, schema_digest(schema), None, "UTC", ())
+            )
         return self._schemas.put(
             id(schema), (schema, primary, empty if empty and isinstance(empty.root, InSet) else None)
         )
@@ -268,10 +281,6 @@ def _predicate(term: Term, text: str) -> Predicate:
             return Predicate(None if value else Always(False))
     reason = f"predicate is not a boolean expression: {text}, data type: {label(term)}"
     raise FilterError(reason, hint(text, reason))
-
-
-def _field_ids(tree: Tree) -> frozenset[int]:
-    return frozenset(operand.field_id for operand in operands(tree))
 
 
 def template_key(templates: Mapping[str, object]) -> bytes:

@@ -78,12 +78,12 @@ class Exchange(OutgoingResponse):
             if name in pseudo or name not in _PSEUDO:
                 return False
             pseudo[name] = value
-        return (
-            b":method" in pseudo
-            and b":scheme" in pseudo
-            and bool(pseudo.get(b":path"))
-            and all(name in _plain_names or self._take(name, value) for name, value in self.headers)
-        )
+        if b":method" not in pseudo or b":scheme" not in pseudo or not pseudo.get(b":path"):
+            return False
+        for name, value in self.headers:  # noqa: SIM110 (a generator costs a call for each header)
+            if name not in _plain_names and not self._take(name, value):
+                return False
+        return True
 
     def _take(self, name: bytes, value: bytes) -> bool:
         if name == b"content-type":

@@ -20,7 +20,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.cache_miss import FileBlocks
-from elanus.base.errors import check
+from elanus.base.errors import InvariantError
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.parameters import Parameter, Setting
 from elanus.model.schema import FieldSchema
@@ -70,7 +70,8 @@ class RowMask:
     @classmethod
     def of_rows(cls, rows: Rows, row_count: int) -> RowMask:
         """Create a mask from distinct, ascending rows below `row_count`."""
-        check(not len(rows) or (rows[0] >= 0 and rows[-1] < row_count), "a mask's rows are out of range")
+        if len(rows) and (rows[0] < 0 or rows[-1] >= row_count):
+            raise InvariantError("a mask's rows are out of range")
         mask = cls.__new__(cls)
         mask.rows, mask.count, mask.row_count = np.ascontiguousarray(rows, np.int64), len(rows), row_count
         return mask
@@ -83,7 +84,7 @@ class RowMask:
     @property
     def nbytes(self) -> int:
         """The size of the forms that exist so far."""
-        return sum(form.nbytes for form in list(vars(self).values()) if isinstance(form, np.ndarray))
+        return sum([form.nbytes for form in list(vars(self).values()) if isinstance(form, np.ndarray)])
 
     def contains(self, rows: Rows) -> Bools:
         """Return whether each of these rows (any shape) passes. The padding -1 gives an arbitrary value."""

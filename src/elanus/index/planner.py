@@ -467,6 +467,8 @@ class _KernelScorer:
         k, params, count = request.k, request.params, len(request.queries)
         rank = k * self._row_count / passing
         coded_us = graph.scan_us(k, passing)
+        if count * coded_us < min(NUMPY_SETUP_US, count * graph.walk_us(k, int(rank))):  # Nothing can cost less.
+            return self._plan_scan(request, mask, count * coded_us, 0.0)
         exact_us = _scan_us(vectors, passing, 1)
         alone_us = min(coded_us, exact_us)
         if count > 1:

@@ -104,7 +104,7 @@ class BoundSearch:
 
     def _search(self, reader: SegmentReader, queries: np.ndarray) -> BestRows:
         vector = replace(self._plan.vector, queries=queries)
-        plan: Any = replace(self._plan, readers=[reader], parts={}, vector=vector, _candidates=[], _estimates={})
+        plan: Any = replace(self._plan, readers=[reader], parts={}, vector=vector, _candidates={}, _estimates={})
         run_steps(plan.read_segment(0, LoopBudget(inf)))
         if not (plan.parts or plan._candidates or plan._estimates):
             return BestRows(np.empty((1, 0), np.float32), np.empty((1, 0), np.int64))

@@ -36,6 +36,9 @@ IPC_OPTIONS: Final = pa.ipc.IpcWriteOptions()
 """Arrow's default IPC options, created once so that each write does not consult the environment."""
 _NBYTES: Final[Callable[[Column], int]] = attrgetter("nbytes")
 _VALUES: Final[Callable[[Column], Any]] = attrgetter("values")
+_VALID: Final = attrgetter("valid")
+_NO_MASKS: Final = frozenset((type(None),))
+_COPIED_BYTES_MAX: Final = 1 << 20
 _ITEMS: Final[Callable[[Column], list[Any]]] = attrgetter("items")
 
 Mask: TypeAlias = npt.NDArray[np.bool_]
@@ -251,10 +254,24 @@ def concatenate(columns: Sequence[Column]) -> Column:
 def take_across(columns: Sequence[Column], rows: Rows) -> Column:
     """Take `rows`, in order, from the concatenation of one or more columns.
 
-    NumPy arrays are not actually concatenated, so only the result is allocated.
+    Large NumPy arrays are not actually concatenated, so only the result is allocated.
     """
-    first = columns[0].values
-    if len(columns) == 1 or not isinstance(first, np.ndarray):
+    few = columns[0]
+    if isinstance(few, FewValues):
+        if (
+            len(set(map(type, columns))) > 1
+            or len(rows) > FEW_TAKEN_ROWS
+            or set(map(type, map(_VALID, columns))) != _NO_MASKS
+        ):
+            return concatenate(columns).take(rows)
+        items = list(chain.from_iterable(map(_ITEMS, columns)))
+        return type(few)(list(map(items.__getitem__, rows.tolist())), few.kind)
+    first = few.values
+    if (
+        len(columns) == 1
+        or not isinstance(first, np.ndarray)
+        or sum(map(len, map(_VALUES, columns))) * first.strides[0] < _COPIED_BYTES_MAX
+    ):
         return concatenate(columns).take(rows)
     ends = np.cumsum([len(column) for column in columns])
     values = np.empty((len(rows), *first.shape[1:]), first.dtype)

@@ -181,15 +181,22 @@ class BlockVerifier:
         self, start: int, offsets: npt.NDArray[np.int64], text_start: int, items: list[int]
     ) -> bool:
         """Like `are_verified`, for a few strings whose `offsets` lie at `start`, and count from `text_start`."""
-        pending, offset_at = self._pending, offsets.item
+        return not self.find_unverified_strings(start, offsets, text_start, items)
+
+    def find_unverified_strings(
+        self, start: int, offsets: npt.NDArray[np.int64], text_start: int, items: list[int]
+    ) -> list[int]:
+        """Return those of the strings that may need verification; see `are_strings_verified`."""
+        find, offset_at, found = self._pending.find, offsets.item, []
         for item in items:
             position = start + 8 * item
-            if item < 0 or pending.find(1, position // BLOCK_BYTES, (position + 15) // BLOCK_BYTES + 1) >= 0:
-                return False
+            if item < 0 or find(1, position // BLOCK_BYTES, (position + 15) // BLOCK_BYTES + 1) >= 0:
+                found.append(item)
+                continue
             first = (text_start + offset_at(item)) // BLOCK_BYTES
-            if pending.find(1, first, (text_start + offset_at(item + 1) - 1) // BLOCK_BYTES + 1) >= 0:
-                return False
-        return True
+            if find(1, first, (text_start + offset_at(item + 1) - 1) // BLOCK_BYTES + 1) >= 0:
+                found.append(item)
+        return found
 
     def mark_verified(self) -> None:
         """Record that the whole file has been verified in another way."""

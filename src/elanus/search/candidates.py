@@ -8,6 +8,7 @@ both. Any other source states a *frontier*, and is searched deeper if its unseen
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -24,6 +25,8 @@ from elanus.search.merging.reduce import best_of_one, best_rows, hit_ranks, rank
 from elanus.search.scoring import SegmentScorer
 from elanus.segment.reader import SegmentReader
 
+_SCORES: Final = attrgetter("scores")
+_LOCATIONS: Final = attrgetter("locations")
 _WORST: Final = np.float32(np.inf)
 
 
@@ -111,8 +114,8 @@ def choose_hits(
     to be final. Runs on any thread."""
     scores, locations, elements = found[0].scores, found[0].locations, found[0].elements
     if len(found) > 1:
-        scores = np.concatenate([one.scores for one in found], axis=1)
-        locations = np.concatenate([one.locations for one in found], axis=1)
+        scores = np.concatenate(list(map(_SCORES, found)), axis=1)
+        locations = np.concatenate(list(map(_LOCATIONS, found)), axis=1)
         elements = None if elements is None else np.concatenate([one.elements for one in found], axis=1)
     is_row = locations >= 0
     costs = -scores if larger_is_better else scores.copy()

@@ -18,8 +18,7 @@ from elanus.base.runtime.offload import HIT_US
 from elanus.base.thresholds import DEFAULT_THRESHOLDS
 from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
-from elanus.expr.column_source import PlannedLookups, Scope
-from elanus.expr.evaluate import plan_listing
+from elanus.expr.column_source import PlannedLookups
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
 from elanus.search.masks import MaskContext, cached_mask, filter_row_us, matching_among
@@ -80,10 +79,7 @@ def scan_in_key_order(
     `lookups` receives the index lookups that were planned."""
     row_cost = 1 if filter_.root is None else cost(filter_.root)
     lookups = {} if lookups is None else lookups
-    cursor, scope = lowest_key(filter_), Scope(reader, None, None, lookups)
-    listing = None if filter_.root is None else plan_listing(filter_.root, scope, masking.thresholds.listed_rows_max)
-    if listing is not None and listing.row_estimate <= max(limit, masking.thresholds.listed_rows_max):
-        return None
+    cursor = lowest_key(filter_)
     mask_cost = reader.row_count + effort(filter_, reader, lookups=lookups)
     if any(lookup is not None and lookup.index_type not in _CHEAP_LOOKUPS for lookup in lookups.values()):
         mask_cost -= REPLANNING_COST

@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 
 from elanus.base.cache_miss import CacheMissError, map_gathering_misses
-from elanus.model.columns import Column, Rows, concatenate
+from elanus.model.columns import Column, Rows, concatenate, take_across
 from elanus.model.reads import ShardRead
 from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
 from elanus.segment.reader import SegmentReader
@@ -34,7 +34,8 @@ def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> 
     prepared, fields = reader.prepared, {}
     try:
         for field_id in field_ids:
-            fields[field_id] = (prepared.get(field_id) or reader.field_reader(field_id)).take(rows)
+            if field_id not in fields:
+                fields[field_id] = (prepared.get(field_id) or reader.field_reader(field_id)).take(rows)
     except CacheMissError:
         map_gathering_misses(lambda field_id: reader.field_reader(field_id).take(rows), field_ids)
         raise
@@ -76,10 +77,17 @@ class LocatedRows:
         if self._order is None:
             reader, rows = self.groups[0]
             return take_fields(reader, field_ids, rows)
-        parts = map_gathering_misses(lambda group: take_fields(group[0], field_ids, group[1]), self.groups)
+        columns: dict[int, list[Column]] = {}
+        try:
+            for reader, rows in self.groups:
+                for field_id, column in take_fields(reader, field_ids, rows).items():
+                    columns.setdefault(field_id, []).append(column)
+        except CacheMissError:
+            map_gathering_misses(lambda group: take_fields(group[0], field_ids, group[1]), self.groups)
+            raise
         fields = {}
-        for field_id in parts[0].copy():
-            fields[field_id] = concatenate([part.pop(field_id) for part in parts]).take(self._order)
+        for field_id in list(columns):  # Each field's parts are freed before the next is copied.
+            fields[field_id] = take_across(columns.pop(field_id), self._order)
         return fields
 
     def compute(self, function: Callable[[SegmentReader, Rows], Column]) -> Column:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -164,6 +164,7 @@ def filter_row_us(reader: SegmentReader, filter_: Filter) -> float:
     return COMPARISON_US * cost(filter_.root) + excess_us
 
 
+@lru_cache(maxsize=2)  # Each segment of a read asks in turn.
 def _find_variable_size_fields(tree: Tree) -> set[int]:
     return {one.field_id for one in operands(tree) if one.data_type in _VARIABLE_SIZE_TYPES}
 

@@ -127,7 +127,11 @@ class SegmentRanges:
         if known is not None:
             return known
         mask = self._ranges.may_be_true(filter_.root)
-        found = self._entries if mask.all() else [self._entries[position] for position in np.flatnonzero(mask).tolist()]
+        found = (
+            self._entries
+            if 0 not in mask.tobytes()
+            else list(map(self._entries.__getitem__, mask.nonzero()[0].tolist()))
+        )
         if filter_.cache_key is not None:
             self._needed.put(filter_.cache_key, found)
         return found

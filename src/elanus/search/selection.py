@@ -21,7 +21,7 @@ from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, evaluate
 from elanus.expr.binding.bound_tree import And, Or, Tree
 from elanus.expr.column_source import PlannedLookups, Scope
-from elanus.expr.evaluate import LISTED_SHARE, Listing, plan_listing, sample_rows
+from elanus.expr.evaluate import LISTED_COST, LISTED_SHARE, Listing, plan_listing, sample_rows
 from elanus.index.contract import RowMask
 from elanus.model.columns import Mask, Rows
 from elanus.search.masks import (
@@ -111,20 +111,22 @@ class Selection(msgspec.Struct):
         elif prefix is not None and prefix.row_count > row_count:  # A later read has extended it.
             return RowMask.of(prefix.keep[:row_count]), 0.0
         else:
-            scope = Scope(reader, None, None, lookups)
+            scope, is_probed = Scope(reader, None, None, lookups), bool(lookups)
             listing = None if prefix is not None else plan_listing(root, scope, thresholds.listed_rows_max)
-            if listing is None and prefix is None:
-                listing = yield from self._extend_paths(root, reader, scope, budget)
+            if listing is None and prefix is None and not is_probed:
+                listing = yield from self.extend_paths(root, reader, scope, budget)
             if listing is None:
                 return (yield from self._scan(reader, filter_, prefix, budget, lookups))
-            cost_us = SEGMENT_US + COMPARISON_US * listing.estimate_cost(partial(estimate_decoding, reader, root))
+            cost_us = SEGMENT_US + COMPARISON_US * LISTED_COST * listing.row_estimate
+            if listing.tested:
+                cost_us = SEGMENT_US + COMPARISON_US * listing.estimate_cost(partial(estimate_decoding, reader, root))
             if listing.tested and cost_us > text_scans.STEP_US and listing.row_estimate * LISTED_SHARE > row_count:
                 return (yield from self._scan(reader, filter_, None, budget, lookups))  # It can take short steps.
             call = listing.run
         rows: Rows = call() if budget.covers(cost_us) else (yield cost_us, call)
         return RowMask.of_rows(rows, row_count), cost_us
 
-    def _extend_paths(
+    def extend_paths(
         self, root: Tree, reader: SegmentReader, scope: Scope, budget: LoopBudget
     ) -> Steps[Listing | None]:
         """Build or extend the access paths that are due, and return the listing that they allow."""

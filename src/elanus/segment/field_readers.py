@@ -22,11 +22,11 @@ from elanus.model.columns import (
     FewStrings,
     Rows,
     copy_lists,
-    copy_strings,
 )
 from elanus.segment.formats.block_column import BlockColumn
 from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.formats.text_files import TextLocatorColumn
+from elanus.segment.virtual_columns import VirtualColumn
 
 
 class FieldReader:
@@ -72,6 +72,8 @@ def open_reader(column: Column) -> ColumnReader:
         return _BlockReader(column)
     if isinstance(column, TextLocatorColumn):
         return _TextReader(column)
+    if isinstance(column, VirtualColumn) and isinstance(column.one.values, np.ndarray) and column.one.valid is None:
+        return _ConstantReader(column)
     if type(column) is not Column or not len(column):  # Other subclasses would build their values.
         return ColumnReader(column)
     values = column.values
@@ -92,6 +94,18 @@ class _NumberReader(ColumnReader):
         return Column(self.column.values.take(rows, 0), None if valid is None else valid[rows])
 
 
+class _ConstantReader(ColumnReader):
+    """A number that all rows share."""
+
+    __slots__ = ("_one",)
+
+    def __init__(self, column: VirtualColumn) -> None:
+        self.column, self._one = column, column.one.values
+
+    def take(self, rows: Rows) -> Column:
+        return Column(self._one.repeat(len(rows), 0))
+
+
 class _StringReader(ColumnReader):
     __slots__ = ("_kind", "_offsets", "_text")
 
@@ -103,8 +117,8 @@ class _StringReader(ColumnReader):
     def take(self, rows: Rows) -> Column:
         if not 0 < len(rows) <= FEW_TAKEN_ROWS:
             return self.column.take(rows)
-        valid = self.column.valid
-        items = copy_strings(self._offsets, self._text, rows.tolist())
+        valid, offsets, text = self.column.valid, self._offsets, self._text
+        items = [text[offsets[row] : offsets[row + 1]].tobytes() for row in rows.tolist()]
         return FewStrings(items, self._kind, None if valid is None else valid[rows])
 
     def count_bytes(self, rows: Rows) -> int:
@@ -141,18 +155,21 @@ class _ListReader(ColumnReader):
 class _MappedReader(ColumnReader):
     """Verifies the blocks of the rows before it reads them."""
 
-    __slots__ = ("_mapped", "_unverified")
+    __slots__ = ("_is_verified", "_mapped", "_unverified")
 
     def __init__(self, column: MappedColumn) -> None:
         self.column = self._mapped = column
         self._unverified = open_reader(column.unverified)
+        self._is_verified = False
 
     @property
     def is_loaded(self) -> bool:
         return self._mapped.is_verified
 
     def take(self, rows: Rows) -> Column:
-        self._mapped.verify_rows(rows)
+        if not self._is_verified:
+            self._mapped.verify_rows(rows)
+            self._is_verified = "values" in vars(self._mapped)
         return self._unverified.take(rows)
 
     def read_us(self, row_count: int) -> float:

@@ -19,7 +19,7 @@ from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.coordinator.jobs import merges
 from elanus.nodes.data import node as data_node
-from elanus.search import selection
+from elanus.search import masks, selection
 from elanus.testing.client import FIELDS, Client, row
 from elanus.testing.fakes.virtual_time import EPOCH_MS
 from elanus.testing.sim.scenario import VirtualCluster, simulate
@@ -184,6 +184,8 @@ SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*SWITCHED_OFF[rule])
+    monkeypatch.setattr(selection, "plan_listing", lambda *_: None)  # Listed rows are tested one by one.
+    monkeypatch.setattr(masks, "LISTED_SHARE", 1 << 30)
     with pytest.raises(AssertionError, match=r"(its|their) time|T4"):
         for seed in range(3):
             play(seed)

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.lru import LruCache
 from elanus.expr.binding import type_rules
 from elanus.expr.binding.bound_tree import (
     Always,
@@ -79,12 +80,22 @@ def bind(node: parse_tree.Node, text: str, context: Context) -> Term:
     return _Binder(text, context).term(node)
 
 
+_RESOLVERS: Final = LruCache[tuple[int, tuple[CastPath, ...]], tuple[CollectionSchema, NameResolver]](256)
+"""By a schema's id and the casts. An entry holds its schema, so the id cannot be reused."""
+
+
+def _learn_names(context: Context) -> tuple[CollectionSchema, NameResolver]:
+    schema, casts = context.schema, context.casts
+    return _RESOLVERS.put((id(schema), casts), (schema, NameResolver(schema, casts)))
+
+
 class _Binder:
     __slots__ = ("_depth", "_struct", "_templates", "_text", "_zone", "names")
 
     def __init__(self, text: str, context: Context) -> None:
         self._text = text
-        self.names = NameResolver(context.schema, context.casts)
+        known = _RESOLVERS.peek((id(context.schema), context.casts)) or _learn_names(context)
+        self.names = known[1]
         self._templates = context.templates
         self._zone = context.zone
         self._depth = 0
@@ -273,7 +284,8 @@ class _Binder:
         return self.names.resolve(node, self._text)
 
     def _name(self, node: parse_tree.Name) -> Operand:
-        self._refuse_names(node)
+        if self._struct:
+            self._refuse_names(node)
         operand = self.names.resolve(node, self._text)
         if operand.data_type is DataType.TEXT:
             raise FilterError(f"filter on text field ({node.name}) is not supported yet")

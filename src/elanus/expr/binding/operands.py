@@ -101,10 +101,15 @@ def label(term: Term) -> str:
     return DataType.BOOL.label
 
 
-class NameResolver:
-    """Resolves identifiers against one schema."""
+OPERANDS_MAX: Final = 64
+OPERAND_CHARACTERS_MAX: Final = 256
+"""What a resolver remembers."""
 
-    __slots__ = ("_casts", "_dynamic", "_fields", "_structs")
+
+class NameResolver:
+    """Resolves identifiers against one schema. Threads may share it."""
+
+    __slots__ = ("_casts", "_dynamic", "_fields", "_operands", "_structs")
 
     def __init__(self, schema: CollectionSchema, casts: Sequence[CastPath] = ()) -> None:
         """`casts` are the JSON paths whose numeric strings are compared as numbers."""
@@ -112,9 +117,18 @@ class NameResolver:
         self._fields = {field.name: field for field in schema.fields}
         self._structs = frozenset(struct.name for struct in schema.structs)
         self._dynamic = schema.dynamic
+        self._operands: dict[tuple[str, tuple[object, ...]], Operand] = {}
 
     def resolve(self, node: parse_tree.Name, text: str) -> Operand:
         """Resolve a name to an operand. An undeclared name is a key of the dynamic field, if there is one."""
+        operand = self._operands.get((node.name, node.path))
+        if operand is None:
+            operand = self._resolve_anew(node, text)
+            if len(self._operands) < OPERANDS_MAX and node.end - node.start <= OPERAND_CHARACTERS_MAX:
+                self._operands[node.name, node.path] = operand
+        return operand
+
+    def _resolve_anew(self, node: parse_tree.Name, text: str) -> Operand:
         field = self._fields.get(node.name)
         if field is not None:
             return self._cast(_declared(field, node, text))
@@ -201,7 +215,7 @@ def _plain(value: object) -> Any:
             raise FilterError(f"expression template value {value} is out of the range of Int64")
         return value
     if isinstance(value, str):
-        return require_unicode(value)
+        return value if value.isascii() else require_unicode(value)
     if isinstance(value, list | tuple):
         kinds = set(map(type, value))
         if kinds == {str}:

@@ -59,14 +59,15 @@ def compare(left: Term, symbol: str, right: Term, text: str) -> Term:
     if isinstance(left, Constant) and isinstance(right, Constant):
         _refuse_templates(left, right, symbol)
         return Constant(fold_comparison(left.value, symbol, right.value, text))
-    names = (label(left), label(right))
+    terms = left, right
     if isinstance(left, Constant | TimeTerm):
         left, symbol, right = right, FLIPPED[symbol], left
+    if isinstance(left, Operand) and isinstance(right, Constant):
+        return Predicate(_compare_constant(left, symbol, right.value, terms))
+    names = (label(terms[0]), label(terms[1]))
     match left, right:
         case _, TimeTerm(microseconds):
             return Predicate(_compare_time(left, symbol, microseconds))
-        case Operand(), Constant(value):
-            return Predicate(_compare_constant(left, symbol, value, names))
         case (ArithmeticTerm(is_reversed=True), _) | (_, ArithmeticTerm(is_reversed=True)):
             raise FilterError("module field is not yet supported")
         case ArithmeticTerm(operand, arithmetic, constant), Constant(value):
@@ -100,20 +101,20 @@ def _compare_time(left: Term, symbol: str, microseconds: int) -> Tree:
     return Compare(left, symbol, microseconds)
 
 
-def _compare_constant(operand: Operand, symbol: str, value: Any, names: tuple[str, str]) -> Tree:
+def _compare_constant(operand: Operand, symbol: str, value: Any, terms: tuple[Term, Term]) -> Tree:
     if operand.is_array:
         if symbol not in _EQUALITIES:
             raise FilterError("can not comparisons array fields directly")
         if not isinstance(value, list) or not value:
-            raise _incomparable(names)
+            raise _incomparable((label(terms[0]), label(terms[1])))
         return Compare(operand, symbol, [cast(item, operand.element_type) for item in value])
     if isinstance(value, bool | list) and symbol not in _EQUALITIES:
-        raise _incomparable(names)
+        raise _incomparable((label(terms[0]), label(terms[1])))
     kind = operand.value_type
     if kind is DataType.JSON:
         return Compare(operand, symbol, value)
     if not _same_class(kind, value):
-        raise _incomparable(names)
+        raise _incomparable((label(terms[0]), label(terms[1])))
     return Compare(operand, symbol, cast(value, kind))
 
 

@@ -170,7 +170,8 @@ class KernelGraph:
 
     def scan(self, k: int, mask: RowMask | None, norm_max: float | None = None) -> KernelSearch:
         """Prepare an exact scan of the codes. `norm_max` replaces the graph's bound on the vectors' norms."""
-        check(self.has_codes and k > 0, "only codes can be scanned")
+        if not self.has_codes or k <= 0:
+            raise InvariantError("only codes can be scanned")
         fields = {
             "scanned": self._fields["row_count"],
             "norm_max": self._fields["norm_max"] if norm_max is None else norm_max,
@@ -180,7 +181,8 @@ class KernelGraph:
         return self._search("scan", k, mask, fields)
 
     def _search(self, entry: str, k: int, mask: RowMask | None, fields: dict[str, float]) -> KernelSearch:
-        check(mask is None or mask.row_count == self._fields["row_count"], "the mask and the vectors differ in length")
+        if mask is not None and mask.row_count != self._fields["row_count"]:
+            raise InvariantError("the mask and the vectors differ in length")
         keep = None if mask is None or "listed" in fields else np.ascontiguousarray(mask.keep, np.bool_)
         fields |= {"graph": address_of(self._packed), "k": k, "keep": 0 if keep is None else address_of(keep)}
         return KernelSearch(entry, fields, self._dimension, (self, mask, keep))

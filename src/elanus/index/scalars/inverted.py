@@ -72,7 +72,8 @@ class KeyedIndex(MappedIndex):
             case Exists(operand):
                 return self.flags(self._solid_rows) if self._is_about(operand) and self.file.has(SOLID) else None
             case Compare(operand) | Between(operand) | InSet(operand) | Like(operand) if not self.trailer.is_list:
-                if self._compares(operand) and self._key_type.accepts(leaf):
+                is_same = operand.numeric_texts == self.trailer.numeric_texts and self._is_about(operand)
+                if is_same and self._key_type.accepts(leaf):
                     return self.lookups(leaf).look_up_values(leaf)
             case Contains(operand, values) if self.trailer.is_list and values and self._is_about(operand):
                 return self.lookups(leaf).of_lists(leaf) if self._key_type.accepts(leaf) else None
@@ -82,10 +83,6 @@ class KeyedIndex(MappedIndex):
         if self.trailer.path is None:
             return operand.kind is OperandKind.FIELD
         return operand.kind is OperandKind.JSON and operand.path == self.trailer.path
-
-    def _compares(self, operand: Operand) -> bool:
-        """Return whether the keys are the operand's values, with the same treatment of numeric strings."""
-        return operand.numeric_texts == self.trailer.numeric_texts and self._is_about(operand)
 
     def _solid_rows(self) -> Mask:
         solid = self.file.mask(SOLID)

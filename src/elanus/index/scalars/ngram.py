@@ -9,7 +9,6 @@ up with the longest length that fits it. Milvus counts grams in characters, but 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import reduce
 from itertools import pairwise
 from typing import Any, Final
@@ -117,8 +116,7 @@ def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDAr
     return numbers
 
 
-@dataclass(frozen=True, slots=True)
-class GramLookups(KeyLookups):
+class GramLookups(KeyLookups, frozen=True):
     """A predicate evaluator that also uses the n-grams in `file`."""
 
     file: MappedFile

@@ -30,6 +30,7 @@ from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, record_wait
+from elanus.search.plan.drivers import SEGMENT_US
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
 from elanus.segment.cache.file_cache import CachedSegmentFiles
@@ -131,7 +132,7 @@ class SealedReader:
             if plan.current.pending_us <= self._execution.inline_us_max:  # An idle loop would have run it.
                 self._window_us += plan.current.pending_us
             return PendingRead(started.reason, partial(resume, [plan]))
-        loaded.note_decoded(*unbundled)
+        self._execution.masks.note_soon(unbundled, SEGMENT_US + budget_us - budget.left_us)
         return started
 
     async def _resume(

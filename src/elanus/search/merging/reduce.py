@@ -51,9 +51,9 @@ def key_ranks(keys: Values) -> npt.NDArray[np.int64]:
 
 def rank_keys(keys: Column) -> npt.NDArray[np.int64]:
     """Return the `key_ranks` of a column, without calling Arrow for a few strings."""
-    if not isinstance(keys, FewStrings) or len(keys) > SMALL_HIT_COUNT:
+    if not isinstance(keys, FewStrings) or len(keys.items) > SMALL_HIT_COUNT:
         return key_ranks(keys.values)
-    ranks = dict(zip(sorted(keys.items), range(len(keys)), strict=True))
+    ranks = dict(zip(sorted(keys.items), range(len(keys.items)), strict=True))
     return np.array(list(map(ranks.__getitem__, keys.items)), np.int64)
 
 

@@ -14,6 +14,7 @@ was missed at once, and repeats those calls. After a miss between two yields, th
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import Context, copy_context
 from functools import partial
@@ -115,9 +116,8 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             self.finish_statistics(counted)
         count = len(self.readers)
         while self._started <= count:
-            steps = self._start_next(budget)
-            if steps is not None and (step := self.resume(steps, None, budget)) is not None:
-                self._pending = steps, step
+            if (pending := self._start_next(budget)) is not None:
+                self._pending = pending
                 return None
             if self.miss is not None:
                 return None
@@ -154,8 +154,8 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         """The segments that `run_inline` has not read to the end."""
         return max(0, len(self.readers) - self._started + (self._pending is not None)) + len(self._repeated)
 
-    def _start_next(self, budget: LoopBudget) -> Steps[None] | None:
-        """Return the steps of the next segment or, after the last one, those of the merge."""
+    def _start_next(self, budget: LoopBudget) -> tuple[Steps[None], Step] | None:
+        """Run the next segment or, after the last one, the merge, up to a step that the budget does not cover."""
         position = self._started
         self._started = position + 1
         try:
@@ -163,16 +163,30 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
                 steps: Steps[None] | None = self._record_apart(position)
             else:
                 steps = self.read_segment(position, budget) if position < len(self.readers) else self.merge()
+            step = None if steps is None else next(steps, None)
         except CacheMissError as miss:
             self._restart(position, miss)
             return None
-        if steps is not None:
-            self._segment_of[steps] = position
-        return steps
+        if steps is None or step is None:
+            return None
+        self._segment_of[steps] = position
+        step = self._run_from(steps, step, budget)
+        return None if step is None else (steps, step)
 
     def resume(self, steps: Steps[None], result: Any, budget: LoopBudget) -> Step | None:
         """Send a step's result, and run further steps inline. Return the first that the budget does not cover."""
-        while True:
+        return self._run_from(steps, (-math.inf, None), budget, result)
+
+    def _run_from(self, steps: Steps[None], step: Step, budget: LoopBudget, result: Any = None) -> Step | None:
+        """Like `resume`, from a step that is yet to be called, unless it has no call."""
+        while step[0] <= budget.left_us:
+            if step[1] is not None:
+                budget.left_us -= step[0]
+                try:
+                    result = step[1]()
+                except CacheMissError as miss:
+                    self.set_aside(steps, step, miss)
+                    return None
             try:
                 step = steps.send(result)
             except StopIteration:
@@ -180,14 +194,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             except CacheMissError as miss:
                 self._restart(self._segment_of[steps], miss)
                 return None
-            if step[0] > budget.left_us:
-                return step
-            budget.left_us -= step[0]
-            try:
-                result = step[1]()
-            except CacheMissError as miss:
-                self.set_aside(steps, step, miss)
-                return None
+        return step
 
     def set_aside(self, steps: Steps[None], step: Step, miss: CacheMissError) -> None:
         """Keep a step that missed until `fetch_missed`."""
@@ -257,9 +264,8 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             first, self._repeated = self._repeated[0], self._repeated[1:]
             return first
         while self._started < len(self.readers) and len(self._missed) < MISSED_SEGMENTS_MAX:
-            steps = self._start_next(LoopBudget(-1.0))
-            if steps is not None and (step := self.resume(steps, None, LoopBudget(-1.0))) is not None:
-                return steps, step
+            if (taken := self._start_next(LoopBudget(-1.0))) is not None:
+                return taken
         return None
 
     def take_pending(self) -> tuple[Steps[None], Step] | None:

@@ -18,7 +18,8 @@ from elanus.base.cache_miss import CacheMissError, map_gathering_misses
 from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import element_positions
-from elanus.expr.column_source import PlannedLookups
+from elanus.expr.column_source import PlannedLookups, Scope
+from elanus.expr.evaluate import plan_listing
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, concatenate
 from elanus.model.reads import ELEMENT_POSITIONS_ID, PARTITION_IDS_ID, OrderKey, QueryResult, TermStatistics
@@ -67,6 +68,8 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     """
 
     _selection: Selection = _UNSET
+    _has_cursor: bool = False
+    """Whether the query reads on from a key, or from the first one without any filter."""
     _count: int = 0
     _depth: int = 0
     """How many of the first rows are collected; -1 for all."""
@@ -83,7 +86,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     def __post_init__(self) -> None:
         read = self.read
         self._selection, self._depth = self.new_selection(), read.limit
-        if len(self.readers) > 2 and self.filter.keys is None and read.wants_first_rows:
+        if read.limit <= 0 or self.filter.keys is not None or not read.wants_first_rows:
+            return
+        self._has_cursor = scans_in_key_order(read, self.filter)
+        if len(self.readers) > 2:
             key = self._leading_key()
             pairs = [
                 (first_value(one.entry.ranges.get(key.field_id), key) if isinstance(one, SealedSegment) else None, one)
@@ -102,8 +108,8 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             return
         rows: Rows | None = None
         lookups: PlannedLookups = {}
-        if depth > 0 and filter_.keys is None and (scan := self._scan_first_rows(reader, lookups)) is not None:
-            rows = yield from scan
+        if depth > 0 and filter_.keys is None and not read.count_only:
+            rows = yield from self._scan_first_rows(reader, budget, lookups)
         if rows is None:
             mask = yield from self._selection.select(reader, budget, lookups)
             if read.count_only and filter_.elements is None:
@@ -128,19 +134,36 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         if has_cutoff or self._held_count > self.masking.thresholds.candidates_max:
             yield from self._condense()
 
-    def _scan_first_rows(self, reader: SegmentReader, lookups: PlannedLookups) -> Steps[Rows | None] | None:
-        """Return a scan in the query's order that stops early, if that may cost less than selecting all rows."""
+    def _scan_first_rows(
+        self, reader: SegmentReader, budget: LoopBudget, lookups: PlannedLookups
+    ) -> Steps[Rows | None]:
+        """Scan in the query's order and stop early. Return None if selecting all rows costs less."""
         read, filter_, visibility, masking = self.read, self.filter, self.visibility, self.masking
-        if not read.order:
-            rows_min = masking.thresholds.probed_rows_min
-            if scans_in_key_order(read, filter_) or probes_in_key_order(reader, read, filter_, masking.cache, rows_min):
-                scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, self._cutoff, lookups)
-                return _record_scan("key order scan", scan)
-        elif isinstance(reader, SealedSegment) and scans_in_field_order(reader, read, filter_, masking.cache):
+        if read.order:
+            if not isinstance(reader, SealedSegment) or not scans_in_field_order(reader, read, filter_, masking.cache):
+                return None
             read = msgspec.structs.replace(read, limit=self._depth)
-            scan = scan_in_field_order(reader, filter_, read, visibility, masking, self._cutoff)
-            return _record_scan("field order scan", scan)
-        return None
+            strategy, scan = (
+                "field order scan",
+                scan_in_field_order(reader, filter_, read, visibility, masking, self._cutoff),
+            )
+        else:
+            if not self._has_cursor:
+                if not probes_in_key_order(reader, read, filter_, masking.cache, masking.thresholds.probed_rows_min):
+                    return None
+                assert filter_.root is not None
+                scope, few_rows = Scope(reader, None, None, lookups), masking.thresholds.listed_rows_max
+                listing = plan_listing(filter_.root, scope, few_rows)
+                listing = listing or (yield from self._selection.extend_paths(filter_.root, reader, scope, budget))
+                if listing is not None and listing.row_estimate <= max(read.limit, 4 * few_rows):
+                    return None
+            strategy = "key order scan"
+            scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, self._cutoff, lookups)
+        with stage("filter", strategy=strategy) as span:
+            rows = yield from scan
+            if span is not None and rows is not None:
+                span.note(passed=len(rows))
+        return rows
 
     def _summarize(self, position: int, rows: Rows) -> Steps[None]:
         """Count the matching elements of these rows, or aggregate them."""
@@ -340,7 +363,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         """Return the result. Raises RequestError if it is too large. Runs on any thread."""
         read, elements = self.read, self.filter.elements
         columns = located.take((*field_ids, PARTITION_IDS_ID) if read.with_partitions else field_ids, read) | known
-        fields = {field_id: columns[field_id] for field_id in read.output_field_ids}
+        fields = dict(zip(read.output_field_ids, map(columns.__getitem__, read.output_field_ids), strict=True))
         if elements is not None:
             fields[ELEMENT_POSITIONS_ID] = located.compute(lambda *rows: Column(element_positions(elements, *rows)))
         if read.with_partitions:
@@ -372,11 +395,3 @@ class TermCountPlan(SegmentQueryPlan):
         assert self.read.terms is not None
         terms = sum_statistics(self._terms, self.read.terms)
         self.parts[0] = QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
-
-
-def _record_scan(strategy: str, scan: Steps[Rows | None]) -> Steps[Rows | None]:
-    with stage("filter", strategy=strategy) as span:
-        rows = yield from scan
-        if span is not None and rows is not None:
-            span.note(passed=len(rows))
-    return rows

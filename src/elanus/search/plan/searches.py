@@ -39,7 +39,7 @@ from elanus.search.fulltext.bm25_stats import apply_idf
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import group_positions, merge_searched
 from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
-from elanus.search.locations import LOCATIONS_ID, ROW_BITS, ROW_MASK, LocatedRows
+from elanus.search.locations import LOCATIONS_ID, ROW_MASK, LocatedRows
 from elanus.search.masks import among_elements
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
 from elanus.search.plan.drivers import SEGMENT_US, Steps
@@ -80,7 +80,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     _selection: Selection = _UNSET
     _request: VectorSearch = _UNSET
     _boosts: Sequence[Filter] = ()
-    _candidates: list[Candidates] = []
+    _candidates: dict[int, Candidates] = {}
     _estimates: dict[int, tuple[Source, BestRows]] = {}
     _held_count: int = 0
     _searched_row_count: int = 0
@@ -110,7 +110,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def abandon(self) -> None:
         super().abandon()
-        self._candidates, self._estimates = [], {}
+        self._candidates, self._estimates = {}, {}
 
     # --- each segment -----------------------------------------------------------------------------------------------
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
@@ -133,7 +133,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._held_count += hit_count
         else:
             found = yield from self._find_candidates(source, request, budget)
-            self._candidates.append(found)
+            self._candidates[position] = found
             self._held_count += hit_count
         self._searched_row_count += reader.row_count
         if self._held_count > count_max and position not in self.parts:
@@ -302,8 +302,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def merge(self) -> Steps[None]:
         vector, found = self.vector, self._candidates
-        if len(found) == 1 and not self.parts and not self._estimates and self._is_in_key_order(found[0]):
-            hits = _as_hits(found.pop())
+        if len(found) == 1 and not self.parts and not self._estimates and not self.readers[min(found)].may_repeat_keys:
+            hits = _as_hits(found.popitem()[1])
         elif found or self._estimates or self.parts:
             with stage("reduce", parts=len(found) + len(self._estimates) + len(self.parts)):
                 parts = self.take_parts() if self.parts else []
@@ -321,18 +321,17 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         timestamp = self.visibility.timestamp
         self.parts[0] = replace(hits, read_timestamp=timestamp, searched_row_count=self._searched_row_count)
 
-    def _is_in_key_order(self, found: Candidates) -> bool:
-        """Return whether the candidates are of a segment whose rows are."""
-        first = found.locations.item(0)
-        return first >= 0 and not self.readers[first >> ROW_BITS].may_repeat_keys
-
     def _collect(self) -> Steps[Hits]:
         """Remove the candidates so far, and return their top k."""
-        found, estimates = self._candidates, self._estimates
-        self._candidates, self._estimates, self._held_count = [], {}, 0
-        if estimates:
-            sources, rows = zip(*map(estimates.__getitem__, sorted(estimates)), strict=True)
-            found.append((yield from self._rescore(sources, rows, self._request)))
+        found, estimates = list(map(self._candidates.__getitem__, sorted(self._candidates))), self._estimates
+        self._candidates, self._estimates, self._held_count = {}, {}, 0
+        return self._rescore_and_choose(found, estimates) if estimates else self._choose(found, self._request)
+
+    def _rescore_and_choose(
+        self, found: list[Candidates], estimates: dict[int, tuple[Source, BestRows]]
+    ) -> Steps[Hits]:
+        sources, rows = zip(*map(estimates.__getitem__, sorted(estimates)), strict=True)
+        found.append((yield from self._rescore(sources, rows, self._request)))
         return (yield from self._choose(found, self._request))
 
     def _rescore(

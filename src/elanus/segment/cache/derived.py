@@ -7,7 +7,7 @@ scorers) is one entry, whose eviction calls `forget_derived`. Use the cache on t
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from typing import Any, Final, Protocol, TypeAlias
 from weakref import ref
 
@@ -21,6 +21,8 @@ MEMORY_SHARE: Final = 3
 UNKNOWN_MEMORY_BYTES_MAX: Final = GIB
 ENTRIES_MAX: Final = 65536
 NOTED_FILTERS_MAX: Final = 4096
+UNMEASURED_US_MAX: Final = 5000.0
+"""Reads may do this much estimated work, and derive a few megabytes, before their segments are measured."""
 
 Key: TypeAlias = tuple[Hashable, ...]
 _HELD: Final = "held"
@@ -59,6 +61,8 @@ class DerivedCache:
         self._bytes_max = bytes_max
         self._entries = LruCache[Key, _Entry]()
         self._noted_filters: set[int] = set()
+        self._unmeasured: dict[DerivedDataHolder, None] = {}
+        self._unmeasured_us = 0.0
         self._freed_owners: list[Hashable] = []
         """Appended to by whichever thread drops a segment."""
         self.set_budget(0)
@@ -72,6 +76,7 @@ class DerivedCache:
 
     def count_bytes(self) -> int:
         """Return the size of all entries, as of their last use."""
+        self._measure()
         if self._freed_owners:
             owners, self._freed_owners[:] = self._freed_owners[:], []
             self.forget(*owners)
@@ -114,6 +119,18 @@ class DerivedCache:
             holder = ref(segment, lambda _: freed_owners.append(owner))
             self._entries.put(key, _Entry(holder, None, size_bytes), size_bytes)
 
+    def note_soon(self, segments: Iterable[DerivedDataHolder], spent_us: float) -> None:
+        """Like `note` for a short read, which cannot have derived much. `forget` must follow a segment's release."""
+        self._unmeasured.update(dict.fromkeys(segments))
+        self._unmeasured_us += spent_us
+        if self._unmeasured_us > UNMEASURED_US_MAX:
+            self._measure()
+
+    def _measure(self) -> None:
+        segments, self._unmeasured, self._unmeasured_us = self._unmeasured, {}, 0.0
+        for segment in segments:
+            self.note(segment)
+
     def note_filter(self, key: Hashable) -> bool:
         """Record a use of a filter, and return whether it was used lately. Only then is a cheap mask worth caching."""
         digest = hash(key)
@@ -126,10 +143,12 @@ class DerivedCache:
 
     def evict(self, needed_bytes: int) -> int:
         """Free at least `needed_bytes`, or everything, and return how much that was."""
+        self._measure()
         return self._entries.evict(needed_bytes)
 
     def forget(self, *owners: Hashable) -> None:
         """Drop all entries of these owners."""
+        self._measure()
         forgotten = set(owners)
         for key, entry in self._entries.items():
             if key[0] in forgotten:

@@ -123,7 +123,9 @@ class MappedColumn(Column):
             return
         if len(rows) <= _FEW_ROWS:
             listed, offsets = rows.tolist(), self.offsets
-            if offsets is None or not self.verifier.are_strings_verified(self.start, offsets, self.text_start, listed):
+            if offsets is not None:
+                listed = self.verifier.find_unverified_strings(self.start, offsets, self.text_start, listed)
+            if listed:
                 map_gathering_misses(self._verify_row, listed)
         elif len(rows) * BLOCK_BYTES >= _ROWS_PER_BLOCK_MAX * self.nbytes:
             _ = self.values

@@ -1,0 +1,112 @@
+"""Filters answered by access paths in memory match the reference, for every type and JSON path."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from elanus.base.thresholds import Thresholds
+from elanus.expr import Lookup, evaluate, parse_filter
+from elanus.expr.column_source import Scope
+from elanus.expr.evaluate import plan_listing
+from elanus.model.columns import Column
+from elanus.segment import access_paths
+from elanus.segment.field_readers import FieldReader, open_reader
+from tests.expr.reference import LEAVES, ROWS, SCHEMA, Case, MemorySource, Row
+from tests.expr.test_indexed import _ROW
+from tests.support.mutation import mutate
+
+SHORT_RUNS = Thresholds(run_rows_min=2)
+
+
+class SortedRows(MemorySource):
+    """Rows whose paths have grown row by row, and are used regardless of cost."""
+
+    def __init__(self, rows: list[Row]) -> None:
+        super().__init__(rows)
+        self.prepared: dict[object, Any] = {}
+        self.derived = self.shreds
+        self.used_count = 0
+
+    def field_reader(self, field_id: int) -> FieldReader:
+        column = self.column(field_id)
+        return open_reader(Column(column.values, column.valid))
+
+    def is_loaded(self, field_id: int) -> bool:
+        return True
+
+    def value_bytes(self, field_id: int) -> float:
+        return 8.0
+
+    def lookup(self, leaf: Any) -> Lookup | None:
+        row_count = self.row_count
+        for self.row_count in (0, 1, *range(1, row_count + 1)):
+            if (step := access_paths.plan_extension(self, leaf, SHORT_RUNS)) is not None:
+                step[1]()
+        found = access_paths.look_up(self, self.derived, leaf)
+        self.used_count += found is not None
+        return None if found is None else replace(found, cost=-1.0)
+
+
+def check(text: str, rows: list[Row], expected: list[bool]) -> SortedRows:
+    source, filter_ = SortedRows(rows), parse_filter(text, SCHEMA)
+    assert evaluate(filter_, source).tolist() == expected, text
+    listing = filter_.root and plan_listing(filter_.root, Scope(source, None), 100 * len(rows))
+    assert not listing or listing.run().tolist() == np.flatnonzero(expected).tolist(), text
+    return source
+
+
+@pytest.mark.extended
+@settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
+@given(st.lists(LEAVES, min_size=8, max_size=8), ROWS)
+def test_leaves_match_the_reference(cases: list[Case], rows: list[Row]) -> None:
+    for case in cases:
+        check(case.text, rows, [case.truth(row) is True for row in rows])
+
+
+ANSWERED = {
+    "i64 < 2": [1, 3],
+    "1 < i64 <= 3": [0, 2],
+    "i64 not in [1, 2]": [0],
+    "i64 is null": [4],
+    's >= "é"': [1],
+    "array_contains(ai, 1)": [0, 2],
+    "array_contains_all(ai, [1, 2])": [0],
+    'array_contains_any(as_, ["b", "c"])': [1],
+}
+
+
+def check_answered() -> None:
+    rows = [
+        _ROW,
+        _ROW | {"i64": 1, "s": "éa", "ai": [], "as_": ["b", "c"]},
+        _ROW | {"i64": 2, "ai": [1, 1]},
+        _ROW | {"i64": 1, "s": None, "ai": None},
+        _ROW | {"i64": None, "ai": [2]},
+    ]
+    for text, matches in ANSWERED.items():
+        assert check(text, rows, [number in matches for number in range(len(rows))]).used_count, text
+
+
+def test_paths_answer_each_kind_of_predicate() -> None:
+    check_answered()
+
+
+@pytest.mark.parametrize(
+    "mutant",
+    [
+        ("_find_spans", 'leaf.operator == "<" else', "False else"),
+        ("_list_rows", "if may_repeat:", "if False:"),
+        ("_read_values", "if column.valid is not None:", "if False:"),
+    ],
+    ids=lambda mutant: mutant[0],
+)
+def test_a_mutant_is_noticed(mutant: tuple[str, str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    mutate(monkeypatch, access_paths, *mutant)
+    with pytest.raises(AssertionError):
+        check_answered()

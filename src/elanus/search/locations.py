@@ -6,6 +6,7 @@ A location is an int64: the position of the segment among the read's readers, th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import methodcaller
 from typing import Final
 
 import numpy as np
@@ -36,10 +37,11 @@ def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> 
         for field_id in field_ids:
             if field_id not in fields:
                 fields[field_id] = (prepared.get(field_id) or reader.field_reader(field_id)).take(rows)
+        return fields
     except CacheMissError:
-        map_gathering_misses(lambda field_id: reader.field_reader(field_id).take(rows), field_ids)
-        raise
-    return fields
+        pass  # As the context of the next error, its traceback would keep files mapped.
+    columns = map_gathering_misses(lambda field_id: reader.field_reader(field_id).take(rows), field_ids)
+    return dict(zip(field_ids, columns, strict=True))
 
 
 class LocatedRows:
@@ -77,17 +79,10 @@ class LocatedRows:
         if self._order is None:
             reader, rows = self.groups[0]
             return take_fields(reader, field_ids, rows)
-        columns: dict[int, list[Column]] = {}
-        try:
-            for reader, rows in self.groups:
-                for field_id, column in take_fields(reader, field_ids, rows).items():
-                    columns.setdefault(field_id, []).append(column)
-        except CacheMissError:
-            map_gathering_misses(lambda group: take_fields(group[0], field_ids, group[1]), self.groups)
-            raise
+        parts = map_gathering_misses(lambda group: take_fields(group[0], field_ids, group[1]), self.groups)
         fields = {}
-        for field_id in list(columns):  # Each field's parts are freed before the next is copied.
-            fields[field_id] = take_across(columns.pop(field_id), self._order)
+        for field_id in list(parts[0]):  # Each field's parts are freed before the next is copied.
+            fields[field_id] = take_across(list(map(methodcaller("pop", field_id), parts)), self._order)
         return fields
 
     def compute(self, function: Callable[[SegmentReader, Rows], Column]) -> Column:

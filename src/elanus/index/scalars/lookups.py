@@ -9,10 +9,10 @@ cannot represent or constants of another type, get no lookup.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeGuard
 
-import msgspec
 import numpy as np
 
 from elanus.base.chunked_numpy import distinct
@@ -80,7 +80,8 @@ class KeyType(NamedTuple):
         return values.dtype.kind == "f" or bool(((values < EXACT_MAX) & (values > -EXACT_MAX)).all())
 
 
-class KeyLookups(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class KeyLookups:
     """Evaluates predicates on `keys`, the sorted distinct values of `value_type`.
 
     With `of_json`, rows may also have values of other types. `known` returns the rows on which a predicate is not

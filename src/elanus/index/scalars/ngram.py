@@ -9,6 +9,7 @@ up with the longest length that fits it. Milvus counts grams in characters, but 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import reduce
 from itertools import pairwise
 from typing import Any, Final
@@ -116,7 +117,8 @@ def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDAr
     return numbers
 
 
-class GramLookups(KeyLookups, frozen=True):
+@dataclass(frozen=True, slots=True)
+class GramLookups(KeyLookups):
     """A predicate evaluator that also uses the n-grams in `file`."""
 
     file: MappedFile

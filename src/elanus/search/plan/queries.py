@@ -266,12 +266,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         self, parts: list[_SortedRows], locations: Rows, located: LocatedRows, field_ids: Sequence[int]
     ) -> _SortedRows:
         """Return the first `_depth` rows. In key order, each key is once among them. Runs on any thread."""
-        try:
-            found = _SortedRows(locations, located.take(field_ids))
-        except CacheMissError:
-            if not parts and not 0 <= self._depth < located.count:  # All will be fetched, so one trip does.
-                located.take((*field_ids, TIMESTAMP_ID, *self.read.output_field_ids), self.read)
-            raise
+        is_whole = not parts and not 0 <= self._depth < located.count
+        found = _SortedRows(
+            locations, self._take_sort_keys(located, field_ids) if is_whole else located.take(field_ids)
+        )
         if parts:
             parts = [*parts, found]
             columns = {one: concatenate([part.columns[one] for part in parts]) for one in field_ids}
@@ -281,6 +279,15 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             return found.take(ordered_rows([found.columns[key.field_id] for key in order], order, ranks, self._depth))
         first = self._find_newest(found.locations, ranks)
         return found.take(first if self._depth < 0 else first[: self._depth])
+
+    def _take_sort_keys(self, located: LocatedRows, field_ids: Sequence[int]) -> dict[int, Column]:
+        """Return the sort keys of rows that will all be fetched. A miss names their fields too, to save a trip."""
+        try:
+            return located.take(field_ids)
+        except CacheMissError:
+            pass
+        located.take((*field_ids, TIMESTAMP_ID, *self.read.output_field_ids), self.read)
+        return located.take(field_ids)
 
     def _find_newest(self, locations: Rows, ranks: Rows) -> Rows:
         """Return the index of each key's newest row, in key order. Only repeated keys need timestamps."""

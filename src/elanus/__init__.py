@@ -3,7 +3,8 @@
 `elanus.connect("./demo.db")` returns a `pymilvus.MilvusClient` for a local directory or a server's URL, and
 `elanus.connect_async` an `AsyncMilvusClient`. `elanus.address("./demo.db")` returns a directory's URI for libraries
 that create their own client, and `elanus.stop` ends the process that serves it. `elanus serve` runs a server.
-`elanus.write` and `elanus.read` transfer pandas, Polars or Arrow tables to and from any Milvus server.
+`elanus.write` and `elanus.read` transfer pandas, Polars or Arrow tables to and from any Milvus server, and
+`elanus.splits` divides a read among workers.
 """
 
 from importlib import import_module
@@ -16,7 +17,7 @@ from elanus.base.errors import ElanusError, InUseError, StorageError, Unavailabl
 if TYPE_CHECKING:
     from elanus.client.async_client import AsyncElanusClient
     from elanus.client.sync_client import ElanusClient
-    from elanus.exchange import read, write
+    from elanus.exchange import read, splits, write
 
 __version__ = "0.3.0"
 __all__ = [
@@ -31,11 +32,13 @@ __all__ = [
     "connect",
     "connect_async",
     "read",
+    "splits",
     "stop",
     "write",
 ]
 _LAZY_NAMES = {
     "read": "elanus.exchange",
+    "splits": "elanus.exchange",
     "write": "elanus.exchange",
     "ElanusClient": "elanus.client.sync_client",
     "AsyncElanusClient": "elanus.client.async_client",

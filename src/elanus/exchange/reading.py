@@ -2,6 +2,9 @@
 
 Like a query iterator, it pages by primary key, and every page uses the timestamp that the server returned at the start.
 The next page is prefetched while the current one is consumed.
+
+`elanus.splits` divides such a read into ranges of keys, which other processes can read in parallel. Their bounds are
+quantiles of a sample, so they do not depend on the segments.
 """
 
 from __future__ import annotations
@@ -11,7 +14,9 @@ import time
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from itertools import chain, pairwise, zip_longest
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -21,8 +26,17 @@ from elanus.base.errors import InvariantError
 from elanus.base.limits import MIB
 from elanus.exchange.client import MilvusServer, key_values, refuse
 from elanus.exchange.columns import arrow_schema, record_batch
-from elanus.model.errors import RequestError, UnsupportedError
-from elanus.model.history import AS_OF_PARAMETER, format_as_of, format_time, parse_time, timestamp_as_of
+from elanus.model.durations import parse_duration_ms
+from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.history import (
+    AS_OF_PARAMETER,
+    LEASE_MS_MAX,
+    LEASE_PARAMETER,
+    format_as_of,
+    format_time,
+    parse_time,
+    timestamp_as_of,
+)
 from elanus.model.requests import ALL_PARTITIONS_PARAMETER, IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel
@@ -35,6 +49,12 @@ PAGE_ROWS_MAX: Final = 16_384
 """Milvus's limit on the rows of one query."""
 FIRST_PAGE_ROWS: Final = 256
 """Size of the first page, from which the row size is estimated."""
+SPLITS_MAX: Final = 4096
+SAMPLE_KEYS_PER_SPLIT: Final = 64
+"""With so many, fewer than one split in a billion has twice the mean number of rows."""
+SAMPLE_KEYS_MIN: Final = 4096
+SAMPLE_SHARE_MIN: Final = 1e-9
+"""`random_sample` refuses shares that are much smaller."""
 _FIELDS, _SESSION_TIMESTAMP = 2, 5
 _TOO_LARGE: Final = ("maxOutputSize", "RESOURCE_EXHAUSTED")
 """Fragments of Milvus's and gRPC's errors for an oversized page."""
@@ -57,9 +77,75 @@ class _Selection(NamedTuple):
     skip_rls: bool = False
 
 
-def read(
+@dataclass(frozen=True, kw_only=True)
+class Split:
+    """The rows of a collection at one timestamp that have `after` < key <= `through`. None is no bound."""
+
+    collection: str
+    collection_id: int
+    timestamp: int
+    filter: str = ""
+    partitions: tuple[str, ...] = ()
+    after: int | str | None = None
+    through: int | str | None = None
+    lease_ms: int = 0
+
+
+def splits(
     client: Any,
     collection: str,
+    count: int,
+    *,
+    filter: str = "",
+    partitions: Sequence[str] = (),
+    as_of: datetime | str | float | None = None,
+    keep_for: timedelta | str | float = 0,
+    rls_principal: str = "",
+    skip_rls: bool = False,
+) -> list[Split]:
+    """Divide the present state of a collection into `count` ranges of keys of similar size, for `elanus.read`.
+
+    The splits are small, can be pickled, and hold no rights: each reader needs its own. There are fewer if there are
+    fewer rows. They share a lease, which any page renews. It lapses after the retention period, and at least five
+    minutes, without a page. For workers that start later, pass `keep_for`: seconds, a `timedelta` or a duration such as
+    "2h", up to a day. The other arguments are those of `elanus.read`. Raises MilvusException.
+    """
+    if not 1 <= count <= SPLITS_MAX:
+        refuse(BadParameterError.code, f"the number of splits must be from 1 to {SPLITS_MAX}, not {count}")
+    lease_ms = _lease_ms(keep_for)
+    server = MilvusServer(client)
+    schema, collection_id = server.describe(collection)
+    selection = _Selection(filter, tuple(partitions), (schema.primary.name,), rls_principal, skip_rls)
+    pages = _Pages(server, collection, collection_id, schema.primary, selection)
+    if as_of is not None:
+        pages.pin_time(_time_ms(as_of))
+    timestamp = pages.take_lease(lease_ms)
+    keys = pages.sample_keys(max(SAMPLE_KEYS_MIN, SAMPLE_KEYS_PER_SPLIT * count))
+    ends = sorted({len(keys) * number // count for number in range(1, count)} - {0})
+    bounds = [None, *(keys[end - 1].as_py() for end in ends), None]
+    whole = Split(
+        collection=collection,
+        collection_id=collection_id,
+        timestamp=timestamp,
+        filter=filter,
+        partitions=tuple(partitions),
+        lease_ms=lease_ms,
+    )
+    return [replace(whole, after=after, through=through) for after, through in pairwise(bounds)]
+
+
+def _lease_ms(keep_for: timedelta | str | float) -> int:
+    if isinstance(keep_for, timedelta):
+        keep_for = keep_for.total_seconds()
+    lease_ms = parse_duration_ms(keep_for) if isinstance(keep_for, str) else 1000 * keep_for
+    if lease_ms is None or not 0 <= lease_ms <= LEASE_MS_MAX:
+        refuse(BadParameterError.code, f"keep_for must be seconds or a duration such as 2h, up to a day: {keep_for!r}")
+    return round(lease_ms)
+
+
+def read(
+    client: Any,
+    collection: str | Split,
     *,
     filter: str = "",
     columns: Sequence[str] | None = None,
@@ -77,10 +163,20 @@ def read(
     The result is a snapshot as of this call: later inserts are not included, and rows deleted later still are. With
     `as_of`, it is the snapshot of that earlier time within the collection's history: a `datetime`, an ISO 8601 string
     (both local time if they have no offset), Unix seconds, or a duration before now such as "10m".
+    With one of `elanus.splits` in place of the name, it has the rows of that split.
     Raises MilvusException, also while batches are read.
     """
+    split = None
+    if isinstance(collection, Split):
+        split, collection = collection, collection.collection
+        if partitions or as_of is not None:
+            refuse(BadParameterError.code, "a split has its own partitions and time: pass those to elanus.splits")
     server = MilvusServer(client)
     schema, collection_id = server.describe(collection)
+    if split is not None:
+        collection_id, partitions = split.collection_id, split.partitions
+        through = "" if split.through is None else _compare(schema.primary, "<=", split.through)
+        filter = _conjoin(split.filter, filter, through)
     try:
         chosen = chosen_fields(schema, columns)
     except RequestError as error:
@@ -88,11 +184,29 @@ def read(
     names = tuple(columns or [field.name for field in chosen])
     selection = _Selection(filter, tuple(partitions), names, rls_principal, skip_rls)
     pages = _Pages(server, collection, collection_id, schema.primary, selection)
-    if as_of is None:
+    if split is not None:
+        pages.pin_split(split)
+    elif as_of is None:
         pages.pin_timestamp()
     else:
         pages.pin_time(_time_ms(as_of))
     return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
+
+
+def interleave(readers: Sequence[pa.RecordBatchReader]) -> pa.RecordBatchReader:
+    """Return the batches of these reads in turns. Each fetches its next page meanwhile, so they run in parallel."""
+    rounds = zip_longest(*readers)
+    batches = (batch for batch in chain.from_iterable(rounds) if batch is not None)
+    return pa.RecordBatchReader.from_batches(readers[0].schema, batches)
+
+
+def _conjoin(*conditions: str) -> str:
+    present = [condition for condition in conditions if condition.strip()]
+    return present[0] if len(present) == 1 else " and ".join(f"({condition})" for condition in present)
+
+
+def _compare(key: FieldSchema, operator: str, value: int | str) -> str:
+    return f"{key.name} {operator} {json.dumps(value, ensure_ascii=False)}"  # JSON's literals are valid in filters.
 
 
 def _time_ms(as_of: datetime | str | float) -> int:
@@ -161,6 +275,36 @@ class _Pages:
         if self._timestamp != timestamp_as_of(time_ms):
             refuse(UnsupportedError.code, "this server cannot read a collection as of an earlier time")
 
+    def pin_split(self, split: Split) -> None:
+        self._timestamp, self._last = split.timestamp, split.after
+        if split.lease_ms:
+            self._params[LEASE_PARAMETER] = split.lease_ms
+
+    def take_lease(self, lease_ms: int) -> int:
+        """Have the server keep the rows of the timestamp, which is the present one unless it is pinned. Return it."""
+        self._timestamp = self._fetch_page(1, (), {LEASE_PARAMETER: str(lease_ms)}).session_timestamp
+        if not self._timestamp:
+            refuse(UnsupportedError.code, "this server returns no read timestamp, so its splits could not share one")
+        return self._timestamp
+
+    def sample_keys(self, count: int) -> pa.Array:
+        """Return about `count` of the keys at random, or all if there are fewer than twice as many, in order."""
+        condition = self._selection.filter
+        row_count = int(self._query(condition, ("count(*)",), {}).fields[0].column.values[0])
+        if row_count < 2 * count:
+            page = self._query(
+                condition or _compare(self._key, ">=", _lowest_key(self._key)), self._selection.names, {}
+            )
+        else:
+            sample = f"random_sample({max(SAMPLE_SHARE_MIN, count / row_count):.9f})"
+            page = self._query(
+                f"({condition}) and {sample}" if condition.strip() else sample, self._selection.names, {}
+            )
+        return pc.unique(self._keys_of(page)).sort() if page.row_count else pa.array([])
+
+    def _keys_of(self, page: _Page) -> pa.Array:
+        return pa.array(next(field.column.values for field in page.fields if field.name == self._key.name))
+
     def next(self) -> _Page:
         """Return the next page, which is empty at the end."""
         while True:
@@ -172,7 +316,7 @@ class _Pages:
                     raise
                 self._rows //= 2
         if page.row_count:
-            keys = pa.array(next(field.column.values for field in page.fields if field.name == self._key.name))
+            keys = self._keys_of(page)
             if not pc.all(pc.less(keys[:-1], keys[1:]), min_count=0).as_py():
                 refuse(
                     InvariantError.code,
@@ -183,23 +327,27 @@ class _Pages:
         return page
 
     def _fetch_page(self, limit: int, names: Sequence[str], params: Mapping[str, str] | None = None) -> _Page:
+        after = "" if self._last is None else _compare(self._key, ">", self._last)
+        return self._query(_conjoin(self._selection.filter, after), names, {**(params or {}), "limit": limit})
+
+    def _query(self, condition: str, names: Sequence[str], params: Mapping[str, object]) -> _Page:
         request = messages().QueryRequest(
             collection_name=self._collection,
-            expr=self._selection.filter,
+            expr=condition,
             output_fields=names,
             partition_names=self._selection.partitions,
             rls_principal=self._selection.rls_principal,
             skip_rls=self._selection.skip_rls,
-            query_params=key_values({**self._params, **(params or {}), "limit": limit}),
+            query_params=key_values({**self._params, **params}),
             guarantee_timestamp=self._timestamp,
             use_default_consistency=bool(self._timestamp),
             consistency_level=int(ConsistencyLevel.STRONG),
         )
-        if self._last is not None:
-            # JSON string literals are also valid in filters.
-            after = f"{self._key.name} > {json.dumps(self._last, ensure_ascii=False)}"
-            request.expr = f"({request.expr}) and {after}" if request.expr else after
         return _page(self._server.call("Query", request.SerializeToString()))
+
+
+def _lowest_key(key: FieldSchema) -> int | str:
+    return "" if key.data_type.is_string else -(2**63)
 
 
 def _page(reply: bytes) -> _Page:

@@ -20,6 +20,9 @@ HISTORY_PROPERTY: Final = "history.seconds"
 HISTORY_S_MAX: Final = 10 * 366 * 86_400
 TIME_PREFIX: Final = "@"
 """Starts a snapshot name that stands for a time."""
+LEASE_PARAMETER: Final = "lease_ms"
+"""Of a query iterator: its lease lasts at least this long after the page, and a first page fails without one."""
+LEASE_MS_MAX: Final = 24 * 3600 * 1000
 AS_OF_PARAMETER: Final = "as_of"
 """The parameter by which the first query of an iterator asks for an earlier time."""
 RANGES_SHOWN_MAX: Final = 5

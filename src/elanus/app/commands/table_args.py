@@ -20,6 +20,8 @@ IMPORT: Final = (
 EXPORT: Final = "Export a collection's rows to a Parquet, JSON Lines or CSV file, chosen by the file's extension."
 TARGET_HELP: Final = "a data directory, or the address of any Milvus server (http://HOST:PORT)"
 BUCKET: Final = "s3://BUCKET/PATH, az://… or gs://…"
+JOBS_MAX: Final = 64
+"""Each job of an export holds two pages in memory."""
 _WORK: Final = "elanus.app.commands.tables"
 
 
@@ -91,10 +93,18 @@ def add(commands: Any) -> None:
     command.add_argument("--database", metavar="NAME", help="the collection's database")
     command.add_argument("--filter", default="", help="export only matching rows, such as 'year > 1990'")
     command.add_argument("--columns", metavar="NAME,…", help="export only these fields")
+    jobs_help = f"read this many ranges of keys in parallel, at most {JOBS_MAX}; the rows are then not in key order"
+    command.add_argument("--jobs", metavar="N", type=_job_count, default=1, help=jobs_help)
     add_as_of(command, "export the rows")
     add_principal(command)
     add_connection(command)
     command.set_defaults(action=lambda args: import_module(_WORK).run_export(args))
+
+
+def _job_count(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= JOBS_MAX:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number from 1 to {JOBS_MAX}")
+    return int(text)
 
 
 def _shard_count(text: str) -> int:

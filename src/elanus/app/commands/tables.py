@@ -57,7 +57,7 @@ from elanus.exchange.proposal import (
     require_columns,
     survey,
 )
-from elanus.exchange.reading import read
+from elanus.exchange.reading import interleave, read, splits
 from elanus.exchange.table_detection import RowFault
 from elanus.model.schema import CollectionSchema
 
@@ -271,7 +271,12 @@ def run_export(args: argparse.Namespace) -> None:
     with Connection.from_args(args, args.place).require_store().client(args.database) as client:
         schema, _ = MilvusServer(client).describe(args.collection)
         columns, as_of = args.columns.split(",") if args.columns else None, args.as_of
-        reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of, **_row_security(args))
+        caller = _row_security(args)
+        if (jobs := getattr(args, "jobs", 1)) == 1:
+            reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of, **caller)
+        else:
+            parts = splits(client, args.collection, jobs, filter=args.filter, as_of=as_of, **caller)
+            reader = interleave([read(client, split, columns=columns, **caller) for split in parts])
         is_whole = not (args.filter or as_of or args.principal)
         total = int(client.get_collection_stats(args.collection)["row_count"]) if is_whole else None
         with uploaded(args.file) as path, progress_bar("Writing", total) as progress:

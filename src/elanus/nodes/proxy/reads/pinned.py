@@ -14,10 +14,11 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from elanus.base.errors import DiskFullError, suppress_transient
+from elanus.base.errors import DiskFullError, UnavailableError, suppress_transient
+from elanus.base.parse_int import parse_int64
 from elanus.base.runtime.interfaces import Runtime
-from elanus.model.errors import StaleCacheError
-from elanus.model.history import LeaseReply, LeaseRequest
+from elanus.model.errors import BadParameterError, StaleCacheError, UnsupportedError
+from elanus.model.history import LEASE_MS_MAX, LEASE_PARAMETER, LeaseReply, LeaseRequest
 from elanus.model.reads import ShardRead
 from elanus.model.requests import Consistency, QueryRequest, SearchRequest
 from elanus.model.timestamp import compose, physical_ms
@@ -61,8 +62,28 @@ class PinnedReader:
         if not entry.is_loaded:
             return await read(request, entry)  # It raises the error of its kind of request.
         timestamp = fresh.at_timestamp or await self.choose_timestamp(entry, fresh)
+        if LEASE_PARAMETER in request.params:
+            await self._lengthen_lease(entry, timestamp, request.params[LEASE_PARAMETER], not fresh.at_timestamp)
         async with self.pin(entry, timestamp, is_first_page=not fresh.at_timestamp) as pinned:
             return await read(replace(request, consistency=Consistency(guarantee_timestamp=timestamp)), pinned)
+
+    async def _lengthen_lease(self, entry: CollectionEntry, timestamp: int, text: str, is_first_page: bool) -> None:
+        period_ms = parse_int64(text)
+        if period_ms is None or not 0 <= period_ms <= LEASE_MS_MAX:
+            raise BadParameterError(f"{LEASE_PARAMETER} must be from 0 to {LEASE_MS_MAX}, which is a day")
+        if not is_first_page:
+            await self._renew(entry, timestamp, may_start=False, period_ms_min=period_ms)
+            return
+        if not self._routes.supports(LEASES_TIMESTAMPS):
+            raise UnsupportedError("a read by splits before the upgrade of the cluster is complete")
+        request = LeaseRequest(
+            collection_id=entry.collection_id,
+            timestamp=timestamp,
+            period_ms=max(period_ms, _lease_period_ms(entry)),
+            may_start=True,
+        )
+        if (await self._coordinator.renew_lease(request)).lease is None:
+            raise UnavailableError("the read's lease could not be stored: check the status, and try again")
 
     async def choose_timestamp(self, entry: AdmittedEntry, fresh: Freshness) -> int:
         """Return a timestamp that meets the consistency level in all shards, and has the present definition.
@@ -110,12 +131,12 @@ class PinnedReader:
             entry.remember_plan(key, past)
         return past if entry.guard is None else past.guarded(entry.guard)
 
-    async def _renew(self, entry: CollectionEntry, timestamp: int, *, may_start: bool) -> bool:
+    async def _renew(self, entry: CollectionEntry, timestamp: int, *, may_start: bool, period_ms_min: int = 0) -> bool:
         """Extend or start the lease on a timestamp, and return whether it has one."""
         if not self._routes.supports(LEASES_TIMESTAMPS):
             return False
         now_ms = self._clock.now_ms()
-        period_ms = max(LEASE_MS_MIN, entry.view.retention_ms or 0)
+        period_ms = max(period_ms_min, _lease_period_ms(entry))
         expires_ms = max((lease.expires_ms for lease in entry.leases if lease.covers(timestamp)), default=0)
         if expires_ms >= now_ms + period_ms:
             return True
@@ -150,3 +171,7 @@ class PinnedReader:
             return await self._tasks.timeout(RENEWAL_S_MAX, self._coordinator.renew_lease(request))
         self._paused_until_ms = self._clock.now_ms() + RENEWAL_PAUSE_MS
         return None
+
+
+def _lease_period_ms(entry: CollectionEntry) -> int:
+    return max(LEASE_MS_MIN, entry.view.retention_ms or 0)

@@ -89,6 +89,7 @@ test-long: $(READY_DEV) ## Every extended test with all its cases, the soak test
 	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
 	@CI=1 $(PY) tools/test_brokers.py --clusters
 	@$(PY) tools/check_wheel.py --all
+	@$(PY) tools/check_environments.py pipelines
 	@if tests/kubernetes/build_guest.sh --check; then $(MAKE) test-kubernetes; fi
 
 test-extended: $(READY_DEV) $(READY_NODE)

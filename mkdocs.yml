@@ -58,6 +58,7 @@ nav:
           - guides/row-security.md
           - guides/import-export.md
           - guides/bulk-import.md
+          - guides/pipelines.md
       - Search:
           - guides/vector-search.md
           - guides/full-text-search.md

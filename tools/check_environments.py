@@ -1,8 +1,9 @@
-"""Run Elanus in throwaway environments: `python tools/check_environments.py lowest|newest|integrations ...`.
+"""Run Elanus in throwaway environments: `python tools/check_environments.py lowest|newest|integrations|pipelines ...`.
 
 lowest        tools/smoke.py, with every dependency at the lower bound that pyproject.toml declares
 newest        tools/smoke.py, with the newest version of every dependency
 integrations  the programs in examples/integrations, with the newest versions of their libraries
+pipelines     the programs of docs/guides/pipelines.md, on local Ray and Spark; needs Java and the model hub
 
 The lower bounds have wheels only for the oldest supported Python. On a newer one, `lowest` takes the oldest versions
 that have a wheel, which needs uv.
@@ -27,7 +28,7 @@ NOT_FEATURES = ("bench", "dev", "korean")
 EXAMPLES = sorted((ROOT / "examples" / "integrations").glob("*.py"))
 EXAMPLE_OUTPUT = "Owls hunt at night"
 NO_TELEMETRY = {"MEM0_TELEMETRY": "False", "HAYSTACK_TELEMETRY_ENABLED": "False", "HF_HUB_OFFLINE": "1"}
-RUN_S_MAX = 600
+RUN_S_MAX = 900
 
 
 def feature_requirements() -> list[str]:
@@ -81,8 +82,13 @@ def integrations(directory: Path) -> None:
         print(f"ok {example.name}")
 
 
+def pipelines(directory: Path) -> None:
+    python = install(directory, *PROJECT["dependencies"], "pymilvus", "ray[data]", "pyspark", "fastembed", "requests")
+    print(run(python, ROOT / "tools" / "run_pipelines.py", directory))
+
+
 def main() -> None:
-    checks = {check.__name__: check for check in (lowest, newest, integrations)}
+    checks = {check.__name__: check for check in (lowest, newest, integrations, pipelines)}
     if not sys.argv[1:] or not checks.keys() >= set(sys.argv[1:]):
         raise SystemExit(__doc__)
     for name in sys.argv[1:]:

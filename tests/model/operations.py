@@ -16,7 +16,15 @@ from pymilvus import DataType, MilvusException
 import elanus
 from tests.model.deployment import wait_until
 from tests.model.filters import EVERY_ROW
-from tests.model.reads import begin_long_read, check_export, check_long_read, check_reads, check_rows, drain
+from tests.model.reads import (
+    begin_long_read,
+    check_export,
+    check_long_read,
+    check_reads,
+    check_rows,
+    decode_exported,
+    drain,
+)
 from tests.model.session import NAME, Past, Session, is_refused
 from tests.model.state import EXPIRED, FIELDS, Row, State, newest_by_key
 
@@ -180,6 +188,18 @@ def bulk_import(session: Session) -> None:
 
 
 @operation(3)
+def replacing_import(session: Session) -> None:
+    config = session.config
+    if config.has_automatic_keys or config.has_policies or config.deployment == "bucket":
+        return
+    rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
+    for row, stored in zip(rows, session.sample(newest_by_key(session.state.rows)), strict=False):
+        row["id"] = stored["id"]
+    _wait_for_import(session, _start_import(session, rows, partition, write_mode="upsert"), "Completed")
+    session.state = session.state.delete(rows).insert(row | {"partition": partition or "_default"} for row in rows)
+
+
+@operation(3)
 def staged_import(session: Session) -> None:
     """Until its commit, no read sees an import's rows, and only a write by key changes them."""
     if not _can_import(session):
@@ -331,6 +351,22 @@ def truncate(session: Session) -> None:
 def start_long_read(session: Session) -> None:
     if not session.state.released:  # Otherwise a later load adds rows.
         session.long_reads.append(begin_long_read(session))
+
+
+@operation(3)
+def read_splits_across_change(session: Session) -> None:
+    state, condition, principal = session.state, session.choose_filter(), session.choose_principal()
+    caller = session.acting_as(principal)
+    divide = partial(
+        elanus.splits, session.client, NAME, session.rng.choice((1, 3, 8)), filter=condition.text, **caller
+    )
+    if is_refused(divide, state.released):
+        return
+    splits = divide()
+    session.rng.choice((upsert, update, delete_by_filter, replacing_import, compact, _restart))(session)
+    tables = (elanus.read(session.client, split, **caller).read_all() for split in splits)
+    rows = [row for table in tables for row in decode_exported(table)]
+    check_rows(state, rows, newest_by_key(state.select(condition.matches, principal)))
 
 
 @operation(4)

@@ -109,9 +109,12 @@ def check_export(session: Session, state: State, name: str = NAME, as_of: str | 
         names = [partition] if partition else []
         read = partial(elanus.read, session.client, name, partitions=names, as_of=as_of, **session.acting_as(principal))
         if not is_refused(read, state.unloaded(partition)):
-            rows = read().read_all().to_pylist()
-            decoded = [row | json.loads(row["$meta"]) | {"document": json.loads(row["document"])} for row in rows]
-            check_rows(state, decoded, newest_by_key(state.select(EVERY_ROW.matches, principal, partition)))
+            rows = decode_exported(read().read_all())
+            check_rows(state, rows, newest_by_key(state.select(EVERY_ROW.matches, principal, partition)))
+
+
+def decode_exported(table: Any) -> list[Row]:
+    return [row | json.loads(row["$meta"]) | {"document": json.loads(row["document"])} for row in table.to_pylist()]
 
 
 def check_rows(state: State, rows: Iterable[Row], expected: list[Row]) -> None:

@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
-from urllib.parse import unquote
 
 import pyarrow as pa
 
@@ -16,10 +15,10 @@ from elanus.exchange.array_files import npy_shape
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.json_tables import list_names
 from elanus.exchange.table_formats import refuse_table_format
+from elanus.rows.hive_partitions import INTEGER, parse_directories
 
 _MARKER: Final = re.compile(r"_SUCCESS|_(common_)?metadata|\..*\.crc|\.DS_Store")
 """Files that are known to hold no rows."""
-_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 
 
 class Shard(NamedTuple):
@@ -56,8 +55,8 @@ def find_shards(directory: str, extensions: Sequence[str]) -> tuple[list[Shard],
     for file in tables:
         siblings.setdefault(file.parent, []).append(root / file)
     if chosen == ".npy" and all(map(_are_columns, siblings.values())):
-        return [Shard(str(root / parent), _partition(parent)) for parent in siblings], notes
-    return [Shard(str(root / file), _partition(file.parent)) for file in tables], notes
+        return [Shard(str(root / parent), parse_directories(parent.parts)) for parent in siblings], notes
+    return [Shard(str(root / file), parse_directories(file.parent.parts)) for file in tables], notes
 
 
 def has_shards(directory: str, extensions: Sequence[str], excluded: Path | None) -> bool:
@@ -127,15 +126,10 @@ def partition_types(shards: Sequence[Shard]) -> dict[str, pa.DataType]:
     for shard in shards:
         for name, value in shard.partition.items():
             types.setdefault(name, pa.int64())
-            if value is not None and not _INTEGER.fullmatch(value):
+            if value is not None and not INTEGER.fullmatch(value):
                 types[name] = pa.large_string()
     return types
 
 
 def _extension(file: Path) -> str:
     return os.path.splitext(file.name.lower().removesuffix(".gz"))[1]
-
-
-def _partition(directory: Path) -> dict[str, str | None]:
-    pairs = (part.split("=", 1) for part in directory.parts if "=" in part)
-    return {unquote(name): None if value == "__HIVE_DEFAULT_PARTITION__" else unquote(value) for name, value in pairs}

@@ -34,7 +34,6 @@ from elanus.model.segment import COMMIT_TIMESTAMP_FORMAT, FileRef, Manifest
 from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.model.types import ConsistencyLevel
 from elanus.model.write_ids import SavedWriteIds
-from elanus.objects.store import FileVersion
 
 R = TypeVar("R", bound=msgspec.Struct)
 
@@ -525,8 +524,9 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
     """See `ImportTask.policy`."""
     prepared_ms: int = 0
     """When the job began to wait for its commit."""
-    file_versions: tuple[tuple[FileVersion, ...], ...] = ()
-    """For each group, its files as they were when the job started; empty until they are recorded."""
+    listing: bytes = b""
+    """Its files as they were when it started, by task (`jobs.import_files`); empty until they are recorded."""
+    task_count: int = 0
 
     @property
     def key(self) -> str:

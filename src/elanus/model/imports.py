@@ -23,6 +23,9 @@ WAIT_FOR_INDEX: Final = "wait_for_index"
 """An Elanus-specific option: `false` makes the rows visible before their indexes are built."""
 AUTO_COMMIT: Final = "auto_commit"
 """The option whose value `false` keeps the rows invisible until the client commits the job."""
+WRITE_MODE: Final = "write_mode"
+"""The option whose value `upsert` makes the commit delete all earlier rows of the imported keys."""
+WRITE_MODES: Final = ("append", "upsert")
 _TIME: Final = re.compile(r"(\d++(?:\.\d*+)?|\.\d++)(ns|us|ms|s|m|h)", re.ASCII)
 _UNITS: Final = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 
@@ -112,6 +115,15 @@ class ImportTask(msgspec.Struct, frozen=True, kw_only=True):
     """The encoded `RowCondition` that every row must pass, if there is one."""
     format_max: int = 1
     """The newest format in which segments may be written."""
+    directory_columns: dict[str, dict[str, str | None]] = {}
+    """By file, the values that its directories name. Unless the `files` are NumPy arrays, each is its own group."""
+
+
+class KeyCheckTask(msgspec.Struct, frozen=True):
+    """A data node task that fails if a key repeats among one shard's imported segments."""
+
+    primary_id: int
+    segments: tuple[SegmentEntry, ...]
 
 
 class ImportSurvey(msgspec.Struct, frozen=True):
@@ -131,6 +143,16 @@ class ImportedSegment(msgspec.Struct, frozen=True):
 def needs_commit(options: Mapping[str, str]) -> bool:
     """Return whether a job with these options waits for its client's commit."""
     return options.get(AUTO_COMMIT, "").lower() == "false"
+
+
+def replaces_rows(options: Mapping[str, str]) -> bool:
+    """Return whether a job with these options deletes the earlier rows of its keys."""
+    return options.get(WRITE_MODE, "").lower() == "upsert"
+
+
+def is_prefix(name: str) -> bool:
+    """Return whether a name stands for all files below it. So does a URL without an extension."""
+    return name.endswith("/") or ("://" in name and "." not in name.rpartition("/")[2])
 
 
 def timeout_s_of(options: Mapping[str, str]) -> float:

@@ -33,6 +33,7 @@ _TIME: Final = (
     "living_at_us",
     "retained_from",
     "is_repeatable",
+    "precedes_write",
 )
 _RERANKING: Final = ("function_score", "chains", "highlighter")
 """These may hold the text of the query."""

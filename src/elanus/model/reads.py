@@ -206,6 +206,8 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """The encoded `RowCondition` of the rows that the read may see. A protected collection requires one."""
     is_repeatable: bool = False
     """Whether its timestamp outlives the read, which therefore waits for an import that may commit before it."""
+    precedes_write: bool = False
+    """Whether a write depends on its rows, so that it waits for an import that is about to replace rows."""
 
     @property
     def wants_first_rows(self) -> bool:

@@ -163,6 +163,7 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `timestamp_min`, `timestamp_max`: if they are equal, that is each row's timestamp, whatever the scalar file says.
       So the commit of an import dates its rows without rewriting them.
     - `staged_at`: the start of that import, from which deletes by key apply to the rows; 0 for other segments.
+      For an import that replaces rows, it is the commit.
     """
 
     segment_id: int
@@ -255,7 +256,8 @@ class OpenImport(msgspec.Struct, frozen=True, omit_defaults=True):
 
     `groups` are the numbers of the file groups imported so far. Deletes after the position `after` stay in the manifest
     until the import ends. `timestamp` is its start, that of a record after `after`; it is 0 until such a record exists.
-    `commits_after` is set once it is about to commit, at a timestamp above this one.
+    `commits_after` is set once it is about to commit, at a timestamp above this one. With `replaces_rows`, that
+    commit also deletes the earlier rows of its keys.
     """
 
     job_id: int
@@ -264,6 +266,7 @@ class OpenImport(msgspec.Struct, frozen=True, omit_defaults=True):
     groups: tuple[int, ...] = ()
     segments: tuple[SegmentEntry, ...] = ()
     commits_after: int = 0
+    replaces_rows: bool = False
 
 
 class DeleteFile(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -314,6 +317,11 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
         return any(0 < job.commits_after < timestamp for job in self.imports)
 
     @property
+    def is_being_replaced(self) -> bool:
+        """Whether an import that replaces rows is about to commit."""
+        return any(job.commits_after and job.replaces_rows for job in self.imports)
+
+    @property
     def deletion_vectors(self) -> list[DeletionVector]:
         """The deletion vectors of all segments. Those of a running import have none."""
         return [vector for entry in self.segments for vector in entry.deletion_vectors]
@@ -322,6 +330,8 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
     def segment_format(self) -> int:
         """The newest format among the segments, including those of running imports, and the delete files."""
         if any(entry.staged_at for entry in self.segments) or any(file.has_read_timestamps for file in self.deletes):
+            return COMMIT_TIMESTAMP_FORMAT
+        if any(job.replaces_rows for job in self.imports):
             return COMMIT_TIMESTAMP_FORMAT
         imported = (entry for job in self.imports for entry in job.segments)
         return max((entry.format_version for entry in (*self.segments, *imported)), default=1)

@@ -62,6 +62,7 @@ from elanus.objects.store import (
     ObjectStore,
     check_key,
     check_readable_key,
+    list_versions,
     read_version,
 )
 from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
@@ -190,6 +191,9 @@ class CachedObjectStore:
 
     async def read_version(self, key: str) -> FileVersion | None:
         return await read_version(self._remote, key)
+
+    async def list_versions(self, directory: str, count_max: int) -> dict[str, FileVersion]:
+        return await list_versions(self._remote, directory, count_max)
 
     # --- cached operations ------------------------------------------------------------------------------------------
     async def get(self, key: str) -> bytes:

@@ -68,8 +68,8 @@ _SNAPSHOT: Final = re.compile(r"catalog/(\d+)-([A-Za-z0-9_]+)\.snapshot")
 
 _OWN: Final = frozenset((CLUSTER, TRANSFER, SECURED, "probe", "catalog", "collection", "wal", "spill", "file-resource"))
 """Top-level key components that are reserved for Elanus."""
-_EXPORTED: Final = re.compile(r"/collection/\d+/[^/]+/(?:segments|deletes|manifests)/")
-"""A file of an exported snapshot. Importing it would show its rows to a user without a grant on their collection."""
+_EXPORTED: Final = re.compile(r"/collection/\d+/[^/]+/(?:segments|deletes|staged|manifests)/")
+"""A file of a backup, an exported snapshot or another store. Importing it would show its rows without a grant."""
 
 
 class ManifestName(NamedTuple):
@@ -124,6 +124,11 @@ def imported(name: str) -> str | None:
         if (is_key(key) or is_foreign_key(key)) and key.partition("/")[0] not in _OWN and not _EXPORTED.search(key)
         else None
     )
+
+
+def is_copied_file(path: str) -> bool:
+    """Return whether a path anywhere is that of a shard's file, as in a backup or in another store."""
+    return _EXPORTED.search(path) is not None
 
 
 def file_resource(name: str) -> str:

@@ -36,6 +36,7 @@ from elanus.base.runtime.interfaces import Runtime, is_absolute, modified_ns
 from elanus.model.segment import FileRef
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
+    KEY_LENGTH_MAX,
     Content,
     FileVersion,
     ObjectExistsError,
@@ -164,6 +165,9 @@ class PosixObjectStore:
 
     async def read_version(self, key: str) -> FileVersion | None:
         return await self._runtime.compute.run_io(self._read_version, key)
+
+    async def list_versions(self, directory: str, count_max: int) -> dict[str, FileVersion]:
+        return await self._runtime.compute.run_io(self._list_versions, directory, count_max)
 
     async def map(self, key: str) -> memoryview:
         return await self._runtime.compute.run_io(self._map, key)
@@ -331,6 +335,19 @@ class PosixObjectStore:
             return FileVersion(self._files.size(path), str(modified_ns(self._files, path)))
         except FileNotFoundError:
             return None
+
+    def _list_versions(self, directory: str, count_max: int) -> dict[str, FileVersion]:
+        versions: dict[str, FileVersion] = {}
+        pending = [directory + name for name in self._files.list(f"{self._root}/{directory}".rstrip("/"))]
+        while pending and len(versions) <= count_max:
+            key = pending.pop()
+            path = f"{self._root}/{key}"
+            if len(key) <= KEY_LENGTH_MAX and (names := self._files.list(path)):
+                pending += (f"{key}/{name}" for name in names)
+            else:
+                with suppress(FileNotFoundError):
+                    versions[key] = FileVersion(self._files.size(path), str(modified_ns(self._files, path)))
+        return versions
 
     def _list(self, prefix: str) -> _Keys:
         directory, _, start = prefix.rpartition("/")

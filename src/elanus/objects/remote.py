@@ -336,6 +336,18 @@ class RemoteObjectStore:
 
         return await self._retry(what, attempt, is_object=False)
 
+    async def list_versions(self, directory: str, count_max: int) -> dict[str, FileVersion]:
+        what = f"the list of {directory}"
+
+        async def attempt() -> dict[str, FileVersion]:
+            listing = self._library.list(self._store, directory.rstrip("/") or None, chunk_size=_LIST_ENTRIES)
+            versions: dict[str, FileVersion] = {}
+            while len(versions) <= count_max and (entries := await self._in_time(what, _next(listing))) is not None:
+                versions |= {entry["path"]: _version_of(entry) for entry in entries}
+            return versions
+
+        return await self._retry(what, attempt, is_object=False)
+
     async def delete(self, key: str) -> None:
 
         check_key(key)
@@ -396,7 +408,7 @@ class RemoteObjectStore:
             if not parse_error_reply(error).may_lack_first_byte:
                 raise
             meta = await self._in_time(key, self._library.head_async(self._store, key))
-        return FileVersion(meta["size"], meta["e_tag"] or str(meta["last_modified"]))
+        return _version_of(meta)
 
     async def map(self, key: str) -> memoryview:
         """Download the object into memory. `objects.cache` provides mapped files."""
@@ -699,3 +711,9 @@ def _connect_s3(connect: Callable[..., Any], options: dict[str, Any]) -> Any:
         except UnknownConfigurationKeyError:
             pass  # obstore before 0.11
     return connect(**options)
+
+
+def _version_of(meta: Mapping[str, Any]) -> FileVersion:
+    """A listing and a GET spell an ETag differently in some stores, and a GET's time has only seconds."""
+    etag = (meta["e_tag"] or "").removeprefix("W/").strip('"')
+    return FileVersion(meta["size"], etag or str(int(meta["last_modified"].timestamp())))

@@ -221,6 +221,23 @@ class VersioningStore(Protocol):
         ...
 
 
+@runtime_checkable
+class UserFileStore(Protocol):
+    """An `ObjectStore` that can list what other programs wrote, under keys that Elanus would not write."""
+
+    async def list_versions(self, directory: str, count_max: int) -> dict[str, FileVersion]:
+        """Return the files at any depth below `directory` ('' or ending in '/'). May stop beyond `count_max`."""
+        ...
+
+
+async def list_versions(store: ObjectStore, directory: str, count_max: int) -> dict[str, FileVersion]:
+    """See `UserFileStore`."""
+    if isinstance(store, UserFileStore):
+        return await store.list_versions(directory, count_max)
+    sizes = await stat_sizes(store, await store.list(directory))
+    return {key: FileVersion(size_bytes) for key, size_bytes in sizes.items()}
+
+
 async def read_version(store: ObjectStore, key: str) -> FileVersion | None:
     """Return the present version of a user's file, or None if it does not exist."""
     if isinstance(store, VersioningStore):

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from io import BytesIO, StringIO
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -25,6 +25,7 @@ from elanus.model.requests import IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.rows.from_arrow import table_columns
 from elanus.rows.from_json import columns_of
+from elanus.rows.hive_partitions import INTEGER
 from elanus.rows.json_reader import CHUNK_BYTES, json_objects_of
 from elanus.rows.parquet import open_parquet, parquet_batches
 
@@ -70,6 +71,7 @@ class CsvFormat(NamedTuple):
 
 
 PLAIN: Final = CsvFormat()
+_Rows: TypeAlias = "pa.RecordBatch | Sequence[Mapping[str, Any]]"
 
 
 class FileChunk(NamedTuple):
@@ -79,9 +81,14 @@ class FileChunk(NamedTuple):
     row_count: int
 
 
+def find_kind(name: str) -> FileKind | None:
+    """Return the format that a file's extension names, if any."""
+    return _ENDINGS.get(name.rpartition(".")[2].lower())
+
+
 def kind_of(names: Sequence[str]) -> FileKind:
     """Return the format of a file group. Raises ImportFailedError, in Milvus's wording, if it is invalid."""
-    kinds = {_ENDINGS.get(name.rpartition(".")[2].lower()) for name in names}
+    kinds = set(map(find_kind, names))
     kind = kinds.pop() if len(kinds) == 1 else None
     if kind is None:
         raise ImportFailedError(f"unexpected file type, files=[{' '.join(names)}]")
@@ -91,22 +98,48 @@ def kind_of(names: Sequence[str]) -> FileKind:
 
 
 def read_file_chunks(
-    schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat = PLAIN, threads: int = 1
+    schema: CollectionSchema,
+    files: Mapping[str, memoryview],
+    form: CsvFormat = PLAIN,
+    threads: int = 1,
+    directory_columns: Mapping[str, str | None] | None = None,
 ) -> Iterator[FileChunk]:
     """Yield the rows of a file group in order, reading with several threads if the format allows.
 
+    `directory_columns` are the values of all rows, by column, unless the file has such a column itself.
     Raises ImportFailedError, naming the file and row, if the data is invalid.
     """
     names = ", ".join(files)
     count = 0
+    constants = {name: _typed(schema, name, text) for name, text in (directory_columns or {}).items()}
     try:
-        for chunk in _READERS[kind_of(list(files))](schema, files, form, threads):
+        for rows in _READERS[kind_of(list(files))](schema, files, form, threads):
+            if not len(rows):
+                continue
+            chunk = _convert(schema, rows, constants)
             yield chunk
             count += chunk.row_count
     except ElanusError as error:
         raise ImportFailedError(f"{names}, after {count} rows: {error.message}") from error
     except Exception as error:  # Libraries may raise anything on untrusted input.
         raise ImportFailedError(f"{names}, after {count} rows: {error or type(error).__name__}") from error
+
+
+def _typed(schema: CollectionSchema, name: str, text: str | None) -> str | int | None:
+    """Return a directory's value. That of a declared field stays text, which the field's type then parses."""
+    is_integer = text is not None and schema.field(name) is None and INTEGER.fullmatch(text)
+    return int(text or 0) if is_integer else text
+
+
+def _convert(schema: CollectionSchema, rows: _Rows, constants: Mapping[str, str | int | None]) -> FileChunk:
+    if isinstance(rows, pa.RecordBatch):
+        for name, value in constants.items():
+            if name not in rows.schema.names:
+                rows = rows.append_column(name, pa.repeat(value, rows.num_rows))
+        return FileChunk(table_columns(schema, rows), rows.num_rows)
+    if constants:
+        rows = [{**constants, **row} for row in rows]
+    return FileChunk(columns_of(schema, rows, takes_meta=True), len(rows))
 
 
 def row_count_max(files: Mapping[str, memoryview]) -> int:
@@ -137,30 +170,24 @@ def _rows_within(byte_count: int, row_count: int) -> int:
     return max(1, TABLE_CHUNK_BYTES * row_count // max(1, byte_count))
 
 
-def _table_chunks(schema: CollectionSchema, tables: Iterable[pa.RecordBatch]) -> Iterator[FileChunk]:
-    for table in tables:
-        if table.num_rows:
-            yield FileChunk(table_columns(schema, table), table.num_rows)
-
-
 def _parquet_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FileChunk]:
+) -> Iterator[_Rows]:
     (data,) = files.values()
     metadata = open_parquet(data).metadata
     byte_count = sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
     rows = min(_rows_at_once(schema), _rows_within(byte_count, metadata.num_rows))
-    yield from _table_chunks(schema, parquet_batches(data, rows, threads))
+    yield from parquet_batches(data, rows, threads)
 
 
 def _arrow_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FileChunk]:
+) -> Iterator[_Rows]:
     """Read an Arrow file. Uncompressed columns are not copied."""
     (data,) = files.values()
     for table in _arrow_batches(data):
         rows = min(_rows_at_once(schema), _rows_within(table.nbytes, table.num_rows))
-        yield from _table_chunks(schema, (table.slice(start, rows) for start in range(0, table.num_rows, rows)))
+        yield from (table.slice(start, rows) for start in range(0, table.num_rows, rows))
 
 
 def _arrow_batches(data: memoryview, columns: list[int] | None = None) -> Iterator[pa.RecordBatch]:
@@ -180,7 +207,7 @@ def _arrow_batches(data: memoryview, columns: list[int] | None = None) -> Iterat
 
 def _numpy_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FileChunk]:
+) -> Iterator[_Rows]:
     arrays = {name.rpartition("/")[2].rpartition(".")[0]: _array(data) for name, data in files.items()}
     lengths = {name: len(array) for name, array in arrays.items()}
     if len(arrays) < len(files) or len(set(lengths.values())) != 1:
@@ -189,8 +216,7 @@ def _numpy_chunks(
     step = _rows_at_once(schema)
     for start in range(0, row_count, step):
         columns = [_arrow(array[start : start + step]) for array in arrays.values()]
-        table = pa.RecordBatch.from_arrays(columns, names=list(arrays))
-        yield FileChunk(table_columns(schema, table), table.num_rows)
+        yield pa.RecordBatch.from_arrays(columns, names=list(arrays))
 
 
 def _array(data: memoryview) -> np.ndarray:
@@ -217,15 +243,14 @@ def _arrow(array: np.ndarray) -> pa.Array:
 # --- text formats ---------------------------------------------------------------------------------------------------
 def _json_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FileChunk]:
+) -> Iterator[_Rows]:
     ((name, data),) = files.items()
-    for rows in json_objects_of(data, are_lines=kind_of([name]) is FileKind.JSON_LINES):
-        yield FileChunk(columns_of(schema, rows, takes_meta=True), len(rows))
+    yield from json_objects_of(data, are_lines=kind_of([name]) is FileKind.JSON_LINES)
 
 
 def _csv_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FileChunk]:
+) -> Iterator[_Rows]:
     """Read every CSV value as a string, then convert it by its field's type."""
     (data,) = files.values()
     head = bytes(data[:_HEADER_BYTES_MAX]).decode("utf-8-sig", errors="ignore")
@@ -248,8 +273,7 @@ def _csv_chunks(
             for row in rows:
                 if row.get(name, "") is None:
                     row[name] = form.null
-        if rows:
-            yield FileChunk(columns_of(schema, rows, takes_meta=True), len(rows))
+        yield rows
 
 
 def _takes_null_key_as_text(field: FieldSchema) -> bool:
@@ -257,7 +281,7 @@ def _takes_null_key_as_text(field: FieldSchema) -> bool:
     return field.data_type.is_string and not field.nullable and field.default is None
 
 
-_Reader = Callable[[CollectionSchema, Mapping[str, memoryview], CsvFormat, int], Iterator[FileChunk]]
+_Reader = Callable[[CollectionSchema, Mapping[str, memoryview], CsvFormat, int], Iterator[_Rows]]
 _READERS: Final[Mapping[FileKind, _Reader]] = {
     FileKind.PARQUET: _parquet_chunks,
     FileKind.ARROW: _arrow_chunks,

@@ -81,6 +81,15 @@ class RowDeletes(NamedTuple):
         rows = np.flatnonzero(marks != np.uint64(TIMESTAMP_MAX))
         return cls(rows, marks[rows])
 
+    @classmethod
+    def earliest(cls, rows: Rows, timestamps: Timestamps) -> RowDeletes:
+        """Return the first delete of each row, among rows that may repeat."""
+        if len(rows) < 2:
+            return cls(rows, timestamps)
+        order = np.lexsort((timestamps, rows))
+        first = order[np.diff(rows[order], prepend=-1) != 0]
+        return cls(rows[first], timestamps[first])
+
     def without(self, others: Sequence[RowDeletes]) -> RowDeletes:
         """Return the deletes of the rows that none of `others` has."""
         is_new = np.ones(len(self.rows), np.bool_)
@@ -129,12 +138,7 @@ def rows_hit(
         if entry.timestamp_min < entry.timestamp_max and not follows.all():
             follows = deletes.follow_rows(delete_rows, timestamps_of(rows))
         effective &= follows
-    rows, stamps = rows[effective], stamps[effective]
-    if len(rows) > 1:
-        order = np.lexsort((stamps, rows))
-        first = order[np.diff(rows[order], prepend=-1) != 0]
-        rows, stamps = rows[first], stamps[first]
-    return RowDeletes(rows, stamps)
+    return RowDeletes.earliest(rows[effective], stamps[effective])
 
 
 def concatenate_deletes(parts: Sequence[Deletes]) -> Deletes:

@@ -270,6 +270,13 @@ class StorageSettings(Section, frozen=True, kw_only=True):
             "paths below them. Empty: only directories within the store. See docs/guides/backup.md."
         ),
     ] = ""
+    import_sources: Annotated[
+        str,
+        Meta(
+            description="Comma-separated URLs (s3://BUCKET/PREFIX, az://…, gs://…) and directories outside the store "
+            "below which bulk imports may read, with the server's credentials. Coordinators and data nodes need it."
+        ),
+    ] = ""
 
 
 class LogSettings(Section, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
 
+from elanus.app.config.import_sources import parse_import_sources
 from elanus.app.config.object_store_urls import StoreUrlError, open_location, parse_locations
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import is_loopback, parse_origins
@@ -54,6 +55,7 @@ from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.cache import CachedObjectStore
 from elanus.objects.export_locations import ExportLocations
+from elanus.objects.import_sources import ImportSources
 from elanus.objects.store import ObjectStore, PinningStore
 from elanus.search.execute import SegmentExecutor
 from elanus.text.grpc_tokenizer import TokenizerAllowlist
@@ -185,6 +187,17 @@ class Roles:
         self.monitor.local_models = models.local
         return Services(runtime, models, self.context.events)
 
+    @cached_property
+    def import_sources(self) -> ImportSources:
+        """What bulk imports may read. Raises SettingsError."""
+        context = self.context
+        config = parse_import_sources(
+            context.settings, context.crash_directory and f"{context.crash_directory}/imports"
+        )
+        return ImportSources(
+            context.runtime, context.objects, config, partial(open_location, context.runtime, os.environ)
+        )
+
     def streaming(self, node_id: int) -> StreamingNode:
         """Create a streaming node, on which `connect` must still be called."""
         context = self.context
@@ -235,6 +248,7 @@ class Roles:
     def data(self) -> DataNode:
         context = self.context
         node = self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
+        node.importer.sources = self.import_sources
         self.monitor.built_rows = node.built_rows
         return node
 
@@ -332,6 +346,7 @@ class Roles:
             context.events,
             locations,
             protocol=context.protocol,
+            import_sources=self.import_sources,
         )
 
     # --- all in one process -----------------------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from operator import attrgetter
 from typing import Final
 from urllib.parse import urlsplit
 
+from elanus.app.config.import_sources import parse_import_sources
 from elanus.app.config.object_store_urls import StoreUrlError, parse_locations
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.server.access import read_root_password
@@ -41,6 +42,7 @@ def check_role_settings(settings: Settings) -> None:
         parse_locations(settings.storage.places)
     except StoreUrlError as error:
         raise SettingsError(f"the setting storage.places is invalid: {error.message}") from error
+    parse_import_sources(settings)
 
 
 def check_listener_settings(runtime: Runtime, settings: Settings) -> None:

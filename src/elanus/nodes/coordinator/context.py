@@ -11,6 +11,7 @@ from elanus.meta.manifests import Manifests, RecentHeads
 from elanus.meta.store import MetaStore
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.objects.export_locations import ExportLocations
+from elanus.objects.import_sources import ImportSources
 from elanus.objects.paths import FencingToken, coordinator_of_term
 from elanus.objects.store import ObjectStore
 
@@ -34,6 +35,8 @@ class CoordinatorContext:
     fencing_token: FencingToken = NOT_ELECTED
     recent_heads: RecentHeads = field(default_factory=RecentHeads)
     protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
+    import_sources: ImportSources | None = None
+    """None allows only the own object store."""
 
     @property
     def manifests(self) -> Manifests:

@@ -9,7 +9,8 @@ import numpy as np
 
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import DeleteFile, DeletionVector, SegmentEntry
-from elanus.nodes.protocols.contracts import ResolveDeletesTask
+from elanus.nodes.data.imported_keys import read_key_batches
+from elanus.nodes.protocols.contracts import ReplacingRows, ResolveDeletesTask
 from elanus.objects import paths
 from elanus.objects.block_checksums import BlockVerifier
 from elanus.objects.checksums import read_by_block, read_verified, write_file
@@ -25,15 +26,42 @@ async def resolve_deletes(
     runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask
 ) -> dict[int, tuple[DeletionVector, ...]]:
     """Return all vectors of each segment that loses rows, by segment id. Raises CorruptedError, ObjectNotFoundError."""
+    replaced = None if task.replacing is None else await _find_replaced(runtime, objects, task, task.replacing)
     contents = [await read_verified(runtime, objects, one.file) for one in task.files]
-    deletes = await runtime.compute.run_background(_sorted_by_key, contents, task.files)
+    deletes = await runtime.compute.run_background(_sorted_by_key, contents, task.files) if contents else None
     del contents
     resolved = {}
     for entry in task.segments:
-        candidates = await runtime.compute.run_background(_candidates, deletes, entry, task.primary_id)
-        if len(candidates) and (vectors := await _resolve_segment(runtime, objects, task, entry, candidates)):
+        if replaced is not None and entry.segment_id not in replaced:
+            continue
+        hits = [] if replaced is None else replaced.pop(entry.segment_id)
+        if deletes is not None:
+            hits.append(await _find_rows(runtime, objects, task, entry, deletes))
+        hit = hits[0] if len(hits) == 1 else await runtime.compute.run_background(_keep_earliest, hits)
+        if vectors := await _write_vector(runtime, objects, task, entry, hit):
             resolved[entry.segment_id] = vectors
     return resolved
+
+
+async def _find_replaced(
+    runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask, replacing: ReplacingRows
+) -> dict[int, list[RowDeletes]]:
+    """Return the rows that have an imported key, by the id of each segment that has some."""
+    replaced: dict[int, list[RowDeletes]] = {}
+    async for keys, _ in read_key_batches(runtime, objects, replacing.segments, task.primary_id):
+        # A row that has the very timestamp of the commit counts as earlier.
+        just_after = np.full(len(keys), replacing.timestamp + 1, np.uint64)
+        deletes = Deletes(keys, just_after, np.full(len(keys), ALL_PARTITIONS, np.int64))
+        for entry in task.segments:
+            rows, timestamps = await _find_rows(runtime, objects, task, entry, deletes)
+            if len(rows):
+                replaced.setdefault(entry.segment_id, []).append(RowDeletes(rows, timestamps - np.uint64(1)))
+    return replaced
+
+
+def _keep_earliest(hits: Sequence[RowDeletes]) -> RowDeletes:
+    rows, timestamps = (np.concatenate(columns) for columns in zip(*hits, strict=True))
+    return RowDeletes.earliest(rows, timestamps)
 
 
 def _sorted_by_key(contents: Sequence[bytes], files: Sequence[DeleteFile]) -> Deletes:
@@ -50,13 +78,22 @@ def _candidates(deletes: Deletes, entry: SegmentEntry, primary_id: int) -> Delet
     return deletes.take(inside.start + np.flatnonzero(in_scope & is_later))
 
 
-async def _resolve_segment(
+async def _find_rows(
     runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask, entry: SegmentEntry, deletes: Deletes
+) -> RowDeletes:
+    run = runtime.compute.run_background
+    candidates = await run(_candidates, deletes, entry, task.primary_id)
+    if not len(candidates):
+        return RowDeletes.of_marks(None)
+    find_rows = partial(run, _unmarked_rows_hit, entry, task.primary_id, candidates)
+    return await read_by_block(runtime, objects, entry.scalars, find_rows)
+
+
+async def _write_vector(
+    runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask, entry: SegmentEntry, hit: RowDeletes
 ) -> tuple[DeletionVector, ...]:
     """Write the segment's next vector and return all its vectors, or none if it loses no row."""
     run = runtime.compute.run_background
-    find_rows = partial(run, _unmarked_rows_hit, entry, task.primary_id, deletes)
-    hit = await read_by_block(runtime, objects, entry.scalars, find_rows)
     if not len(hit.rows):
         return ()
     earlier = [await read_deletion_vector(runtime, objects, one, entry.row_count) for one in entry.deletion_vectors]
@@ -67,7 +104,7 @@ async def _resolve_segment(
     parts = [*earlier[retained:], new]
     key = paths.deletion_vector(task.collection_id, task.vchannel, entry.segment_id, task.token)
     vector = DeletionVector(
-        through=task.files[-1].through,
+        through=task.files[-1].through if task.replacing is None else task.replacing.through,
         row_count=sum(len(part.rows) for part in parts),
         timestamp_max=max(int(part.timestamps.max()) for part in parts),
         timestamp_min=min(int(part.timestamps.min()) for part in parts),

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import numpy as np
 
-from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
+from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.base.process.malloc_tuning import release_memory
@@ -31,9 +31,10 @@ from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.requests import InsertRequest
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.data.memory import TaskMemory
-from elanus.objects import paths
 from elanus.objects.checksums import map_verified
-from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.objects.import_sources import ImportSources
+from elanus.objects.store import ObjectStore
+from elanus.objects.transfers import TransferWindow
 from elanus.rows.defaults import as_keys, complete, fixed_bytes
 from elanus.rows.files import ZERO_COPY_KINDS, CsvFormat, FileChunk, FileKind, kind_of, read_file_chunks, row_count_max
 from elanus.rows.parquet import READERS_MAX
@@ -73,6 +74,7 @@ class Importer:
     ) -> None:
         self._runtime = runtime
         self._objects = objects
+        self.sources = ImportSources(runtime, objects)
         self._services = services
         self._memory = memory
         self._buffer_bytes = min(BUFFER_BYTES_MAX, runtime.memory.limit_bytes // MEMORY_PARTS or BUFFER_BYTES_MAX)
@@ -85,25 +87,12 @@ class Importer:
         """Return the files' size and maximum row count. Raises ImportFailedError if one is missing or malformed."""
         self._surveyed.pop(tuple(files))
         mapped = await self._map(files)
-        rows = await self._runtime.compute.run_io(row_count_max, mapped)
+        rows = await self._runtime.compute.run_io(_count_rows_max, mapped)
         self._surveyed.put(tuple(files), mapped)
         return ImportSurvey(sum(map(len, mapped.values())), rows)
 
     async def _map(self, files: Sequence[str]) -> Mapping[str, memoryview]:
-        found: dict[str, memoryview] = {}
-        for name in files:
-            key = paths.imported(name)
-            if key is None:
-                raise ImportFailedError(f"{name} is not a valid name for an import file")
-            try:
-                found[name] = await self._objects.map(key)
-            except ObjectNotFoundError:
-                raise ImportFailedError(f"the object store has no file {name}") from None
-            except StorageError as error:
-                if isinstance(error.__cause__, IsADirectoryError | NotADirectoryError):
-                    raise ImportFailedError(f"{name} is not a file; name each file of a directory") from None
-                raise
-        return found
+        return dict(zip(files, await TransferWindow().map(self.sources.map, files), strict=True))
 
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         """Import the task's files and return their segments. Raises ImportFailedError for an invalid row."""
@@ -120,13 +109,28 @@ class Importer:
             return found
 
 
+def _split_groups(files: Mapping[str, memoryview]) -> list[Mapping[str, memoryview]]:
+    """NumPy arrays are the columns of the same rows. Any other file has rows of its own."""
+    if _kind_of(files) is FileKind.NUMPY:
+        return [files]
+    return [{name: content} for name, content in files.items()]
+
+
+def _kind_of(names: Iterable[str]) -> FileKind:
+    return kind_of([next(iter(names))])
+
+
+def _count_rows_max(files: Mapping[str, memoryview]) -> int:
+    return sum(map(row_count_max, _split_groups(files)))
+
+
 def _estimate_decoded_bytes(files: Mapping[str, memoryview], task: ImportTask) -> int:
     """Estimate the size of the rows, with the fixed-width fields that defaults and functions fill."""
     fields = list(task.schema.fields)
-    if kind_of(list(files)) not in (FileKind.PARQUET, FileKind.ARROW):  # The size bounds the values that it holds.
+    if _kind_of(files) not in (FileKind.PARQUET, FileKind.ARROW):  # The size bounds the values that it holds.
         fields = [field for field in fields if field.nullable or field.default is not None or field.is_function_output]
     row_bytes = sum(map(fixed_bytes, fields))
-    return row_count_max(files) * row_bytes + COMPRESSION_RATIO * sum(map(len, files.values()))
+    return _count_rows_max(files) * row_bytes + COMPRESSION_RATIO * sum(map(len, files.values()))
 
 
 class _RowBuffer:
@@ -154,18 +158,27 @@ class _ImportRun:
         self._filling = asyncio.Lock()
         self._has_failed = False
         self._segments: list[ImportedSegment] = []
+        self._names = ""
         self._row_count = 0
+        """The file group that is being read, and its rows so far."""
         self._next_id, self._end_id = task.first_id, task.end_id
 
     async def run(
         self, files: Mapping[str, memoryview], buffer_bytes: int, threads: int
     ) -> tuple[ImportedSegment, ...]:
         """Write all rows into segments."""
-        options = self._task.options
-        form = CsvFormat(options.get("sep", ","), options.get("nullkey", ""))
-        chunks = read_file_chunks(self._task.schema, files, form, threads)
+        chunks = self._read_chunks(files, threads)
         await gather_all([self._write_segments(chunks, buffer_bytes), self._write_segments(chunks, buffer_bytes)])
         return tuple(self._segments)
+
+    def _read_chunks(self, files: Mapping[str, memoryview], threads: int) -> Iterator[FileChunk]:
+        task = self._task
+        form = CsvFormat(task.options.get("sep", ","), task.options.get("nullkey", ""))
+        for group in _split_groups(files):
+            self._names, self._row_count = ", ".join(group), 0
+            yield from read_file_chunks(
+                task.schema, group, form, threads, task.directory_columns.get(next(iter(group)))
+            )
 
     async def _write_segments(self, chunks: Iterator[FileChunk], buffer_bytes: int) -> None:
         """Alternate between filling the buffer and writing a segment until no rows are left."""
@@ -205,15 +218,13 @@ class _ImportRun:
         except ElanusError as error:
             if error.action is not Action.FIX_REQUEST:
                 raise
-            names = ", ".join(self._task.files)
             rows = f"{self._row_count} to {self._row_count + chunk.row_count - 1}"
-            raise ImportFailedError(f"{names}, among rows {rows}: {error.message}") from error
+            raise ImportFailedError(f"{self._names}, among rows {rows}: {error.message}") from error
         if primary.field_id not in columns:
             columns[primary.field_id] = self._draw_keys(chunk.row_count)
         batch, policy = Batch(chunk.row_count, columns), self._task.policy
         if policy and (row := first_denied_row(batch, policy, schema)) is not None:
-            names = ", ".join(self._task.files)
-            raise ImportFailedError(f"{names}: denied by RLS check expression at row {self._row_count + row}")
+            raise ImportFailedError(f"{self._names}: denied by RLS check expression at row {self._row_count + row}")
         self._row_count += chunk.row_count
         return batch
 
@@ -221,7 +232,7 @@ class _ImportRun:
         first = self._next_id
         self._next_id += count
         if self._next_id > self._end_id:
-            raise ImportFailedError(f"{', '.join(self._task.files)}: there are more rows than the file declares")
+            raise ImportFailedError(f"{self._names}: there are more rows than the file declares")
         return as_keys(self._rules.primary, Column(np.arange(first, first + count)))
 
     def _distribute(self, batch: Batch) -> None:
@@ -258,7 +269,7 @@ class _ImportRun:
         data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
         batches.clear()  # free the originals after copying
         entry = await write_segment(self._runtime, self._objects, data, self._task.schema, destination)
-        if kind_of(self._task.files) in ZERO_COPY_KINDS:
+        if _kind_of(self._task.files) in ZERO_COPY_KINDS:
             await self._check_written(entry)
         self._segments.append(ImportedSegment(shard.vchannel, entry))
 

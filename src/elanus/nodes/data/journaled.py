@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from elanus.index.errors import IndexBuildError
-from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
+from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask, KeyCheckTask
 from elanus.model.segment import DeletionVector, IndexFile, SegmentEntry, StagedOutputs
 from elanus.nodes.crash_journal import CrashJournal, JobCrashedError
 from elanus.nodes.protocols.contracts import (
@@ -58,6 +58,10 @@ class JournaledDataNode:
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         async with self._importing(f"the import of {', '.join(task.files)}"):
             return await self._node.import_files(task)
+
+    async def check_imported_keys(self, task: KeyCheckTask) -> None:
+        async with self._importing(f"the check of the keys of {[entry.segment_id for entry in task.segments]}"):
+            await self._node.check_imported_keys(task)
 
     @asynccontextmanager
     async def _importing(self, subject: str) -> AsyncIterator[None]:

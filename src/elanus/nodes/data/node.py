@@ -48,13 +48,14 @@ from elanus.index.registry import (
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Values
-from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
+from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask, KeyCheckTask
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import DeletionVector, FileRef, IndexFile, Manifest, SegmentEntry, StagedOutputs
 from elanus.model.types import DataType
 from elanus.nodes.data.backfill import OutputFiller, marked_filled, stage_outputs
 from elanus.nodes.data.deletes import resolve_deletes
 from elanus.nodes.data.freeing import free_gradually
+from elanus.nodes.data.imported_keys import check_keys, count_batch_keys
 from elanus.nodes.data.imports import Importer
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.split_output import Share, shares_of
@@ -68,6 +69,8 @@ from elanus.nodes.protocols.contracts import (
 )
 from elanus.nodes.task_cost import (
     BACKFILL_RATIO,
+    COPYING_RATIO,
+    KEY_BYTES,
     VECTOR_BUILD_SCRATCH_BYTES,
     backfill_bytes,
     build_bytes,
@@ -107,7 +110,7 @@ class DataNode:
         self._objects = objects
         self._threads = threads
         self._memory = TaskMemory(runtime.clock, runtime.memory)
-        self._importer = Importer(runtime, objects, self._services, self._memory, threads)
+        self.importer = Importer(runtime, objects, self._services, self._memory, threads)
         self._builds: dict[BuildProgress, BuildTask] = {}
         self._calibrations = LruCache[tuple[int, int], tuple[Effort, ...]](CALIBRATIONS_MAX)
         """The latest, by index id and the binary magnitude of the row count."""
@@ -293,13 +296,22 @@ class DataNode:
         return await self._runtime.compute.run_background(made)
 
     async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey:
-        return await self._importer.survey(files)
+        return await self.importer.survey(files)
 
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
-        return await self._importer.import_files(task)
+        return await self.importer.import_files(task)
+
+    async def check_imported_keys(self, task: KeyCheckTask) -> None:
+        async with self._memory.reserve(Consumer.IMPORTS, KEY_BYTES * COPYING_RATIO * count_batch_keys(task.segments)):
+            await check_keys(self._runtime, self._objects, task)
 
     async def resolve_deletes(self, task: ResolveDeletesTask) -> dict[int, tuple[DeletionVector, ...]]:
-        async with self._memory.reserve(Consumer.BUILDS, resolve_bytes(task.segments, task.files), is_urgent=True):
+        needed_bytes = resolve_bytes(task.segments, task.files)
+        if task.replacing is not None:
+            imported, row_count = task.replacing.segments, sum(entry.row_count for entry in task.segments)
+            replaced_count = min(row_count, sum(entry.row_count for entry in imported))
+            needed_bytes += KEY_BYTES * (COPYING_RATIO * count_batch_keys(imported) + replaced_count)
+        async with self._memory.reserve(Consumer.BUILDS, needed_bytes, is_urgent=True):
             return await resolve_deletes(self._runtime, self._objects, task)
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:

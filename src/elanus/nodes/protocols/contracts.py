@@ -729,6 +729,14 @@ class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
     """If set and no delete file of the manifest hits an input, nothing is written, and the inputs are returned."""
 
 
+class ReplacingRows(msgspec.Struct, frozen=True):
+    """Imported `segments` whose keys delete the rows up to `timestamp`, in a manifest that is flushed `through`."""
+
+    segments: tuple[SegmentEntry, ...]
+    timestamp: int
+    through: Position
+
+
 class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):
     """Find the rows of `segments` that the consecutive delete `files` hide, and write them as deletion vectors."""
 
@@ -738,6 +746,8 @@ class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):
     files: tuple[DeleteFile, ...]
     segments: tuple[SegmentEntry, ...]
     token: str
+    replacing: ReplacingRows | None = None
+    """If set, only the segments in which it replaces a row get vectors."""
 
 
 class VerifyTermsTask(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,6 +17,7 @@ from elanus.model.imports import (
     ImportRequest,
     ImportSurvey,
     ImportTask,
+    KeyCheckTask,
 )
 from elanus.model.requests import AddFieldRequest, ChangeFunctionRequest, CollectionRequest
 from elanus.model.schema_changes import ChangeSchemaRequest
@@ -79,6 +80,11 @@ class ImportTasks(Protocol):
 
     @call(Effect.SAME, lasts=True)
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]: ...
+
+    @call(Effect.SAME, lasts=True)
+    async def check_imported_keys(self, task: KeyCheckTask) -> None:
+        """Raise ImportFailedError if a key repeats."""
+        ...
 
 
 class Snapshots(Protocol):

@@ -27,8 +27,8 @@ class TouchedKeys:
         self._count = 0
 
     def add(self, write: ShardWrite | None) -> None:
-        """Add a write. None stands for a DDL change, which conflicts with everything."""
-        if write is None:
+        """Add a write. None stands for a DDL change, which conflicts with everything, like an import's commit."""
+        if write is None or write.awaited_version:
             self._count = KEYS_MAX + 1
             return
         self._count += 0 if write.batch is None else write.batch.row_count

@@ -17,7 +17,15 @@ from typing import Final, NamedTuple
 from elanus.base.errors import ElanusError
 from elanus.meta.records import READER_LEASES, ReaderLeaseRecord, decode
 from elanus.model.errors import CollectionNotFoundError, ReadTimeoutError
-from elanus.model.imports import AUTO_COMMIT, ImportJobsRequest, ImportRequest, ImportState
+from elanus.model.imports import (
+    AUTO_COMMIT,
+    WRITE_MODE,
+    WRITE_MODES,
+    ImportJobsRequest,
+    ImportRequest,
+    ImportState,
+    replaces_rows,
+)
 from elanus.model.requests import AlterPropertiesRequest, Consistency, QueryReply
 from elanus.model.ttl import TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel
@@ -109,8 +117,10 @@ class RepeatedReadWorker(Worker):
     async def do_import(self) -> None:
         keys = list(itertools.islice(self._numbers, IMPORTED_ROWS))
         name = f"import/{keys[0]}.json"
+        options = {AUTO_COMMIT: self._rng.choice(("true", "false")), WRITE_MODE: self._rng.choice(WRITE_MODES)}
+        if replaces_rows(options):
+            keys += self._rng.sample(range(KEY_COUNT), 3)
         await self._objects.put(name, json.dumps(rows(keys, keys[0])).encode())
-        options = {AUTO_COMMIT: self._rng.choice(("true", "false"))}
         request = ImportRequest(collection=TIMELINE, groups=((name,),), options=options)
         await self._call("import", self._site.proxy.begin_import(request), f"{keys} {options}")
 

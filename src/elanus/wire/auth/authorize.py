@@ -29,7 +29,7 @@ from elanus.model.errors import (
     ImportFailedError,
     NotPermittedError,
 )
-from elanus.model.imports import ImportJobReply, ImportJobsRequest
+from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, replaces_rows
 from elanus.model.properties import ROW_SECURITY_PROPERTIES
 from elanus.model.requests import (
     AddFieldRequest,
@@ -106,6 +106,8 @@ class AccessGate:
             request = await self._check_also(user, "Query", request)
             if request.source:
                 request = await self._check_source(user, request)
+        if isinstance(request, ImportRequest) and replaces_rows(request.options):
+            request = await self._check_also(user, "Delete", request)
         if isinstance(request, RowRequest) and request.skip_rls:
             return await self._check_skip(user, request)
         if isinstance(request, AlterPropertiesRequest) and request.changes_any(ROW_SECURITY_PROPERTIES):

@@ -5,12 +5,20 @@ from __future__ import annotations
 from elanus.base.errors import OutcomeUnknownError
 from elanus.meta.records import Collection, ImportJob
 from elanus.model.errors import ImportFailedError, PartitionNotFoundError
-from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, needs_commit
+from elanus.model.imports import (
+    ImportJobReply,
+    ImportJobsRequest,
+    ImportRequest,
+    is_prefix,
+    needs_commit,
+    replaces_rows,
+)
 from elanus.model.properties import UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.cluster.protocol_version import TWO_PHASE_IMPORTS
+from elanus.nodes.cluster.protocol_version import DATES_COMMITS, TWO_PHASE_IMPORTS
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
 from elanus.nodes.coordinator.enforcement.row_security import import_condition
+from elanus.objects.import_sources import is_url
 from elanus.rows.routing import numbered_partitions
 from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 
@@ -22,6 +30,11 @@ class BulkImport(Service):
         """Start an import job and return its id."""
         if needs_commit(request.options):
             self.leader.context.protocol.require(TWO_PHASE_IMPORTS, "an import with auto_commit=false")
+        names = [name for group in request.groups for name in group]
+        if replaces_rows(request.options) or any(is_url(name) or is_prefix(name) for name in names):
+            self.leader.context.protocol.require(DATES_COMMITS, "an import from URLs or prefixes, or an upsert")
+        for name in filter(is_url, names):
+            self.leader.imports.sources.check(name.rstrip("/") + "/" if is_prefix(name) else name)
         new_id = (await self.leader.ids.allocate(1)).first
         job_id = await run_shielded(self.leader, self._begin(request, new_id), "begin_import")
         await self.leader.imports.wait_marked(job_id)
@@ -31,13 +44,16 @@ class BulkImport(Service):
         async with self.ddl.exclusive():
             leader = self.leader
             collection = leader.catalog.collection(request).record
+            if replaces_rows(request.options):
+                _check_replaceable(collection)
             policy = await import_condition(leader, collection, request, has_own_keys=_has_own_keys(collection))
             if (
                 earlier_id := leader.imports.job_with_key(collection.collection_id, request.idempotency_key)
             ) is not None:
                 await leader.confirm()
                 return earlier_id
-            _check_keys_stay_unique(collection)
+            if not replaces_rows(request.options):
+                _check_keys_stay_unique(collection)
             by_key = collection.schema.partition_key is not None
             partition = request.partition or ("" if by_key else DEFAULT_PARTITION)
             if by_key and partition:
@@ -99,10 +115,23 @@ def _has_own_keys(collection: Collection) -> bool:
     return not collection.schema.primary.auto_id or is_enabled(collection.properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
 
 
+def _check_replaceable(collection: Collection) -> None:
+    if collection.schema.is_protected:
+        raise ImportFailedError(
+            f"write_mode=upsert cannot check who owns the rows that it replaces, and {collection.name} has row "
+            "policies: use upsert or elanus.write"
+        )
+    if not _has_own_keys(collection):
+        raise ImportFailedError(
+            f"write_mode=upsert needs keys in the files, and {collection.name} has auto_id: set its property "
+            f"{ALLOW_INSERT_AUTO_ID_PROPERTY}"
+        )
+
+
 def _check_keys_stay_unique(collection: Collection) -> None:
     """Reject an import that could repeat a key of a collection with unique keys, since it replaces no rows."""
     if _has_own_keys(collection) and is_enabled(collection.properties, UNIQUE_KEYS_PROPERTY):
         raise ImportFailedError(
-            f"a bulk import cannot keep the keys of {collection.name} unique ({UNIQUE_KEYS_PROPERTY}): use insert, "
-            "elanus.write or elanus import"
+            f"a bulk import cannot keep the keys of {collection.name} unique ({UNIQUE_KEYS_PROPERTY}): use "
+            "write_mode=upsert, insert, elanus.write or elanus import"
         )

@@ -14,15 +14,16 @@ import msgspec
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.model.imports import ImportedSegment
 from elanus.model.segment import IndexFile, Manifest, OpenImport, SegmentEntry
+from elanus.nodes.coordinator.jobs.import_replacement import Replacement
 
 
-def open_edits(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
+def open_edits(job_id: int, vchannels: Sequence[str], *, replaces_rows: bool = False) -> list[ShardEdit]:
     """Return the edits that open an import."""
 
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
         if manifest.open_import(job_id) is not None:
             return manifest
-        one = OpenImport(job_id, manifest.flushed_through)
+        one = OpenImport(job_id, manifest.flushed_through, replaces_rows=replaces_rows)
         return msgspec.structs.replace(manifest, imports=(*manifest.imports, one))
 
     return [ShardEdit(vchannel, edit) for vchannel in vchannels]
@@ -98,23 +99,32 @@ def announce_edits(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit
     return [ShardEdit(vchannel, announce(timestamp)) for vchannel, timestamp in timestamps.items()]
 
 
-def publish_edits(job_id: int, vchannels: Sequence[str], committed_at: int = 0) -> list[ShardEdit]:
+def publish_edits(
+    job_id: int, vchannels: Sequence[str], committed_at: int = 0, replacements: Mapping[str, Replacement] | None = None
+) -> list[ShardEdit]:
     """Return the edits that publish the import's segments, except those of partitions dropped meanwhile.
 
-    Their rows get the timestamp `committed_at`. If that is 0, they keep that of the import's start.
+    Their rows get the timestamp `committed_at`. If that is 0, they keep that of the import's start. An import that
+    replaces rows passes its `replacements` by shard, and no earlier delete applies to it.
     """
 
     def dated(entry: SegmentEntry) -> SegmentEntry:
         if not committed_at:
             return entry
+        staged_at = committed_at if replacements else entry.timestamp_min
         return msgspec.structs.replace(
-            entry, staged_at=entry.timestamp_min, timestamp_min=committed_at, timestamp_max=committed_at
+            entry, staged_at=staged_at, timestamp_min=committed_at, timestamp_max=committed_at
         )
 
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
         one = manifest.open_import(job_id)
         if one is None:
             return _lost(job_id)
+        if replacements:
+            replaced = replacements[manifest.vchannel].apply(manifest)
+            if isinstance(replaced, EditRefusal):
+                return replaced
+            manifest = replaced
         retained = tuple(
             dated(entry) for entry in one.segments if entry.partition_id not in manifest.dropped_partitions
         )

@@ -3,18 +3,18 @@
 A job's record holds the request. Its progress is stored in the manifests of the collection's shards (`import_edits`),
 so it resumes from there after any crash:
 
-1. The job records the version of each file (`import_files`), and fails if one changes before it has been read.
+1. The job lists its files with their versions (`import_files`), and fails if one changes before it has been read.
    Each shard's owner appends an empty write to the WAL. That is the job's start: later deletes and upserts by key
    apply to its rows, and earlier ones do not. Only then does the request return.
-2. Data nodes turn the files into segments, one file group per slot. One commit records a group's segments in all
-   manifests; without it the group is redone.
+2. Data nodes turn the files into segments, one task per slot. One commit records a task's segments in all manifests;
+   without it the task is redone.
 3. The segments are indexed, unless the request opts out of waiting for indexes. Small ones are merged first, since
    compaction would otherwise merge them afterwards and index their rows again.
 4. With `auto_commit=false`, the job is stored as uncommitted, and waits for its client.
 5. The commit is announced in the manifests and then in each WAL. From there on, repeatable reads wait for its outcome.
    All rows get the highest of these records' timestamps, which lies above that of every such read without them.
-6. One commit publishes them in all shards and ends the job. It is reported as completed once reads of a loaded
-   collection can see the rows.
+6. One commit publishes them in all shards and ends the job; with `write_mode=upsert`, it also deletes the earlier rows
+   of their keys (`import_replacement`). The job is reported as completed once reads can see the rows.
 
 An invalid file fails the job, leaving nothing behind. Transient errors are retried.
 
@@ -30,6 +30,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -49,7 +50,7 @@ from elanus.base.runtime.tasks import create_detached_future, gather_all, settle
 from elanus.index.errors import IndexBuildError
 from elanus.index.inverted_index.text_builds import without_shared
 from elanus.index.scalars.default_indexes import is_default_index
-from elanus.meta.catalog import StoredRecord, create, elected, fetch, fetch_all, remove, replace, run
+from elanus.meta.catalog import ConflictError, StoredRecord, create, elected, fetch, fetch_all, remove, replace, run
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import IMPORTS, Collection, CollectionState, ImportJob, import_key
 from elanus.meta.store import Transaction
@@ -62,11 +63,13 @@ from elanus.model.imports import (
     ImportShard,
     ImportState,
     ImportTask,
+    KeyCheckTask,
     needs_commit,
+    replaces_rows,
     timeout_s_of,
 )
 from elanus.model.index import IndexDefinition
-from elanus.model.segment import Manifest, OpenImport, SegmentEntry
+from elanus.model.segment import DeletionVector, Manifest, OpenImport, SegmentEntry
 from elanus.nodes.cluster.protocol_version import DATES_COMMITS
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
@@ -75,12 +78,27 @@ from elanus.nodes.coordinator.jobs import import_edits
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.compaction_policy import CompactionPolicy, plan_builds, plan_compactions
 from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
-from elanus.nodes.coordinator.jobs.import_files import check_unchanged, read_versions
+from elanus.nodes.coordinator.jobs.import_files import (
+    ImportFile,
+    check_unchanged,
+    decode_listing,
+    encode_listing,
+    list_files,
+)
+from elanus.nodes.coordinator.jobs.import_replacement import (
+    SEGMENTS_CHANGED,
+    Replacement,
+    divide_segments,
+    earlier_segments,
+    plan_replacement,
+)
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
-from elanus.nodes.protocols.contracts import CompactTask, Data
-from elanus.nodes.task_cost import build_s, merge_s
+from elanus.nodes.protocols.contracts import CompactTask, Data, ReplacingRows, ResolveDeletesTask
+from elanus.nodes.task_cost import build_s, merge_s, resolve_s
+from elanus.objects.import_sources import ImportSources
+from elanus.objects.store import ObjectNotFoundError
 
 T = TypeVar("T")
 
@@ -141,6 +159,9 @@ class ImportJobRunner:
         self._loading: set[int] = set()
         """Committed jobs whose rows are still being loaded."""
         self._controls: dict[int, _JobControl] = {}
+        self.sources = context.import_sources or ImportSources(context.runtime, context.objects)
+        self._commit_locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
+        """By collection. Jobs commit in the order of their timestamps, so that one that replaces rows misses none."""
 
     async def start(self, *, resumes: bool = True) -> None:
         """Load the jobs of earlier leaders, and resume the unfinished ones if `resumes`."""
@@ -169,7 +190,7 @@ class ImportJobRunner:
                 f"The number of jobs has reached the limit, please try again later. If your request is set to only "
                 f"import a single file, please consider importing multiple files in one request. maxJobNum={JOBS_MAX}"
             )
-        edits = import_edits.open_edits(job.job_id, collection.vchannels)
+        edits = import_edits.open_edits(job.job_id, collection.vchannels, replaces_rows=replaces_rows(job.options))
         await self._commit(edits, await definitions.logged(create(job), collection.vchannels[0]))
         try:
             await self._refresh(job.job_id)
@@ -252,7 +273,7 @@ class ImportJobRunner:
             done = len(opens[0].groups) if opens else 0
             is_marked = not opens or all(one.timestamp for one in opens)
             state = ImportState.IMPORTING if is_marked else ImportState.PENDING
-            progress = 99 if job.job_id in self._loading else 10 + 60 * done // len(job.groups)
+            progress = 99 if job.job_id in self._loading else 10 + 60 * done // (job.task_count or len(job.groups))
             row_count = row_count or sum(entry.row_count for one in opens for entry in one.segments)
         if job.state is ImportState.UNCOMMITTED:
             state = job.state
@@ -327,14 +348,17 @@ class ImportJobRunner:
         """Commit the edits atomically. Raises ImportFailedError if the collection or the job is gone."""
         alone = also is not None
         outcome = await (self._manifests.commit(edits, (self._guard,), also) if alone else self._commits.commit(edits))
+        if outcome == SEGMENTS_CHANGED:
+            raise ConflictError(SEGMENTS_CHANGED.reason)
         if isinstance(outcome, EditRefusal):
             raise ImportFailedError(outcome.reason)
 
     async def _advance(self, job_id: int) -> None:
         job = self._jobs[job_id].record
         collection = self._existing(job)
-        if not job.file_versions and job.state is not ImportState.UNCOMMITTED:
-            job = await self._update(job, file_versions=await read_versions(self._context.objects, job.groups))
+        if not job.listing and job.state is not ImportState.UNCOMMITTED:
+            listing = await list_files(self.sources, job.groups)
+            job = await self._update(job, listing=encode_listing(listing), task_count=len(listing))
         await self._mark(collection, job_id)
         self._notify_marked(job_id)
         opens = await self._opens(collection, job_id)
@@ -345,8 +369,11 @@ class ImportJobRunner:
             await self._wait_for_commit(job)
             await self._publish(job)
             return
-        missing = sorted(set(range(len(job.groups))) - set(next(iter(opens.values())).groups))
-        await gather_all([self._import_group(job, group) for group in missing])
+        finished = set(next(iter(opens.values())).groups)
+        tasks = enumerate(decode_listing(job.listing))
+        await gather_all([self._import_group(job, group, files) for group, files in tasks if group not in finished])
+        if replaces_rows(job.options):
+            await self._check_keys(job)
         if job.options.get(WAIT_FOR_INDEX) != "false":
             with suppress(TooLargeError):  # Compaction splits such work.
                 await self._merge_small_segments(job)
@@ -393,10 +420,13 @@ class ImportJobRunner:
             await self._commit(import_edits.timestamp_edits(job_id, timestamps))
 
     # --- files ------------------------------------------------------------------------------------------------------
-    async def _import_group(self, job: ImportJob, group: int) -> None:
-        """Import one file group on a data node and commit its segments."""
-        files = job.groups[group]
-        check_files = partial(check_unchanged, self._context.objects, files, job.file_versions[group])
+    async def _import_group(self, job: ImportJob, group: int, listed: Sequence[ImportFile]) -> None:
+        """Import one task's files on a data node and commit their segments."""
+        files = tuple(file.name for file in listed)
+        check_files = partial(check_unchanged, self.sources, listed)
+        for file in listed:
+            if file.size_bytes > FILE_BYTES_MAX:
+                raise ImportFailedError(f"{file.name}: a file may have at most {FILE_BYTES_MAX // GIB} GB")
 
         async def begin(node: Data, token: str) -> tuple[ImportedSegment, ...]:
             collection = self._existing(job)
@@ -405,8 +435,6 @@ class ImportJobRunner:
                 for vchannel, one in (await self._opens(collection, job.job_id)).items()
             )
             survey = await node.survey_files(files)
-            if survey.size_bytes > FILE_BYTES_MAX * len(files):
-                raise ImportFailedError(f"{', '.join(files)}: a file may have at most {FILE_BYTES_MAX // GIB} GB")
             ids = await self._ids.allocate(SEGMENTS_MAX + collection.schema.primary.auto_id * survey.row_count_max)
             return await node.import_files(
                 ImportTask(
@@ -416,6 +444,7 @@ class ImportJobRunner:
                     shards=shards,
                     partition_ids=job.partition_ids,
                     files=files,
+                    directory_columns={file.name: file.directory_columns for file in listed if file.prefix_length},
                     options=job.options,
                     policy=job.policy,
                     segment_bytes_max=self._limits.segment_bytes_max,
@@ -439,6 +468,18 @@ class ImportJobRunner:
             for one in made:
                 self._workers.abandon_files(one.vchannel, (one.entry.scalars,))
             raise
+
+    async def _check_keys(self, job: ImportJob) -> None:
+        """Raise ImportFailedError if a key repeats within the job."""
+        collection = self._existing(job)
+
+        def check(vchannel: str, segments: tuple[SegmentEntry, ...]) -> Coroutine[Any, Any, None]:
+            task = KeyCheckTask(collection.schema.primary.field_id, segments)
+            call = self._workers.run(vchannel, resolve_s(segments), lambda node, _: node.check_imported_keys(task))
+            return self._run_abortable(job, call)
+
+        opens = await self._opens(collection, job.job_id)
+        await gather_all([check(vchannel, progress.segments) for vchannel, progress in opens.items()])
 
     # --- indexes ----------------------------------------------------------------------------------------------------
     async def _merge_small_segments(self, job: ImportJob) -> None:
@@ -542,16 +583,70 @@ class ImportJobRunner:
         opens = await self._opens(collection, job.job_id)
         row_count = sum(entry.row_count for one in opens.values() for entry in one.segments)
         size_bytes = sum(entry.size_bytes for one in opens.values() for entry in one.segments)
-        committed_at = 0
-        if self._context.protocol.active >= DATES_COMMITS:
-            committed_at = await self._take_commit_timestamp(job)
-        edits = import_edits.publish_edits(job.job_id, collection.vchannels, committed_at)
-        self._loading.add(job.job_id)
         try:
-            await self._end(job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes)
+            async with self._commit_locks.setdefault(job.collection_id, asyncio.Lock()):
+                await self._commit_rows(job, row_count, size_bytes)
             await self._wait_served(collection)
         finally:
             self._loading.discard(job.job_id)
+
+    async def _commit_rows(self, job: ImportJob, row_count: int, size_bytes: int) -> None:
+        vchannels = self._existing(job).vchannels
+        committed_at = 0
+        if self._context.protocol.active >= DATES_COMMITS:
+            committed_at = await self._take_commit_timestamp(job)
+        replacements: dict[str, Replacement] = {}
+
+        async def plan(vchannel: str) -> None:
+            replacements[vchannel] = await self._find_replaced_rows(job, vchannel, committed_at)
+
+        if replaces_rows(job.options):
+            await gather_all(list(map(plan, vchannels)))
+        edits = import_edits.publish_edits(job.job_id, vchannels, committed_at, replacements)
+        self._loading.add(job.job_id)
+        try:
+            await self._end(job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes)
+        except (ConflictError, ImportFailedError):
+            for vchannel, replacement in replacements.items():
+                successors = replacement.successors.values()
+                self._workers.abandon_files(vchannel, [entry.deletion_vectors[-1].file for entry in successors])
+            raise
+
+    async def _find_replaced_rows(self, job: ImportJob, vchannel: str, committed_at: int) -> Replacement:
+        collection = self._existing(job)
+        state = await self._placement.shard(vchannel)
+        progress = None if state is None else state.manifest.open_import(job.job_id)
+        if state is None or progress is None:
+            raise ImportFailedError(f"collection {job.collection} was dropped")
+        manifest = state.manifest
+
+        vectors: dict[int, tuple[DeletionVector, ...]] = {}
+
+        async def resolve(segments: tuple[SegmentEntry, ...], node: Data, token: str) -> None:
+            oldest = min(entry.deletes_through for entry in segments)
+            task = ResolveDeletesTask(
+                collection_id=job.collection_id,
+                vchannel=vchannel,
+                primary_id=collection.schema.primary.field_id,
+                files=tuple(file for file in manifest.deletes if file.through > oldest),
+                segments=segments,
+                token=token,
+                replacing=ReplacingRows(progress.segments, committed_at, manifest.flushed_through),
+            )
+            vectors.update(await node.resolve_deletes(task))
+
+        calls = [
+            self._workers.run(vchannel, 0.0, partial(resolve, segments), is_urgent=True)  # Reads wait for it.
+            for segments in divide_segments(earlier_segments(manifest, committed_at))
+        ]
+        try:
+            await gather_all([self._run_abortable(job, call) for call in calls])
+        except ObjectNotFoundError as error:
+            newest = await self._placement.shard(vchannel)
+            if newest is None or newest.manifest.version == manifest.version:
+                raise
+            raise ConflictError(SEGMENTS_CHANGED.reason) from error  # A compaction's inputs were collected.
+        return plan_replacement(manifest, committed_at, vectors, (await self._ids.allocate(len(vectors) or 1)).first)
 
     async def _take_commit_timestamp(self, job: ImportJob) -> int:
         """Announce the commit, and return a timestamp for it that every shard has reached."""
@@ -573,7 +668,7 @@ class ImportJobRunner:
             if marks[vchannel] < committed_at:
                 await placement.mark_log(vchannel, schema_version, after_timestamp=committed_at)
             # A merge forgets the job's start, so it must find the deletes since then in the manifest.
-            while not await placement.flush_deletes(vchannel, committed_at):
+            while not await placement.flush_deletes(vchannel, committed_at, with_rows=replaces_rows(job.options)):
                 self._existing(job)
                 await self._runtime.clock.sleep(CHECK_S)
         return committed_at

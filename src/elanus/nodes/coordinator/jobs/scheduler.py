@@ -233,6 +233,8 @@ class BackgroundScheduler:
         if state is None or self._resolver.is_resolving(collection.collection_id, vchannel):
             return False
         manifest = state.manifest
+        if manifest.is_being_replaced:  # A rewrite would make that commit start again.
+            return False
         await self._drop_files(collection, manifest)
         if not self._tasks.resolves_deletes:
             await self._merge_delete_files(collection, manifest)

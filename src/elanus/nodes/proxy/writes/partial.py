@@ -263,6 +263,7 @@ class Patch:
             filter=f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}",
             templates={KEYS_TEMPLATE: self.victims.values.tolist()},
             output_field_ids=tuple(field.field_id for field in entry.schema.fields),
+            precedes_write=True,
         )
 
     def route(self, entry: AdmittedEntry, shard: int) -> ShardRoute:

@@ -1,0 +1,221 @@
+"""Resolves the names of a bulk import's files.
+
+A name is a path in the server's own object store, or a URL below a source that the operator has listed. Nothing else is
+ever opened, and neither is a file of a store. A name that ends in '/' is a *prefix*: all files below it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from elanus.base.errors import StorageError
+from elanus.base.platform import SYSTEM
+from elanus.base.runtime.interfaces import Runtime
+from elanus.model.errors import ImportFailedError
+from elanus.objects import paths
+from elanus.objects.export_locations import OpenStore
+from elanus.objects.store import (
+    FileVersion,
+    ObjectNotFoundError,
+    ObjectStore,
+    is_foreign_key,
+    list_versions,
+    read_version,
+)
+from elanus.objects.transfers import RANGE_BYTES, TransferWindow
+
+LOCAL: Final = "file://"
+RANGES_AT_ONCE: Final = 8
+_PROBE: Final = "x.parquet"
+"""Appended to a prefix, to check it like the name of a file."""
+
+
+class SourceConfig(NamedTuple):
+    """URLs without a final '/': the `allowed` sources, the server's `own` object store, and its `private` directories.
+
+    `scratch_directory` holds a file while it is downloaded; without one, that goes to memory.
+    """
+
+    allowed: Sequence[str] = ()
+    own: str = ""
+    private: Sequence[str] = ()
+    scratch_directory: str = ""
+
+
+class _Location(NamedTuple):
+    """A key below a source, which is empty for the server's own object store."""
+
+    source: str
+    key: str
+
+
+def is_url(name: str) -> bool:
+    return "://" in name
+
+
+def is_own_name(name: str) -> bool:
+    """Return whether a path can name a user's file or prefix in the server's own object store."""
+    return paths.imported(name + _PROBE if name.endswith("/") else name) is not None and bool(name.strip("/"))
+
+
+class ImportSources:
+    """The places that a process's bulk imports may read."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        own: ObjectStore,
+        config: SourceConfig = SourceConfig(),  # noqa: B008
+        open_store: OpenStore | None = None,
+    ) -> None:
+        self._runtime = runtime
+        self._config = config
+        self._open_store = open_store
+        self._stores = {"": own}
+        self._has_cleared_scratch = False
+
+    def check(self, name: str) -> None:
+        """Raise ImportFailedError unless the name may be read. It makes no request."""
+        self._locate(name)
+
+    def is_allowed(self, name: str) -> bool:
+        try:
+            self._locate(name)
+        except ImportFailedError:
+            return False
+        return True
+
+    def spellings(self, name: str) -> Iterator[str]:
+        """Yield what a name may mean, in the order in which to try it.
+
+        A path that the server's own store lacks may start at its bucket's root, or at that of the file system.
+        """
+        yield name
+        if is_url(name):
+            return
+        own = self._config.own
+        urls = [LOCAL + name] if name.startswith("/") else []
+        if own and not own.startswith(LOCAL):
+            urls.append("/".join((*own.split("/")[:3], name.lstrip("/"))))
+        for url in urls:
+            other = url.removeprefix(f"{own}/") if own else url
+            if other != name and other and self.is_allowed(other):
+                yield other
+
+    def describe(self, name: str) -> str:
+        """Return the name as a URL, if it is in a bucket."""
+        own = self._config.own
+        return name if is_url(name) or not own or own.startswith(LOCAL) else f"{own}/{name.lstrip('/')}"
+
+    async def read_version(self, name: str) -> FileVersion | None:
+        """Return a file's present version, or None if it does not exist."""
+        store, key = await self._open(name)
+        try:
+            return await read_version(store, key)
+        except StorageError as error:
+            if not isinstance(error.__cause__, NotADirectoryError):
+                raise
+            return None
+
+    async def list_versions(self, prefix: str, count_max: int) -> dict[str, FileVersion]:
+        """Return the files below a prefix, by the rest of their names. May stop beyond `count_max`."""
+        store, directory = await self._open(prefix)
+        versions = await list_versions(store, directory, count_max)
+        return {key.removeprefix(directory): version for key, version in versions.items()}
+
+    async def map(self, name: str) -> memoryview:
+        """Return a file's content. Raises ImportFailedError if it does not exist."""
+        store, key = await self._open(name)
+        is_remote = store is not self._stores[""] and not name.startswith(LOCAL)
+        try:
+            if is_remote and self._config.scratch_directory:
+                return await self._download(store, key)
+            return await store.map(key)
+        except ObjectNotFoundError:
+            raise ImportFailedError(f"the object store has no file {name}") from None
+        except StorageError as error:
+            if isinstance(error.__cause__, IsADirectoryError | NotADirectoryError):
+                raise ImportFailedError(f"{name} is not a file; to import a directory, end its name in /") from None
+            raise
+
+    async def _download(self, store: ObjectStore, key: str) -> memoryview:
+        """Fetch an object by ranges into a file that has no name afterwards, and so goes with its mapping."""
+        files, run_io = self._runtime.files, self._runtime.compute.run_io
+        version = await read_version(store, key)
+        if version is None:
+            raise ObjectNotFoundError(key)
+        self._clear_scratch()
+        path = f"{self._config.scratch_directory}/{self._runtime.random.token()}.part"
+        offsets = range(0, version.size_bytes, RANGE_BYTES)
+
+        async def fetch(offset: int) -> bytes:
+            return await store.get_range(key, offset, min(RANGE_BYTES, version.size_bytes - offset))
+
+        try:
+            with closing(await run_io(files.create, path)) as file:
+                for start in range(0, len(offsets), RANGES_AT_ONCE):
+                    for chunk in await TransferWindow().map(fetch, offsets[start : start + RANGES_AT_ONCE]):
+                        await run_io(file.append, chunk)
+            return await run_io(files.map, path)
+        finally:
+            files.remove(path)
+
+    def _clear_scratch(self) -> None:
+        """Remove the downloads that a crash has interrupted, before this process's first."""
+        if not self._has_cleared_scratch:
+            files, directory = self._runtime.files, self._config.scratch_directory
+            files.make_directory(directory)
+            for name in files.list(directory):
+                files.remove(f"{directory}/{name}")
+            self._has_cleared_scratch = True
+
+    async def _open(self, name: str) -> tuple[ObjectStore, str]:
+        source, key = self._locate(name)
+        if source not in self._stores:
+            assert self._open_store is not None
+            url = LOCAL + quote(source.removeprefix(LOCAL), safe="/:") if source.startswith(LOCAL) else source
+            self._stores[source] = await self._open_store(url, writes=False)
+        return self._stores[source], key
+
+    def _locate(self, name: str) -> _Location:
+        """Raises ImportFailedError."""
+        if name.endswith("/"):
+            probe = self._locate(name + _PROBE)
+            return _Location(probe.source, probe.key.removesuffix(_PROBE))
+        if not is_url(name):
+            key = paths.imported(name)
+            if key is None:
+                raise ImportFailedError(f"{name} is not a valid name for an import file")
+            return _Location("", key)
+        url = name.replace("s3a://", "s3://", 1)
+        source = next((source for source in self._config.allowed if _is_below(url, source)), None)
+        if source is None or not _is_below(_follow_links(url), _follow_links(source)):
+            raise ImportFailedError(
+                f"{name.removesuffix(_PROBE)} is not below a source in the server's setting storage.import_sources"
+            )
+        key = url[len(source) + 1 :]
+        if not is_foreign_key(key):
+            raise ImportFailedError(f"{name} is not a valid name for an import file: it has a hidden or empty part")
+        if self._is_private(_follow_links(url)):
+            raise ImportFailedError(
+                f"{name.removesuffix(_PROBE)} belongs to a store or a backup, and cannot be imported"
+            )
+        return _Location(source, key)
+
+    def _is_private(self, url: str) -> bool:
+        own = _follow_links(self._config.own)
+        if own and _is_below(url, own):
+            return paths.imported(url[len(own) :]) is None
+        is_local_state = any(_is_below(url, _follow_links(directory)) for directory in self._config.private)
+        return is_local_state or paths.is_copied_file(url)
+
+
+def _is_below(url: str, directory: str) -> bool:
+    return url.startswith(f"{directory}/")
+
+
+def _follow_links(url: str) -> str:
+    return LOCAL + SYSTEM.canonical_path(url.removeprefix(LOCAL)) if url.startswith(LOCAL) else url

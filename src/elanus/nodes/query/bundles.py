@@ -22,6 +22,7 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.expr import Filter
 from elanus.expr.row_policies import restrict
+from elanus.index.columns.sparse import SparseVectors
 from elanus.model.reads import ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType, Metric
@@ -42,22 +43,22 @@ MEMORY_SHARE: Final = 8
 COPIED_SEGMENT_US: Final = 500.0
 COPIED_BYTE_US: Final = 0.001
 _WORKING_COPIES: Final = 3
+_CODE_SHARE: Final = 8
+"""Codes take at most this fraction of their vectors, and postings about as much as theirs."""
 _BUNDLE: Final = "bundle"
 
 
 class _Contents(NamedTuple):
-    """What a bundle holds. `sparse_searches` has, by field id, the search for which that field has postings."""
+    """What a bundle holds. `searches` has, by field id, the search for which that field has postings or codes."""
 
     schema: CollectionSchema
     members: Sequence[SealedSegment]
     field_ids: Set[int]
-    sparse_searches: dict[int, VectorQuery]
+    searches: dict[int, VectorQuery]
 
     def join(self, other: _Contents) -> _Contents:
         members = list(dict.fromkeys([*self.members, *other.members]))
-        return _Contents(
-            self.schema, members, self.field_ids | other.field_ids, other.sparse_searches | self.sparse_searches
-        )
+        return _Contents(self.schema, members, self.field_ids | other.field_ids, other.searches | self.searches)
 
 
 class _CachedBundle(NamedTuple):
@@ -81,6 +82,8 @@ class BundleCache:
         self._runtime = runtime
         self._pin = pin
         self.members_min = runtime.thresholds.bundle_members_min
+        self.has_codes = True
+        """Whether dense vectors get an interim index, as those of a growing segment do."""
         self._bytes_max = min(BYTES_MAX, runtime.memory.limit_bytes // MEMORY_SHARE or BYTES_MAX)
         self._cache = cache or DerivedCache()
         self._keys: WeakKeyDictionary[SealedSegment, Key] = WeakKeyDictionary()
@@ -95,7 +98,7 @@ class BundleCache:
         """Return the bundle that serves some segments of the read, if there is one, and the other segments."""
         if (
             len(segments) < self.members_min
-            or (needed := _find_needs(segments, read, filter_, self.members_min)) is None
+            or (needed := _find_needs(segments, read, filter_, self.members_min, self.has_codes)) is None
         ):
             return None, segments
         cached: _CachedBundle | None = self._cache.get((read.vchannel, _BUNDLE), segments[0].schema.version)
@@ -104,7 +107,7 @@ class BundleCache:
             return None, segments
         bundle, contents = cached
         members = []
-        if needed.field_ids <= contents.field_ids and needed.sparse_searches.keys() <= contents.sparse_searches.keys():
+        if needed.field_ids <= contents.field_ids and needed.searches.keys() <= contents.searches.keys():
             members = [segment for segment in segments if segment in bundle.spans]
         if len(needed.members) - len(members) >= self.members_min:
             self._count_visits(read.vchannel, len(needed.members) - len(members), needed.join(contents))
@@ -162,7 +165,7 @@ def _are_resident(segments: Sequence[SealedSegment]) -> bool:
 
 
 def _find_needs(
-    segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter, members_min: int
+    segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter, members_min: int, has_codes: bool
 ) -> _Contents | None:
     """Return what a bundle must hold to serve the read, or None if it should not."""
     vector, schema = read.vector, segments[0].schema
@@ -177,20 +180,21 @@ def _find_needs(
         return None
     if schema.is_protected or read.policy:
         filter_ = restrict(filter_, read.policy, schema)
-    sparse_searches = {}
+    searches = {}
     if vector is not None:
         field = schema.field_by_id(vector.field_id)
-        if field is not None and field.data_type is DataType.SPARSE_FLOAT_VECTOR:
-            sparse_searches[vector.field_id] = replace(vector, queries=vector.queries[:0].copy())
-    return _Contents(
-        schema, members, {schema.primary.field_id, *read.field_ids, *filter_.field_ids} - {0}, sparse_searches
-    )
+        if field is not None and (field.data_type is DataType.SPARSE_FLOAT_VECTOR or has_codes):
+            searches[vector.field_id] = replace(vector, queries=vector.queries[:0].copy())
+    return _Contents(schema, members, {schema.primary.field_id, *read.field_ids, *filter_.field_ids} - {0}, searches)
 
 
 def _build_bundle(contents: _Contents) -> Bundle:
     bundle = Bundle(contents.schema, contents.members, contents.field_ids)
-    for field_id, search in contents.sparse_searches.items():
+    for field_id, search in contents.searches.items():
         vectors = bundle.vectors(field_id, bundle.row_count)
-        bundle.interim.end(field_id, build_interim_head(vectors, Metric(search.metric), search.params))
-        bundle.size_bytes += bundle.column(field_id, bundle.row_count).nbytes  # The postings are about as large.
+        is_sparse, metric = isinstance(vectors, SparseVectors), Metric(search.metric)
+        if is_sparse or bundle.interim.wants(field_id, vectors, metric):
+            bundle.interim.end(field_id, build_interim_head(vectors, metric, search.params))
+            column_bytes = bundle.column(field_id, bundle.row_count).nbytes
+            bundle.size_bytes += column_bytes if is_sparse else column_bytes // _CODE_SHARE
     return bundle

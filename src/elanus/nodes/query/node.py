@@ -92,6 +92,7 @@ class QueryNode(LocalSegments):
         self._runtime = runtime
         self._objects = objects
         self._loaded = LoadedSegments(runtime, objects, execution, process_bytes_max)
+        self._loaded.bundles.has_codes = interim_indexes
         self._interim_indexes = InterimIndexes(runtime, self._loaded, enabled=interim_indexes)
         self._index_files = IndexFiles(runtime, objects, self._loaded)
         self._warmer = Warmer(runtime, self._loaded, self._interim_indexes, self._index_files)

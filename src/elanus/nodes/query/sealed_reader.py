@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from msgspec.structs import replace
 
@@ -19,13 +19,14 @@ from elanus.expr import Filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.index.effort import BACKGROUND
 from elanus.model.errors import SegmentNotFoundError
-from elanus.model.reads import ShardRead
+from elanus.model.reads import QueryResult, ShardRead
 from elanus.nodes.protocols.contracts import SegmentRead
 from elanus.nodes.protocols.profiling import segment_read, with_profile
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext.bm25_stats import apply_local_idf, corpus_visibility
+from elanus.search.merging.first_rows import merge_first_rows, needs_newest_check
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
@@ -220,6 +221,16 @@ class SealedReader:
             return await run_or_offload(self._compute, merging_us(parts), merged_on_node, parts, vector)
         if len(parts) == 1:
             return parts[0]
+        schema, filter_ = plan_of.keywords["schema"], plan_of.keywords["filter_"]
+        if needs_newest_check(read, filter_):
+
+            async def read_some(other: ShardRead, bound: Filter, numbers: Sequence[int]) -> list[Any]:
+                read_one = partial(self._read_segment, other, partial(plan_of, filter_=bound))
+                return await self._lanes.each([segments[number] for number in numbers], read_one)
+
+            newest = [segment.timestamp_max for segment in segments]
+            found = cast("list[QueryResult]", parts)
+            return await merge_first_rows(self._compute, read, schema, filter_, found, newest, read_some)
         return await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
 
     async def _read_segment(self, read: ShardRead, plan_of: _Planner, segment: SegmentReader) -> ReadResult:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
@@ -30,6 +30,7 @@ from elanus.model.errors import (
 )
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
+from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
@@ -47,6 +48,7 @@ from elanus.nodes.streaming.shard_plan import (
 )
 from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext.bm25_stats import apply_idf, statistics_read
+from elanus.search.merging.first_rows import merge_first_rows, needs_newest_check
 from elanus.search.merging.reduce import merging_us
 from elanus.search.merging.results import merge_results
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, finish_all
@@ -157,7 +159,10 @@ class ShardReader(msgspec.Struct, eq=False):
             if phases is not None:
                 sources = self._start_sources(state, phases.first, growing)
                 return self._collect(state, sources, partial(self._start_second_phase, phases))
-        return self._collect(state, self._start_sources(state, by_node, growing), self._merge)
+        sources = self._start_sources(state, by_node, growing)
+        if len(sources) > 1 and needs_newest_check(read, filter_):
+            return self._collect(state, sources, partial(self._merge_in_order, by_node, growing))
+        return self._collect(state, sources, self._merge)
 
     def _route(self, view: View, filter_: Filter) -> tuple[ShardPlan, Visibility, Sequence[Route]]:
         """Apply the read's arguments to the plan of its shape."""
@@ -279,6 +284,35 @@ class ShardReader(msgspec.Struct, eq=False):
         if merging_us(results) > INLINE_US_MAX:
             return defer(WaitReason.THREADS, prune_on_thread, state.view)
         return search(prune())
+
+    def _merge_in_order(
+        self, by_node: ByNode, growing: Sequence[GrowingReader], state: ReadState, results: list[ReadResult]
+    ) -> StartedRead:
+        """Merge the first rows of several sources, without those that a newer row in another source replaces."""
+        routes, sealed = list(by_node.items()), self.services.sealed
+        written = {entry.segment_id: entry.timestamp_max for entry in state.view.manifest.segments}
+        newest = [max(map(written.__getitem__, segment_ids)) for _, segment_ids in routes]
+        newest.append(TIMESTAMP_MAX)  # of the growing rows
+
+        async def read_sources(read: ShardRead, filter_: Filter, numbers: Sequence[int]) -> list[Any]:
+            other = msgspec.structs.replace(state, read=read, filter=filter_)
+            sources = [
+                sealed.start(other, *routes[number], self.budget)
+                if number < len(routes)
+                else self._start_growing(other, growing)
+                for number in numbers
+            ]
+            return await finish_all(sources, finish)
+
+        async def merge() -> StartedRead:
+            parts = cast("list[QueryResult]", results)
+            if growing and len(parts) == len(routes):  # A node of this process has read them with its own rows.
+                parts += await read_sources(state.read, state.filter, [len(routes)])
+            compute = self.services.runtime.compute
+            found = await merge_first_rows(compute, state.read, state.schema, state.filter, parts, newest, read_sources)
+            return self._merge(state, [found])
+
+        return defer(WaitReason.QUERY_NODE, merge, state.view)
 
     def _merge(self, state: ReadState, results: list[ReadResult]) -> StartedRead:
         counter = _AWAITED if self._has_waited else _INLINE

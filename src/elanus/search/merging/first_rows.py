@@ -1,0 +1,96 @@
+"""Merges an ordered query with a limit across sources, such as nodes, that cannot see each other's rows.
+
+Of the matching rows with one key only the newest counts, and it may be anywhere in the order. So a source that has
+returned only some of its rows is asked for the keys of the result, if it may have newer rows than the other sources.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeAlias
+
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import run_or_offload
+from elanus.expr import Filter, parse_filter_offloaded
+from elanus.expr.errors import FilterError
+from elanus.model.columns import concatenate
+from elanus.model.reads import QueryResult, ShardRead
+from elanus.model.schema import CollectionSchema
+from elanus.search.merging.query_results import in_order, merge_query_results
+from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys, taken_rows
+
+GROWTH: Final = 4
+_KEYS: Final = "elanus_first_keys"
+
+ReadSources: TypeAlias = Callable[[ShardRead, Filter, Sequence[int]], Awaitable[Sequence[QueryResult]]]
+"""Runs a read with its bound filter on the sources with these indexes, at one timestamp."""
+
+
+def needs_newest_check(read: ShardRead, filter_: Filter) -> bool:
+    """Return whether the results of several sources need `merge_first_rows`."""
+    return bool(read.order) and read.wants_first_rows and filter_.sample is None and filter_.elements is None
+
+
+async def merge_first_rows(
+    compute: Compute,
+    read: ShardRead,
+    schema: CollectionSchema,
+    filter_: Filter,
+    parts: Sequence[QueryResult],
+    newest: Sequence[int],
+    read_sources: ReadSources,
+) -> QueryResult:
+    """Merge the sources' results. `newest` has a timestamp for each that none of its rows exceeds."""
+    deep = read
+    while any(part.row_count >= deep.limit for part in parts):
+        first = await run_or_offload(compute, merging_us(parts), _first_of_all, parts, deep)
+        assert first.keys is not None
+        oldest = [
+            np.inf if part.timestamps is None or not part.row_count else int(part.timestamps.min()) for part in parts
+        ]
+        due = [
+            number
+            for number, part in enumerate(parts)
+            if part.row_count >= deep.limit and newest[number] > min([np.inf, *oldest[:number], *oldest[number + 1 :]])
+        ]
+        others = list(parts)
+        if due:
+            text = f"{schema.primary.name} in {{{_KEYS}}}" + ("" if filter_.root is None else f" and ({read.filter})")
+            templates = {**read.templates, _KEYS: first.keys.values.tolist()}
+            try:
+                bound = await parse_filter_offloaded(compute, text, schema, templates, read.timezone, read.casts)
+            except FilterError:  # The filter is as long or as deep as any may be.
+                break
+            lookup = replace(read, filter=text, templates=templates, order=(), limit=-1, output_field_ids=())
+            others += await read_sources(lookup, bound, due)
+        found = await run_or_offload(compute, merging_us(others), _keep_newest, first, others, read.limit)
+        if found.row_count == read.limit:
+            return found
+        deep = replace(deep, limit=GROWTH * deep.limit)
+        parts = await read_sources(deep, filter_, range(len(parts)))
+    return await run_or_offload(compute, merging_us(parts), merge_query_results, parts, read)
+
+
+def _first_of_all(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
+    """Return the first `read.limit` of all rows, whether or not their keys repeat."""
+    parts = [part for part in parts if part.row_count]
+    whole = replace(
+        parts[0],
+        row_count=sum(part.row_count for part in parts),
+        keys=concatenate([part.keys for part in parts if part.keys is not None]),
+        timestamps=np.concatenate([part.timestamps for part in parts]),
+        fields={field_id: concatenate([part.fields[field_id] for part in parts]) for field_id in parts[0].fields},
+    )
+    return in_order(whole, read)
+
+
+def _keep_newest(first: QueryResult, others: Sequence[QueryResult], limit: int) -> QueryResult:
+    """Return the first `limit` rows of `first` whose key has no newer row."""
+    parts = [part for part in (*others, first) if part.row_count]
+    keys = concatenate([part.keys for part in parts if part.keys is not None])
+    rows = newest_rows(rank_keys(keys), np.concatenate([part.timestamps for part in parts]), -1)
+    rows = np.sort(rows) - (len(keys) - first.row_count)
+    return taken_rows(first, rows[rows >= 0][:limit])

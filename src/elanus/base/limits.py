@@ -63,3 +63,6 @@ META_VALUE_BYTES_MAX: Final = 1 * MIB
 REASON_LENGTH_MAX: Final = 4096
 """Characters of a job's failure reason that are stored. It may quote input files, so it can have any length."""
 TIMESTAMP_WINDOW_MS: Final = 3000
+
+OPEN_SHARDS_MAX: Final = 1024
+"""The default of the setting `segment.open_shards_max`."""

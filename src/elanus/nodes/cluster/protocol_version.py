@@ -91,6 +91,8 @@ KEEPS_COMBINING_MARKS: Final = 4
 """From this version, every node knows the analyzer `unicode`."""
 SORTS_PATHS: Final = 4
 """From this version, every node accepts STL_SORT and BITMAP on a JSON path, and STL_SORT on a sub-field."""
+DORMANT_SHARDS: Final = 4
+"""From this version, every delegator wakes a dormant collection, and every coordinator lets it."""
 RECORDS_POOLING: Final = 4
 """From this version, every node obeys the pooling and the length that a function records for its local model."""
 

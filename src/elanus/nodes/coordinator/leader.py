@@ -20,6 +20,7 @@ from elanus.base.errors import (
     ElanusError,
     FencedError,
 )
+from elanus.base.limits import OPEN_SHARDS_MAX
 from elanus.base.lru import LruCache
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
@@ -48,6 +49,7 @@ from elanus.nodes.coordinator.allocators import CLOCK_CHECK_S, IdAllocator, Time
 from elanus.nodes.coordinator.backup.file_pins import FilePins
 from elanus.nodes.coordinator.balance.channel_assignment import ChannelAssigner
 from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
+from elanus.nodes.coordinator.balance.dormancy import Dormancy
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.election import Leadership
@@ -91,6 +93,7 @@ class LeaderLimits:
 
     `pchannel_count`: 0 if unset (`channel_count`). `adopts`: channel owners may have survived from an earlier
     leader. `storage`: the disk quotas. `runs_jobs`: whether it starts builds, compactions and unfinished imports.
+    `open_shards_max`: see `Dormancy`.
     """
 
     background: BackgroundLimits
@@ -100,6 +103,7 @@ class LeaderLimits:
     scrub: ScrubLimits = field(default_factory=ScrubLimits)
     counts: CountLimits = field(default_factory=CountLimits)
     runs_jobs: bool = True
+    open_shards_max: int = OPEN_SHARDS_MAX
 
 
 @dataclass(slots=True)
@@ -133,6 +137,7 @@ class Leader:
         self.ddl_lock = DdlLog(context, self.ids, self.snapshots, self.channels, pchannel_name(0), self.term)
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
+        self.dormancy = Dormancy(context, self.catalog, self.placement, peers, limits.open_shards_max, self._mark_first)
         self.collector = Collector(context, self.guard, self.channels.open_term, limits.background.erasure_deadline_s)
         workers = TaskSlots(context, peers, self.collector.abandon)
         self.background = BackgroundScheduler(
@@ -194,6 +199,7 @@ class Leader:
             self.set_rebalancing(not balancing.record.is_suspended)
         await self.oracle.start()
         await self.background.leases.load()
+        await self.dormancy.prepare()
 
     async def start(self) -> None:
         """Assign the channels, complete open intents and start all loops."""
@@ -212,6 +218,8 @@ class Leader:
         await self.channels.start(
             self._channel_moved, self._channel_opened, self._shard_channels, self.placement.lacks_views
         )
+        if self._adopts:
+            await self.dormancy.adopt()
         self.snapshots.start()
         await self.ddl.finish_all()
         await self.catalog.refresh()
@@ -233,8 +241,12 @@ class Leader:
         ):
             if is_needed:
                 Loop(self.context.runtime, name, step, LoopSchedule(CLEANUP_S), self.context.events).start(at_once=True)
-        self._mark_all()
-        self._leave = self.peers.changes.subscribe(self._mark_all)
+        for collection_id in self.catalog.collections:
+            self.mark(collection_id)
+        if self.placement.dormant:
+            for collection_id in sorted(self.catalog.loads.keys() - self.placement.dormant):
+                self._mark_first(collection_id)
+        self._leave = self.peers.changes.subscribe(self._mark_open)
 
     def stop(self) -> None:
         """Stop watching membership changes. The tasks end with the leadership."""
@@ -285,21 +297,37 @@ class Leader:
             self._marked[collection_id] = None
             self._marked.move_to_end(collection_id, last=False)
 
-    def _mark_all(self) -> None:
+    def wake(self, collection_id: int) -> None:
+        """Serve a collection for which a read is waiting, before all others."""
+        if collection_id in self.placement.dormant:
+            self.placement.wake(collection_id)
+            self._mark_first(collection_id)
+        else:
+            self.prioritize(collection_id)
+
+    def _mark_first(self, collection_id: int) -> None:
+        """Schedule only placement, at the head of the queue."""
+        self._marked[collection_id] = None
+        self._marked.move_to_end(collection_id, last=False)
+        self._placement_loop.wake()
+
+    def _mark_open(self) -> None:
+        """Schedule the collections that a change of the nodes can concern."""
         for collection_id in self.catalog.collections:
-            self.mark(collection_id)
+            if collection_id not in self.placement.dormant:
+                self.mark(collection_id)
 
     def regroup(self) -> None:
         """Reassign nodes and replicas after the resource groups have changed."""
         self.node_groups.decide()
-        self._mark_all()
+        self._mark_open()
 
     def set_rebalancing(self, is_on: bool) -> None:
         """Allow or forbid moves of channels and segments that only even out the load."""
         self.placement.rebalances = is_on
         self.channels.set_rebalancing(is_on)
         if self._leave is not None:
-            self._mark_all()
+            self._mark_open()
 
     def _shard_channels(self) -> list[tuple[str, ...]]:
         return [tuple(map(pchannel_of, known.record.vchannels)) for known in self.catalog.collections.values()]
@@ -402,6 +430,7 @@ class Leader:
         if collection_id not in self.catalog.collections:
             self._serving_followers.pop(collection_id, None)
         self._record_outcome(collection_id, settled, failure, pause_s)
+        self.dormancy.enforce_limit()
 
     async def _step(self, collection: Collection, load: LoadRecord | None) -> bool:
         """Reconcile placement and collect garbage. Return whether no work remains."""

@@ -57,6 +57,7 @@ from elanus.base.errors import (
     OverloadedError,
     UnavailableError,
     UnforeseenError,
+    check,
 )
 from elanus.base.limits import (
     LOG_BATCH_BYTES_MAX,
@@ -91,7 +92,7 @@ from elanus.model.write_ids import WriteId
 from elanus.nodes.cluster.protocol_version import COMPACT_ARRAYS, COMPACT_RECORDS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.applied_writes import AppliedWrites
-from elanus.nodes.streaming.deferred_shard import DeferredShard
+from elanus.nodes.streaming.deferred_shard import DeferredShard, DormantShard
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.nodes.streaming.usage import GrowingUsage, LogMeter, WriteAges
@@ -196,6 +197,7 @@ class Channel:
         self.shards: dict[str, Shard] = {}
         self.deferred: dict[str, DeferredShard] = {}
         """The shards that are not in `shards` yet. They pin the whole WAL."""
+        self.dormant: dict[str, DormantShard] = {}
         self.stamps = TimestampAllocator(runtime.clock, coordinator)
         self.applied = ORIGIN
         self.applied_writes = AppliedWrites(runtime.clock)
@@ -223,6 +225,8 @@ class Channel:
         self._idle.set()
         self._in_flight: deque[asyncio.Event] = deque()
         """For each timestamped batch, oldest first, an event that is set once it is applied or has failed."""
+        self._batches: deque[list[_Pending]] = deque()
+        """The requests of those batches."""
         self._appender: Job | None = None
         self.is_closed = False
         self.follows = False
@@ -324,6 +328,20 @@ class Channel:
         shard.channel_usage = self.usage
         self.shards[shard.vchannel] = shard
         return shard
+
+    def list_appending(self) -> set[str]:
+        """Return the shards with a record that is queued or being appended."""
+        return {pending.vchannel for requests in (self._queue, *self._batches) for pending in requests}
+
+    def close_shard(self, shard: Shard) -> None:
+        """Make a shard dormant. See `dormancy` for when that is safe."""
+        check(self.is_owned and not shard.pins_log, f"{shard.vchannel} is closed while it needs the WAL")
+        manifest = shard.manifest
+        self.dormant[shard.vchannel] = DormantShard(manifest.version, manifest.flushed_through, shard.last_timestamp)
+        del self.shards[shard.vchannel]
+        self.usage.total_bytes -= shard.usage.total_bytes
+        self.usage.frozen_bytes -= shard.usage.frozen_bytes
+        shard.mark_released()
 
     def drop(self, shard: Shard) -> None:
         """Free a dropped shard's rows and leave it as a tombstone."""
@@ -449,6 +467,7 @@ class Channel:
             return
         records, previous = list(map(self._stamp, batch)), self._in_flight[-1] if self._in_flight else None
         self._in_flight.append(asyncio.Event())
+        self._batches.append(batch)
         if previous is None and not (self.log_is_shared and _may_pipeline(batch)):
             await self._append_batch(writer, batch, records)
         else:
@@ -491,6 +510,7 @@ class Channel:
             self.tail.add(before, first, payloads, sum(sizes))
         finally:
             self._in_flight.popleft().set()
+            self._batches.popleft()
             for pending in batch if self._admitted_ids else ():
                 if pending.write is not None and pending.write.write_id is not None:
                     self._admitted_ids.discard(pending.write.write_id[:2])
@@ -598,7 +618,7 @@ class Channel:
 
     def _check_change(self, pending: _Pending, change: ShardChange) -> bool:
         shard = self.shards.get(change.vchannel)
-        if shard is None and change.kind != ChangeKind.CREATE:
+        if shard is None and (change.kind != ChangeKind.CREATE or change.vchannel in self.dormant):
             raise ChannelNotAvailableError(change.vchannel)
         if shard is not None and change.intent_id <= shard.intent_id:
             if not shard.quarantine:
@@ -669,6 +689,8 @@ class Channel:
     def apply_to_shard(self, record: WriteRecord | ChangeRecord, position: Position, before: Position) -> None:
         """Do the shard's part of `apply`. `before` is the position of the channel's preceding record."""
         shard = self.shards.get(record.vchannel)
+        if shard is None and record.vchannel in self.dormant:
+            raise InvariantError(f"{record.vchannel} is dormant, and would miss the record at {position}")
         if shard is not None and not shard.pins_log:
             # The shard has no record since it last pinned the WAL, so it needs nothing below this one.
             shard.replay_after = max(shard.replay_after, before)

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.limits import GIB, MIB
+from elanus.base.limits import GIB, MIB, OPEN_SHARDS_MAX
 from elanus.model.erasure import DEADLINE_S
 
 GROWING_SHARE_FLUSH: Final = 0.2
@@ -52,3 +52,5 @@ class StreamingLimits(msgspec.Struct, frozen=True):
     append_interval_s: float = 0.0
     """The least time between two appends of small writes to a shared WAL."""
     erasure_deadline_s: float = DEADLINE_S
+    open_shards_max: int = OPEN_SHARDS_MAX
+    """Above this many shards, the least recently used are closed (`dormancy`)."""

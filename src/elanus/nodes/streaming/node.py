@@ -47,6 +47,7 @@ from elanus.nodes.protocols.target_changes import apply_target_change
 from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.nodes.streaming.channel import RETAINED_DDL_RECORDS_MAX, Channel
 from elanus.nodes.streaming.delegator import Delegator
+from elanus.nodes.streaming.dormancy import ShardCache, ShardServices
 from elanus.nodes.streaming.dropped_shards import DroppedShards
 from elanus.nodes.streaming.flush import Flusher, Storage
 from elanus.nodes.streaming.flush_policy import FlushPolicy
@@ -124,10 +125,13 @@ class StreamingNode:
             self._new_channel, self.recovery, self._flusher, self._policy, self._truncator, self._limits, replication
         )
         self._ownership = ChannelOwnership(self.node_id, self._storage, self._log, self._events, channels, services)
+        shard_services = ShardServices(coordinator, self.recovery, self._flusher, self._scheduler, self._policy)
+        self._cache = ShardCache(self._storage, self._events, channels, shard_services, self._limits.open_shards_max)
 
     # --- ownership --------------------------------------------------------------------------------------------------
     async def assign(self, pchannel: str, term: int) -> None:
         await self._ownership.assign(pchannel, term)
+        self._cache.enforce_limit()
 
     async def resign(self, pchannel: str, term: int) -> None:
         await self._ownership.resign(pchannel, term)
@@ -170,8 +174,12 @@ class StreamingNode:
             replicas=self._replicas,
             segment_ratio=self._limits.segment_ratio,
             followers_confirm=self._followers_confirm,
+            wait_view=self._wait_view,
         )
         return OpenChannel(channel, delegator, term_check)
+
+    async def _wait_view(self, shard: Shard) -> None:
+        await self._cache.wait_view(shard)
 
     def _followers_confirm(self) -> bool:
         return self._replication is not None and self._replication.protocol.active >= CONFIRMING_FOLLOWERS
@@ -206,10 +214,19 @@ class StreamingNode:
         return sorted(pchannel for pchannel in self._channels if self.is_open(pchannel))
 
     # --- writes and reads -------------------------------------------------------------------------------------------
+    async def _open_shard(self, vchannel: str) -> None:
+        """Bring a deferred or dormant shard into memory. Every call that reads or changes a shard starts with this."""
+        await self._ownership.recover(vchannel)
+        await self._cache.wake(vchannel)
+
     async def apply_change(self, change: ShardChange, coordinator_term: int) -> Position:
-        await self._ownership.recover(change.vchannel)
+        await self._open_shard(change.vchannel)
         self._terms.accept(coordinator_term)
-        reply = await self._channels.of_shard(change.vchannel).channel.change(change)
+        channel = self._channels.of_shard(change.vchannel).channel
+        if (shard := channel.shards.get(change.vchannel)) is not None:
+            self._cache.note_use(shard)
+        reply = await channel.change(change)
+        self._cache.enforce_limit()
         return reply.position
 
     async def log_definition(self, definition: DdlOperation, coordinator_term: int) -> None:
@@ -226,6 +243,8 @@ class StreamingNode:
         if shard is None or write.schema_version > shard.schema.version:
             await self._prepare_shard(write.vchannel, write.schema_version)
             channel = self._channels.of_shard(write.vchannel).channel
+        else:
+            self._cache.use_count = shard.last_use = self._cache.use_count + 1  # `note_use`, without a call
         if write.after_timestamp:
             await channel.pass_timestamp(write.after_timestamp)
         try:
@@ -260,8 +279,9 @@ class StreamingNode:
         A follower may be lagging. An owner that took over during a DDL operation skips its record, which is already
         flushed, and the catalog gets the schema only later.
         """
-        await self._ownership.recover(vchannel)
+        await self._open_shard(vchannel)
         shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
+        self._cache.note_use(shard)
         if version > shard.schema.version:
             stored = await fetch(self._storage.meta, Collection, collection_key(shard.manifest.collection_id))
             if stored is not None:
@@ -307,6 +327,7 @@ class StreamingNode:
         shard = owned.channel.shards.get(read.vchannel)
         if shard is None or read.vchannel in owned.channel.deferred or read.schema_version > shard.schema.version:
             return defer(WaitReason.RECOVERY, partial(self._prepare_and_start, read, budget, caller))
+        self._cache.use_count = shard.last_use = self._cache.use_count + 1  # `note_use`, without a call
         return owned.delegator.start(read, budget, caller)
 
     async def _prepare_and_start(self, read: ShardRead, budget: LoopBudget, caller: QueryNodeCaller) -> StartedRead:
@@ -314,7 +335,10 @@ class StreamingNode:
         return self._channels.of_shard(read.vchannel).delegator.start(read, budget, caller)
 
     async def set_target(self, target: ShardTarget) -> None:
-        await self._ownership.recover(target.manifest.vchannel)
+        if not (target.loaded or target.quarantine) and self._cache.dormant_status(target.manifest.vchannel):
+            self._terms.accept(target.coordinator_term)
+            return  # It has no view to give up.
+        await self._open_shard(target.manifest.vchannel)
         self._terms.accept(target.coordinator_term)
         owned = self._channels.of_shard(target.manifest.vchannel)
         if owned.following is not None:
@@ -327,10 +351,16 @@ class StreamingNode:
         shard.unloaded_reason = target.quarantine
         if target.manifest.version >= shard.manifest.version and not shard.committed:
             shard.install(target.manifest)
+        elif not target.loaded and owned.following is not None and target.manifest.version > shard.manifest.version:
+            shard.install(target.manifest)  # This frees the growing rows that the owner has flushed.
+        if target.loaded and shard.view is None:
+            self._cache.note_use(shard)
         shard.expect(target.loaded)
         if not target.loaded or target.ready:
             shard.serve(target)
         shard.last_target = target if target.loaded else None
+        if not target.loaded:
+            self._cache.enforce_limit()
 
     async def change_target(self, change: TargetChange) -> bool:
         vchannel = change.target.manifest.vchannel
@@ -340,8 +370,13 @@ class StreamingNode:
             await self.set_target(target)
         return target is not None
 
+    async def list_served_shards(self) -> tuple[str, ...]:
+        return self._cache.list_served()
+
     async def status(self, vchannel: str) -> ShardStatus:
         await self._ownership.recover(vchannel)
+        if (status := self._cache.dormant_status(vchannel)) is not None:
+            return status
         status = self._channels.of_shard(vchannel).channel.shard(vchannel).status()
         return msgspec.structs.replace(status, is_sealing=self._scheduler.is_flushing(vchannel))
 
@@ -351,6 +386,7 @@ class StreamingNode:
             raise ChannelNotAvailableError(pchannel)
         for vchannel in list(owned.channel.deferred):
             await self._ownership.recover(vchannel)
+        owned.backup_timestamp = timestamp
         for vchannel, shard in owned.channel.shards.items():
             if not shard.dropped:
                 self._flusher.keep_moment(vchannel, timestamp)
@@ -361,7 +397,7 @@ class StreamingNode:
         return "" if found is None else found.message
 
     def shards(self) -> list[Shard]:
-        """Return the shards that this node owns or follows, except dropped ones."""
+        """Return the shards that this node owns or follows, except dropped and dormant ones."""
         return [one for owned in self._channels.values() for one in owned.channel.shards.values() if not one.dropped]
 
     async def conditions(self) -> tuple[Condition, ...]:
@@ -385,6 +421,8 @@ class StreamingNode:
         await self._ownership.recover(vchannel)
         if self._channels.of_shard(vchannel).following is not None:
             raise ChannelNotAvailableError(vchannel)
+        if (status := self._cache.dormant_status(vchannel)) is not None:
+            return FlushReply(status.last_timestamp, status.flushed_through, is_sealing=False)
         shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
         self._scheduler.flush(shard)
         return FlushReply(shard.last_timestamp, shard.last_position, is_sealing=shard.has_unflushed)

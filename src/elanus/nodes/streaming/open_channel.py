@@ -39,6 +39,8 @@ class OpenChannel:
         """The position of this node's last complete truncation."""
         self.rolling = asyncio.Lock()
         self.roll_timer: Job | None = None
+        self.backup_timestamp = 0
+        """That of the last backup point, for the shards that were dormant then (`Flusher.keep_moment`)."""
 
     def continues(self, term: int) -> bool:
         """Return whether no other node can have owned the channel between the term in memory and `term`."""

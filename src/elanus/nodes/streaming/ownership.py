@@ -115,7 +115,7 @@ class ChannelOwnership:
                 self._storage.runtime.tasks.spawn(self._recover_in_background(owned), name=f"recover {pchannel}")
 
     async def recover(self, vchannel: str) -> None:
-        """Recover the shard if it is deferred. Every contract call that names a shard starts with this."""
+        """Recover the shard if it is deferred."""
         owned = self._channels.get(pchannel_of(vchannel))
         if owned is not None and owned.channel.deferred:
             shard = await self._recovery.load_shard(owned.channel, vchannel)
@@ -280,6 +280,7 @@ class ChannelOwnership:
             if len(channel.deferred) <= self._limits.eager_shards_max:
                 await self._recovery.load_shards(channel)
             await self._recovery.replay(channel, replay_from, lambda shard: self._flusher.flush(shard, guard, term))
+            await self._recovery.leave_dormant(channel, self._limits.open_shards_max)
         else:
             await self._recovery.catch_up(channel, max(replay_from, channel.applied))
         if followed:

@@ -7,7 +7,6 @@ from typing import Final
 
 from elanus.base.errors import UnavailableError
 from elanus.model.channel import Position, pchannel_of
-from elanus.nodes.protocols.contracts import ShardTarget
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.shard import Shard
 from elanus.wal.worker_feed import FeedingLog
@@ -49,13 +48,6 @@ class ReadWorkerStreamingNode(StreamingNode):
             with suppress(UnavailableError, TimeoutError):
                 await self._storage.runtime.tasks.timeout(REACH_S_MAX, owned.following.reach(position))
 
-    async def set_target(self, target: ShardTarget) -> None:
-        """Set a shard's target. For an unloaded shard, free the growing rows that its manifest has sealed."""
-        if not target.loaded:
-            owned, manifest = self._channels.of_shard(target.manifest.vchannel), target.manifest
-            if owned.following is not None:
-                await owned.following.reach(manifest.flushed_through)
-            shard = owned.channel.shard(manifest.vchannel)
-            if manifest.version > shard.manifest.version:
-                shard.install(manifest)
-        await super().set_target(target)
+    async def _wait_view(self, shard: Shard) -> None:
+        """Wake nothing: a read that finds no view here is forwarded to the primary."""
+        await shard.wait_view()

@@ -6,7 +6,8 @@ committed.
 
 A channel with many shards opens before they are recovered. Its replay only sorts their records by shard, without
 decoding the rows, and each shard is recovered when it is first needed. A shard whose records are too large to be kept
-for later is recovered during the replay.
+for later is recovered during the replay. If the store has more shards than may be open, those without records stay
+dormant.
 """
 
 from __future__ import annotations
@@ -25,14 +26,24 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import fetch, stored
 from elanus.meta.integrity import WAY_OUT
 from elanus.meta.manifests import Manifests
-from elanus.meta.records import COLLECTIONS, LOADS, Collection, CollectionState, ShardPointer, load_key, shard_key
+from elanus.meta.records import (
+    COLLECTIONS,
+    LOADS,
+    SHARDS,
+    Collection,
+    CollectionState,
+    ShardPointer,
+    collection_key,
+    load_key,
+    shard_key,
+)
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import ChangeKind, ChangeRecord, DdlRecord, Record
 from elanus.nodes.crash_journal import CrashJournal, JobCrashedError, StepJournal
 from elanus.nodes.streaming.channel import Channel, record_name
-from elanus.nodes.streaming.deferred_shard import DeferredShard
+from elanus.nodes.streaming.deferred_shard import DeferredShard, DormantShard
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.flush_policy import largest_shards
 from elanus.nodes.streaming.limits import GROWING_SHARE_FLUSH
@@ -100,9 +111,7 @@ class ChannelRecovery:
         if vchannel not in channel.deferred or channel.is_closed:
             return None
         records = [(decode_record(data), position, before) for before, position, data in deferred.records]
-        shard.partition_ids.update(partition.partition_id for partition in deferred.collection.partitions)
-        shard.expect(deferred.is_loaded and not shard.quarantine)
-        channel.stamps.raise_floor(shard.manifest.timestamp_max)
+        _prepare(channel, shard, deferred.collection, deferred.is_loaded)
         with (
             self.crashes.open_step_journal()
             if records
@@ -117,6 +126,38 @@ class ChannelRecovery:
                     step_journal, channel, record, partial(channel.apply_to_shard, record, position, before)
                 )
         return shard
+
+    async def leave_dormant(self, channel: Channel, shards_max: int) -> None:
+        """After the replay, make the deferred shards without records dormant if the store has over `shards_max`."""
+        items = await self._storage.meta.range(SHARDS) if channel.deferred else []
+        if len(items) <= shards_max:
+            return
+        items_by_key = {item.key: item for item in items if channel.pchannel in item.key}
+        for vchannel, deferred in list(channel.deferred.items()):
+            item = items_by_key.get(shard_key(vchannel))
+            if item is not None and not deferred.records:
+                pointer = stored(ShardPointer, item).record
+                channel.dormant[vchannel] = DormantShard(pointer.version, pointer.flushed_through)
+        channel.deferred = {name: shard for name, shard in channel.deferred.items() if name not in channel.dormant}
+
+    async def wake_shard(self, channel: Channel, vchannel: str) -> Shard | None:
+        """Open a dormant shard from the catalog and its manifest. Return None if it is not, or no longer, dormant."""
+        meta = self._storage.meta
+        while (dormant := channel.dormant.get(vchannel)) is not None and not channel.is_closed:
+            pointer = await fetch(meta, ShardPointer, shard_key(vchannel))
+            known = pointer and await fetch(meta, Collection, collection_key(pointer.record.collection_id))
+            if known is None:
+                raise ChannelNotAvailableError(vchannel)
+            collection = known.record
+            is_loaded = await meta.get(load_key(collection.collection_id)) is not None
+            shard = await self._read_shard(collection, vchannel)
+            # Meanwhile another caller may have woken the shard, and it may have been written and closed again.
+            if channel.dormant.get(vchannel) is dormant and not channel.is_closed:
+                _prepare(channel, shard, collection, is_loaded)
+                shard.advance_to(dormant.last_timestamp)
+                del channel.dormant[vchannel]
+                return channel.add(shard)
+        return None
 
     async def _read_shard(self, collection: Collection, vchannel: str) -> Shard:
         """Return the shard as its manifest has it; empty and quarantined if the manifest is damaged."""
@@ -252,6 +293,13 @@ class ChannelRecovery:
             async for record in records
             if isinstance(record, ChangeRecord) and record.change.kind == ChangeKind.DROP
         }
+
+
+def _prepare(channel: Channel, shard: Shard, collection: Collection, is_loaded: bool) -> None:
+    """Complete a shard that was read from its manifest."""
+    shard.partition_ids.update(partition.partition_id for partition in collection.partitions)
+    shard.expect(is_loaded and not shard.quarantine)
+    channel.stamps.raise_floor(shard.manifest.timestamp_max)
 
 
 def _apply_recorded(step_journal: StepJournal, channel: Channel, record: Record, apply: Callable[[], None]) -> None:

@@ -156,6 +156,8 @@ class Shard:
         self.last_target: ShardTarget | None = None
         """What the coordinator's next `TargetChange` builds on."""
         self.awaited = False
+        self.last_use = 0
+        """See `dormancy.ShardCache.use_count`."""
         self.quarantine = ""
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
         self.unloaded_reason = ""
@@ -533,6 +535,11 @@ class Shard:
         self._old_views = [view for view in self._old_views if view.is_pinned]
         if self.view is not None and self.view.is_pinned:
             self._old_views.append(self.view)
+
+    @property
+    def has_views(self) -> bool:
+        """Whether the shard serves a view, or a read still uses an earlier one."""
+        return self.view is not None or any(view.is_pinned for view in self._old_views)
 
     def pin(self) -> AbstractContextManager[View | None]:
         """Return a context manager that pins the current view for one read."""

@@ -10,6 +10,7 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import advance_replay, fetch, fetch_channel, replace, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
 from elanus.model.channel import ORIGIN, Position
+from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Storage, replay_position
 from elanus.nodes.streaming.open_channel import OpenChannel
 from elanus.wal.log import BucketLog, Log, TruncationNote
@@ -36,7 +37,7 @@ class WalTruncator:
             return
         async with owned.truncating:
             position = replay_position(list(channel.shards.values()), channel.applied)
-            flushed = {vchannel: shard.manifest.flushed_through for vchannel, shard in channel.shards.items()}
+            flushed = {} if self._bucket_log is None else _flushed_positions(channel)
             if channel.retained_ddl_records:
                 position = min(position, channel.ddl_records_after(await self._checkpointed_ddl_number()))
             record = await fetch_channel(meta, channel.pchannel)
@@ -81,3 +82,9 @@ class WalTruncator:
                 await self.truncate(owned)
         except ElanusError as error:
             self._events.info("log.not_released", pchannel=owned.channel.pchannel, error=error.message)
+
+
+def _flushed_positions(channel: Channel) -> dict[str, Position]:
+    """Return what each shard's manifest covers. Without a dormant shard's entry, a rebuild could miss its manifest."""
+    positions = {vchannel: dormant.flushed_through for vchannel, dormant in channel.dormant.items()}
+    return positions | {vchannel: shard.manifest.flushed_through for vchannel, shard in channel.shards.items()}

@@ -21,6 +21,7 @@ from elanus.app.config.settings import (
 )
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import StorageError
+from elanus.base.limits import OPEN_SHARDS_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.nodes.coordinator.leader import Leader
@@ -46,6 +47,7 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
     retention_ms: int = 300_000
     compacts: bool = True
     eager_shards_max: int = 32
+    open_shards_max: int = OPEN_SHARDS_MAX
     inline_us_max: float = INLINE_US_MAX
     erasure_deadline_s: float = ErasureSettings().deadline_s
 
@@ -59,6 +61,7 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
                 flush_idle_s=self.growing_idle_s,
                 segment_bytes_max=self.segment_bytes_max,
                 loaded_bytes_max=self.loaded_bytes_max,
+                open_shards_max=self.open_shards_max,
             ),
             compaction=CompactionSettings(retention_ms=self.retention_ms, enabled=self.compacts),
             erasure=ErasureSettings(deadline_s=self.erasure_deadline_s),

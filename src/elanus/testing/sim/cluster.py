@@ -97,6 +97,7 @@ class Cluster:
             segment=SegmentSettings(
                 flush_bytes_max=plan.growing_bytes_max,
                 flush_idle_s=plan.growing_idle_s,
+                open_shards_max=plan.open_shards_max,
             ),
             compaction=CompactionSettings(retention_ms=plan.retention_ms, deleted_ratio_min=plan.deleted_ratio_min),
             cluster=ClusterSettings(

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from elanus.base.limits import OPEN_SHARDS_MAX
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.testing.sim.faults import BROKER, CONTAINED, DISK, META, NETWORK, OBJECTS, PROCESS, Fault, draw
@@ -72,7 +73,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     `controls_access` makes a cluster's proxies track users and privileges, although the run's clients need none.
     `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
     read workers of a standalone server. `installs` changes the release of a cluster's hosts.
-    `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` is the `log` setting.
+    `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` and `open_shards_max` are
+    the settings of those names.
     `inline_us_max` is a read's budget on the event loop. `has_small_caches` makes a cluster's query nodes evict files.
     """
 
@@ -93,6 +95,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     on_windows: bool = False
     installs: tuple[Install, ...] = ()
     eager_shards_max: int = 32
+    open_shards_max: int = OPEN_SHARDS_MAX
     inline_us_max: float = INLINE_US_MAX
     thresholds: Thresholds = DEFAULT_THRESHOLDS
     has_small_caches: bool = False
@@ -102,6 +105,8 @@ INDEXED_EVERY: Final = 8
 """One in this many seeds builds graphs, and another one quantized lists, which costs a few milliseconds per index."""
 DEFERRED_EVERY: Final = 5
 """One in this many seeds opens channels before their shards are recovered."""
+DORMANT_EVERY: Final = 6
+"""One in this many seeds allows only one or two open shards, so that reads and writes keep finding theirs dormant."""
 OFFLOADED_EVERY: Final = 7
 """One in this many seeds lets a read take only a step or two inline, so that threads take over in the middle."""
 EVICTING_EVERY: Final = 4
@@ -298,6 +303,8 @@ def plan_of(seed: int, shape: str) -> Plan:
     plan = msgspec.structs.replace(plan, thresholds=thresholds, has_small_caches=seed % EVICTING_EVERY == 0)
     if seed % DEFERRED_EVERY == 0:
         plan = msgspec.structs.replace(plan, eager_shards_max=0)
+    if seed % DORMANT_EVERY == DORMANT_EVERY - 1:
+        plan = msgspec.structs.replace(plan, open_shards_max=1 + seed // DORMANT_EVERY % 2)
     if seed % OFFLOADED_EVERY == 0:
         plan = msgspec.structs.replace(plan, inline_us_max=25.0)
     if seed % INDEXED_EVERY == INDEXED_EVERY // 2:

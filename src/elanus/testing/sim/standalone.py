@@ -89,6 +89,7 @@ class Standalone:
         self._options = Options(
             pchannel_count=plan.pchannel_count,
             eager_shards_max=plan.eager_shards_max,
+            open_shards_max=plan.open_shards_max,
             inline_us_max=plan.inline_us_max,
             growing_bytes_max=plan.growing_bytes_max,
             growing_idle_s=plan.growing_idle_s,

@@ -66,6 +66,11 @@ class BalanceService(Service):
         load = leader.catalog.loads.get(record.collection_id)
         if load is None or placement.percentage(record) < 100:
             raise CollectionNotLoadedError(record.name)
+        if record.collection_id not in placement.open_shard_counts:
+            leader.wake(record.collection_id)
+            await leader.reconcile(record.collection_id)
+            if record.collection_id not in placement.open_shard_counts:
+                raise UnavailableError(f"{record.name} could not be woken: {leader.load_failure(record.collection_id)}")
         groups = tuple(one.nodes for one in placement.replicas(record, load.record) if one.nodes)
         states = [placement.shards[vchannel] for vchannel in record.vchannels]
         moves = _plan_moves(request, placement, groups, states)

@@ -68,7 +68,7 @@ class Health(Service):
         quarantined = leader.quarantine.reasons()
         for collection_id, reason in quarantined.items():
             yield Condition(ConditionKind.QUARANTINED, reason, collection_id)
-        for collection_id in leader.catalog.loads:
+        for collection_id in sorted(leader.catalog.loads.keys() - leader.placement.dormant):
             stored = leader.catalog.collections.get(collection_id)
             if stored is not None and collection_id not in quarantined:
                 percentage, failure = leader.placement.percentage(stored.record), leader.load_failure(collection_id)

@@ -147,6 +147,17 @@ class QueryViews(Service):
         self.leader.prioritize(self.leader.catalog.collection(request).record.collection_id)
         return load_state(self.leader, request)
 
+    async def wake_collection(self, collection_id: int, is_overdue: bool) -> bool:
+        leader = self.leader
+        if collection_id not in leader.catalog.loads:
+            await leader.confirm()
+            return collection_id in leader.catalog.loads
+        leader.wake(collection_id)
+        known = leader.catalog.collections.get(collection_id)
+        if is_overdue and known is not None and leader.placement.doubt_targets(known.record):
+            leader.mark(collection_id)
+        return True
+
     @confirmed
     async def replicas(self, request: CollectionRequest) -> tuple[ReplicaReply, ...]:
         leader = self.leader

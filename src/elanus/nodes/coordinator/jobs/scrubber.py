@@ -2,7 +2,8 @@
 
 Bytes are verified on first use, but may never be read, or change on disk afterwards. In each pass, every query node
 reads its own copies of the loaded segments again, one segment at a time and at a limited rate. The coordinator verifies
-the manifests of all collections. Data files of released collections are verified when they are next read.
+the manifests of all collections. On a local disk it also verifies all files of dormant collections, which no query node
+holds. Data files of released collections are verified when they are next read.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from dataclasses import dataclass
 from elanus.base.errors import CorruptedError, suppress_transient
 from elanus.base.limits import MIB
 from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.model.segment import FileRef
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -20,6 +22,7 @@ from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError
+from elanus.objects.transfers import is_local
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +61,24 @@ class Scrubber:
 
     async def _scrub(self, bytes_per_s: int) -> None:
         for collection_id in list(self._catalog.collections):
-            await self._quarantine.verify(collection_id, lambda file: paths.parse_manifest(file.key) is not None)
+            if collection_id in self._placement.dormant and is_local(self._context.objects):
+                await self._scrub_dormant(collection_id, bytes_per_s)
+            else:
+                await self._quarantine.verify(collection_id, lambda file: paths.parse_manifest(file.key) is not None)
         held = [(node_id, one) for node_id, segments in self._placement.held.items() for one in segments]
         for node_id, segment_id in held:
             with suppress_transient():
                 await self._scrub_segment(node_id, segment_id, bytes_per_s)
+
+    async def _scrub_dormant(self, collection_id: int, bytes_per_s: int) -> None:
+        sizes: list[int] = []
+
+        def count(file: FileRef) -> bool:
+            sizes.append(file.size_bytes)
+            return True
+
+        await self._quarantine.verify(collection_id, count)
+        await self._context.runtime.clock.sleep(sum(sizes) / bytes_per_s)
 
     async def _scrub_segment(self, node_id: int, segment_id: int, bytes_per_s: int) -> None:
         node, held = self._peers.query.get(node_id), self._placement.held.get(node_id, NodeSegments())

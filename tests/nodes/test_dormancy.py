@@ -1,0 +1,176 @@
+"""Open shards are a cache: a dormant collection holds nothing in memory, and no call or job takes it for empty."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from typing import Any, Final, cast
+
+import pytest
+
+from elanus.model.errors import CollectionNotLoadedError
+from elanus.model.requests import CollectionRequest, PartitionsRequest
+from elanus.model.types import LoadStatus
+from elanus.nodes.protocols.contracts import ShardTarget
+from elanus.nodes.streaming.recovery import ChannelRecovery
+from elanus.nodes.streaming.shard import Shard
+from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
+from elanus.testing.harness.standalone import Options, World
+from elanus.testing.invariants import check_all
+from tests.nodes.node_calls import Client, refused, rows, run
+
+TWO_OPEN: Final = Options(pchannel_count=2, open_shards_max=2, eager_shards_max=0)
+CLOSED_S: Final = 12.0
+
+
+async def create_flushed(world: World | ClusterWorld, count: int, replicas: int = 0) -> list[Client]:
+    """Return loaded collections, of which number n has the rows n and n + 1."""
+    clients = [Client(cast("Any", world), f"c{number}") for number in range(count)]
+    for number, client in enumerate(clients):
+        await client.create(shard_count=1, load=False)
+        await client.load(replicas=replicas)
+        await client.insert(rows([number, number + 1]))
+        await client.flush()
+    await world.sleep(CLOSED_S)
+    return clients
+
+
+def open_names(world: World) -> set[str]:
+    return {shard.schema.name for shard in world.process.streaming.shards()}
+
+
+def held_segment_count(world: World) -> int:
+    return sum(len(node.held) for node in world.process.query.values())
+
+
+def test_least_recently_used_collections_become_dormant_and_stay_loaded() -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 5)
+        assert (open_names(world), held_segment_count(world)) == ({"c3", "c4"}, 2)
+        for number in (3, 0):
+            assert await clients[number].ids() == [number, number + 1]
+        await world.sleep(300)
+        assert (open_names(world), held_segment_count(world)) == ({"c3", "c0"}, 2)
+
+        for client in clients:
+            assert (await world.proxy.load_state(PartitionsRequest(collection=client.name))).state is LoadStatus.LOADED
+            assert await world.proxy.collection_row_count(CollectionRequest(collection=client.name)) == 2
+            await client.load()
+            await client.flush()
+        report = await world.proxy.status_report()
+        assert [(summary.state, summary.rows) for summary in report.collections] == [("loaded", 2)] * 5
+        assert report.health == "ok"
+        assert open_names(world) == {"c3", "c0"}
+
+    run(scenario, TWO_OPEN)
+
+
+def test_start_opens_unflushed_and_last_written_shards_only() -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 6)
+        await clients[0].insert(rows([9]))
+        await world.crash()
+        await world.sleep(CLOSED_S)
+        assert open_names(world) == {"c0", "c4", "c5"}
+        assert held_segment_count(world) == 2
+        assert await clients[0].ids() == [0, 1, 9]
+        assert await clients[1].ids() == [1, 2]
+
+    run(scenario, TWO_OPEN)
+
+
+def test_released_dormant_collection_is_not_woken() -> None:
+    async def scenario(world: World) -> None:
+        client, *_ = await create_flushed(world, 4)
+        await client.release()
+        await refused(client.ids(), CollectionNotLoadedError)
+        await client.load()
+        assert await client.ids() == [0, 1]
+
+    run(scenario, TWO_OPEN)
+
+
+def test_slow_wake_does_not_install_an_outdated_manifest(monkeypatch: pytest.MonkeyPatch) -> None:
+    read_shard, delays_s = ChannelRecovery._read_shard, [120.0]
+
+    async def read_slowly(recovery: ChannelRecovery, *arguments: Any) -> Shard:
+        shard = await read_shard(recovery, *arguments)
+        await asyncio.sleep(delays_s.pop() if delays_s else 0)
+        return shard
+
+    async def scenario(world: World) -> None:
+        client, *_ = await create_flushed(world, 4)
+        monkeypatch.setattr(ChannelRecovery, "_read_shard", read_slowly)
+        slow_write = asyncio.ensure_future(client.insert(rows([7])))
+        await world.sleep(1)
+        await client.insert(rows([8]))
+        await client.flush()
+        await world.sleep(CLOSED_S)
+        assert "c0" not in open_names(world)
+        await slow_write
+        await client.flush()
+        assert await client.ids() == [0, 1, 7, 8]
+
+    run(scenario, TWO_OPEN)
+
+
+def test_read_recovers_from_a_delayed_order_to_close() -> None:
+    async def scenario(world: World) -> None:
+        (client,) = await create_flushed(world, 1)
+        (shard,) = world.process.streaming.shards()
+        target = ShardTarget(manifest=shard.manifest, loaded=False, coordinator_term=world.process.leader.term)
+        await world.process.streaming.set_target(target)
+        assert await client.ids() == [0, 1]
+
+    run(scenario, TWO_OPEN)
+
+
+async def _play_at_random(world: World | ClusterWorld, clients: list[Client], seed: int) -> None:
+    """Have each collection's own client read, write, alter and pause at random, and compare with a model."""
+
+    async def play_one(number: int, client: Client) -> None:
+        rng, model = random.Random(f"{seed} {number}"), {number: 0, number + 1: 0}
+        for step in range(1, 16):
+            key = rng.randrange(8)
+            match rng.choice(("upsert", "upsert", "delete", "flush", "partition", "read", "read")):
+                case "upsert":
+                    await client.upsert(rows([key], step))
+                    model[key] = step
+                case "delete":
+                    await client.delete_ids([key])
+                    model.pop(key, None)
+                case "flush":
+                    await client.flush()
+                case "partition":
+                    await client.create_partition(f"p{step}")
+                case _:
+                    assert await client.values() == model
+            await world.sleep(rng.choice((0, 0.25, 0.5, 1, 7)))
+        assert await client.values() == model
+
+    await asyncio.gather(*(play_one(number, client) for number, client in enumerate(clients)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 4))])
+def test_no_call_fails_while_shards_close_and_wake(seed: int) -> None:
+    async def scenario(world: World) -> None:
+        await _play_at_random(world, await create_flushed(world, 5), seed)
+
+    run(scenario, Options(open_shards_max=1 + seed % 2, growing_idle_s=2, codec=bool(seed % 2)), seed=seed)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_cluster_wakes_collections_across_failovers(replicas: int) -> None:
+    async def scenario(world: ClusterWorld) -> None:
+        clients = await create_flushed(world, 5, replicas)
+        for victim in (lambda: world.active, lambda: world.owner("elanus-dml_0")):
+            await world.kill(victim())
+            await world.sleep(CLOSED_S)
+            for number, client in enumerate(clients):
+                assert await client.ids() == [number, number + 1]
+        await _play_at_random(world, clients, replicas)
+
+    options = ClusterOptions(open_shards_max=1, growing_idle_s=2, coordinators=2, streaming=3, query=2)
+    play_cluster(scenario, options, check=check_all)

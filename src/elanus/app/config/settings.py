@@ -30,7 +30,7 @@ from elanus.app.config.monitoring import MonitoringSettings
 from elanus.app.config.quotas import QuotaSettings
 from elanus.app.config.sections import Section
 from elanus.base.errors import Action, ElanusError
-from elanus.base.limits import GIB, INTERNAL_MESSAGE_BYTES_MAX, KIB, MIB
+from elanus.base.limits import GIB, INTERNAL_MESSAGE_BYTES_MAX, KIB, MIB, OPEN_SHARDS_MAX
 from elanus.base.platform import SYSTEM
 from elanus.model.erasure import DEADLINE_S
 
@@ -363,6 +363,14 @@ class SegmentSettings(Section, frozen=True, kw_only=True):
         int,
         Meta(ge=1 * MIB, description="Writes get a retriable error while growing data exceeds this size."),
     ] = 2 * GIB
+    open_shards_max: Annotated[
+        int,
+        Meta(
+            ge=1,
+            description="Above this many open shards for each streaming node, the least recently used collections "
+            "become dormant: they stay loaded, and their next request opens them. See docs/guides/multitenancy.md.",
+        ),
+    ] = OPEN_SHARDS_MAX
 
 
 class CompactionSettings(Section, frozen=True, kw_only=True):

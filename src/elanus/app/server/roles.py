@@ -225,6 +225,7 @@ class Roles:
             log_obsolete_bytes_max=settings.log.obsolete_bytes_max,
             log_age_s_max=settings.log.age_s_max,
             eager_shards_max=settings.log.eager_shards_max,
+            open_shards_max=settings.segment.open_shards_max,
             append_interval_s=settings.log.append_interval_s,
             skipped_records=frozenset(settings.log.skip_records.replace(",", " ").split()),
             erasure_deadline_s=math.inf if settings.storage.read_only else settings.erasure.deadline_s,
@@ -321,6 +322,7 @@ class Roles:
             scrub,
             counts,
             runs_jobs=not settings.storage.read_only,
+            open_shards_max=settings.segment.open_shards_max,
         )
         return CoordinatorRole(lambda leadership: self.leader(leadership, peers, limits))
 

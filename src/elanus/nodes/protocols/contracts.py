@@ -87,6 +87,7 @@ from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBacku
 from elanus.nodes.protocols.balancing import BalanceControl
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 from elanus.nodes.protocols.data_management import Erasures, ImportJobs, ImportTasks, SchemaChanges, Snapshots
+from elanus.nodes.protocols.dormancy import CollectionWaking, ShardUseSource
 from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
 from elanus.nodes.protocols.monitoring import Monitoring, StoreMonitoring, WalUsageSource
@@ -331,7 +332,14 @@ It exceeds the coordinator's failover time, and bounds how long a revocation may
 
 
 class Coordinator(
-    DdlCalls, RowAccessSource, CoordinatorBackupCalls, StoreHealth, StoreMonitoring, BalanceControl, Protocol
+    DdlCalls,
+    RowAccessSource,
+    CoordinatorBackupCalls,
+    StoreHealth,
+    StoreMonitoring,
+    BalanceControl,
+    CollectionWaking,
+    Protocol,
 ):
     """The coordinator: runs DDL, allocates ids and timestamps, and decides which node serves what.
 
@@ -507,7 +515,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     has_unflushed_deletes: bool = False
 
 
-class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, Protocol):
+class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, ShardUseSource, Protocol):
     """A streaming node.
 
     It is the only writer of the WALs of the pchannels that it owns. It is also their shards' delegator: reads of a

@@ -16,7 +16,7 @@ waits for that; any other read goes on without them (`Shard.awaits_import`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -80,9 +80,11 @@ class Delegator:
         replicas: ReplicaChooser | None = None,
         segment_ratio: float = 0.0,
         followers_confirm: Callable[[], bool] = lambda: False,
+        wait_view: Callable[[Shard], Coroutine[Any, Any, None]] = Shard.wait_view,
     ) -> None:
         """The delegators of one node share `replicas`. `followers_confirm` returns whether every follower obeys
-        `Channel.check_confirmed`."""
+        `Channel.check_confirmed`. `wait_view` also wakes a dormant collection."""
+        self._wait_view = wait_view
         self._clock = runtime.clock
         self._tasks = runtime.tasks
         self._channel = channel
@@ -175,18 +177,18 @@ class Delegator:
                 raise ChannelNotAvailableError(read.vchannel)
         if shard.view is None:
             try:
-                await self._tasks.timeout(READ_WAIT_S, shard.wait_view())
+                await self._tasks.timeout(READ_WAIT_S, self._wait_view(shard))
             except TimeoutError:
                 kind = ShardLoadingError if await self._is_loading(shard) else ReadTimeoutError
                 if shard.view is None:
                     raise kind(f"{read.vchannel} is not serviceable yet") from None
-        if read.is_repeatable:
-            await self._wait_import(shard, read.at_timestamp or TIMESTAMP_MAX)
         if shard.view is None:
             shard.check_quarantine()
             if shard.unloaded_reason:
                 raise QuarantinedError(f"the collection is quarantined: {shard.unloaded_reason}")
             raise CollectionNotLoadedError(shard.manifest.collection_id)
+        if read.is_repeatable:  # If the shard loses its view meanwhile, the read starts over.
+            await self._wait_import(shard, read.at_timestamp or TIMESTAMP_MAX)
 
     async def _wait_import(self, shard: Shard, timestamp: int) -> None:
         if not shard.awaits_import(timestamp):

@@ -142,22 +142,26 @@ class ChannelRecovery:
 
     async def wake_shard(self, channel: Channel, vchannel: str) -> Shard | None:
         """Open a dormant shard from the catalog and its manifest. Return None if it is not, or no longer, dormant."""
-        meta = self._storage.meta
         while (dormant := channel.dormant.get(vchannel)) is not None and not channel.is_closed:
-            pointer = await fetch(meta, ShardPointer, shard_key(vchannel))
-            known = pointer and await fetch(meta, Collection, collection_key(pointer.record.collection_id))
-            if known is None:
-                raise ChannelNotAvailableError(vchannel)
-            collection = known.record
-            is_loaded = await meta.get(load_key(collection.collection_id)) is not None
-            shard = await self._read_shard(collection, vchannel)
+            shard = await self.read_flushed(channel, vchannel)
             # Meanwhile another caller may have woken the shard, and it may have been written and closed again.
             if channel.dormant.get(vchannel) is dormant and not channel.is_closed:
-                _prepare(channel, shard, collection, is_loaded)
                 shard.advance_to(dormant.last_timestamp)
                 del channel.dormant[vchannel]
                 return channel.add(shard)
         return None
+
+    async def read_flushed(self, channel: Channel, vchannel: str) -> Shard:
+        """Return the shard as the catalog and its manifest have it. Raises ChannelNotAvailableError after a drop."""
+        meta = self._storage.meta
+        pointer = await fetch(meta, ShardPointer, shard_key(vchannel))
+        known = None if pointer is None else await fetch(meta, Collection, collection_key(pointer.record.collection_id))
+        if known is None or known.record.state is not CollectionState.CREATED:
+            raise ChannelNotAvailableError(vchannel)
+        is_loaded = await meta.get(load_key(known.record.collection_id)) is not None
+        shard = await self._read_shard(known.record, vchannel)
+        _prepare(channel, shard, known.record, is_loaded)
+        return shard
 
     async def _read_shard(self, collection: Collection, vchannel: str) -> Shard:
         """Return the shard as its manifest has it; empty and quarantined if the manifest is damaged."""

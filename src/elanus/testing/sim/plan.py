@@ -106,7 +106,7 @@ INDEXED_EVERY: Final = 8
 DEFERRED_EVERY: Final = 5
 """One in this many seeds opens channels before their shards are recovered."""
 DORMANT_EVERY: Final = 6
-"""One in this many seeds allows only one or two open shards, so that reads and writes keep finding theirs dormant."""
+"""One in this many seeds allows at most two open shards or none, so that requests keep finding theirs dormant."""
 OFFLOADED_EVERY: Final = 7
 """One in this many seeds lets a read take only a step or two inline, so that threads take over in the middle."""
 EVICTING_EVERY: Final = 4
@@ -304,7 +304,7 @@ def plan_of(seed: int, shape: str) -> Plan:
     if seed % DEFERRED_EVERY == 0:
         plan = msgspec.structs.replace(plan, eager_shards_max=0)
     if seed % DORMANT_EVERY == DORMANT_EVERY - 1:
-        plan = msgspec.structs.replace(plan, open_shards_max=1 + seed // DORMANT_EVERY % 2)
+        plan = msgspec.structs.replace(plan, open_shards_max=seed // DORMANT_EVERY % 3)
     if seed % OFFLOADED_EVERY == 0:
         plan = msgspec.structs.replace(plan, inline_us_max=25.0)
     if seed % INDEXED_EVERY == INDEXED_EVERY // 2:

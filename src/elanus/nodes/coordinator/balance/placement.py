@@ -9,6 +9,8 @@
 Shards go through these steps concurrently, as many as a replica has nodes. In a cluster, only new and changed segments
 are sent whole. A node that lacks what such a message builds on says so, and is then sent everything.
 
+A dormant collection (`dormancy`) goes through steps 2 and 3 with no view and no segments.
+
 It runs after every change to a manifest, a load record, cluster membership or a channel's owner. If it is interrupted,
 the next run completes the work. A shard that has settled is skipped until something that its plan depends on changes.
 
@@ -202,6 +204,10 @@ class Placement:
         self._unlimited: set[int] = set()
         """Query nodes without a memory limit, whose status a load need not ask for."""
         self._departures = 0
+        self.dormant: set[int] = set()
+        self._waking: set[int] = set()
+        self.open_shard_counts: dict[int, int] = {}
+        """The number of shards of each collection that is served and not dormant."""
 
     async def start(self) -> None:
         """Ask the query nodes what they have loaded under earlier leaders."""
@@ -246,6 +252,8 @@ class Placement:
         return target
 
     def _is_served(self, collection_id: int) -> bool:
+        if collection_id in self.dormant:
+            return True
         known = self._catalog.collections.get(collection_id)
         states = [self.shards.get(vchannel) for vchannel in (() if known is None else known.record.vchannels)]
         return all(state is not None and state.served_version >= 0 for state in states)
@@ -340,9 +348,39 @@ class Placement:
         """Reset a collection's load progress after its load record has changed."""
         self._expected.add(collection_id)
         self._progress.pop(collection_id, None)
+        self._forget_dormancy(collection_id)
+
+    def make_dormant(self, collection_id: int) -> None:
+        """Have the collection's next round take its views away and release its segments."""
+        self._forget_dormancy(collection_id)
+        self.dormant.add(collection_id)
+
+    def wake(self, collection_id: int) -> None:
+        """Have a dormant collection's next round serve it."""
+        self.dormant.remove(collection_id)
+        self._waking.add(collection_id)
+
+    def _forget_dormancy(self, collection_id: int) -> None:
+        self.dormant.discard(collection_id)
+        self._waking.discard(collection_id)
+        self.open_shard_counts.pop(collection_id, None)
+
+    def doubt_targets(self, collection: Collection) -> bool:
+        """Have settled shards send their targets again, since a delayed call may have taken a view away.
+
+        Return whether there are any.
+        """
+        states = (self.shards.get(vchannel) for vchannel in collection.vchannels)
+        settled = [state for state in states if state is not None and state.settled_for is not None]
+        for state in settled:
+            state.settled_for = None
+            state.targets = {node_id: ShardTarget(manifest=state.manifest, loaded=False) for node_id in state.targets}
+        return bool(settled)
 
     def percentage(self, collection: Collection) -> int:
         """Return a collection's load progress, 0..100."""
+        if collection.collection_id in self.dormant or collection.collection_id in self._waking:
+            return 100
         states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
         served = all(state is not None and state.served_version >= 0 for state in states)
         if served and collection.collection_id not in self._expected:
@@ -417,6 +455,8 @@ class Placement:
         if load is None or collection.state is not CollectionState.CREATED:
             await self._unload(collection)
             return True
+        if collection.collection_id in self.dormant:
+            return await self._close(collection)
         for vchannel in collection.vchannels:
             await self.shard_as_seen(vchannel)
         replicas = self._replicas[collection.collection_id] = self.replicas(collection, load)
@@ -437,7 +477,43 @@ class Placement:
         await run_concurrently([partial(reconcile_shard, vchannel) for vchannel in collection.vchannels], at_once)
         if self._catalog.loads.get(collection.collection_id) is not None:
             self._expected.discard(collection.collection_id)
+        if collection.collection_id not in self.dormant:
+            self._waking.discard(collection.collection_id)
+            self.open_shard_counts[collection.collection_id] = len(collection.vchannels)
         return settled
+
+    async def _close(self, collection: Collection) -> bool:
+        """Take a dormant collection's views away, and release its segments. Return False if reads still use them.
+
+        Each new manifest is sent to the delegators too: a follower then frees the flushed rows, and a view that this
+        coordinator does not know of ends before garbage collection deletes its files.
+        """
+        self._progress.pop(collection.collection_id, None)
+        self._replicas.pop(collection.collection_id, None)
+        settled = True
+        for vchannel in collection.vchannels:
+            state = await self.shard_as_seen(vchannel)
+            if state is None:
+                continue
+            state.settled_for = None
+            target = ShardTarget(manifest=state.manifest, loaded=False, coordinator_term=self.term)
+            for node_id in self._require_delegators(vchannel):
+                if state.targets.get(node_id) != target:
+                    await self._set_target(state, node_id, target)
+            state.locations = {}
+            state.served_version, state.served_segments = target.manifest.version, target.manifest.segments
+            state.surplus |= state.requested
+            state.requested.clear()
+            if state.surplus:
+                self._releasing[vchannel] = state
+            settled &= await self._release(state, state.served_version + 1)
+        return settled
+
+    def _require_delegators(self, vchannel: str) -> tuple[int, ...]:
+        delegators = self._owners.delegators(pchannel_of(vchannel))
+        if not delegators:
+            raise UnavailableError(f"{vchannel} has no owner now")
+        return delegators
 
     def _inputs(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> _PlanInputs:
         delegators = self._owners.delegators(pchannel_of(state.manifest.vchannel))
@@ -476,9 +552,7 @@ class Placement:
 
     async def _serve(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
         manifest = state.manifest
-        delegators = self._owners.delegators(pchannel_of(manifest.vchannel))
-        if not delegators:
-            raise UnavailableError(f"{manifest.vchannel} has no owner now")
+        delegators = self._require_delegators(manifest.vchannel)
         desired = entries_to_load(manifest, load)
         if desired and delegators[0] not in state.targets:  # Reads wait for the load instead of failing.
             await self._set_target(state, delegators[0], ShardTarget(manifest=manifest, loaded=True, ready=False))
@@ -517,7 +591,7 @@ class Placement:
         if has_moved:
             for sibling in siblings:
                 sibling.settled_for = None
-        return await self._release(state) and not has_moved
+        return await self._release(state, state.served_version) and not has_moved
 
     def _plan(
         self, state: ShardState, target: Sequence[SegmentEntry], others: Sequence[SegmentEntry], groups: Groups
@@ -605,6 +679,8 @@ class Placement:
 
     def _is_failing_over(self, collection: Collection) -> bool:
         """Return whether a loaded collection cannot be read: a segment has lost all its nodes, or a shard its view."""
+        if collection.collection_id in self._waking:
+            return True
         live_nodes = self._peers.query.keys()
         is_loaded = collection.collection_id not in self._expected
         for vchannel in self.shards.keys() & collection.vchannels:
@@ -675,15 +751,15 @@ class Placement:
         state.targets[node_id] = ordered
 
     # --- releasing --------------------------------------------------------------------------------------------------
-    async def _release(self, state: ShardState) -> bool:
-        """Release surplus segments unless reads still use an old view. Return False if any remain."""
+    async def _release(self, state: ShardState, version: int) -> bool:
+        """Release surplus segments unless reads still use a view below `version`. Return False if any remain."""
         if not state.surplus:
             return True
         vchannel = state.manifest.vchannel
         for node_id in self._owners.delegators(pchannel_of(vchannel)):
             with suppress(QuarantinedError):
                 status: ShardStatus = await self._owners.call_node(node_id, lambda node: node.status(vchannel))
-                if 0 <= status.pinned_version < state.served_version:
+                if 0 <= status.pinned_version < version:
                     return False
         for node_id in sorted({node_id for _, node_id in state.surplus}):
             pairs = {pair for pair in state.surplus if pair[1] == node_id}
@@ -701,6 +777,7 @@ class Placement:
             self._held_by(node_id).pop(segment_id, None)
 
     async def _unload(self, collection: Collection) -> None:
+        self._forget_dormancy(collection.collection_id)
         self._progress.pop(collection.collection_id, None)
         self._replicas.pop(collection.collection_id, None)
         for vchannel in collection.vchannels:

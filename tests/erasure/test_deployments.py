@@ -4,6 +4,7 @@ import io
 import json
 import os
 import re
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, nullcontext, suppress
@@ -20,6 +21,7 @@ from pymilvus import DataType, Function, FunctionType, MilvusClient
 import elanus
 from elanus.app.cli import main
 from elanus.app.embedded_endpoint import runtime_directory
+from elanus.base.native.targets import usable_targets
 from elanus.index.file import MAGIC, read_trailer
 from elanus.index.native.graph import KERNEL
 from elanus.index.registry import INDEX_TYPES
@@ -163,6 +165,18 @@ def test_standalone_with_a_read_worker(tmp_path: Path, dense: tuple[str, ...], o
         server.stop()
 
 
+def share_kernel(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the graph kernel to servers with a cache of their own, whose small builds would not wait for it."""
+    assert KERNEL.wait()
+    target = usable_targets()[0]
+    compiled = KERNEL.path(target)
+    directory.mkdir()
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(directory))
+    shared = KERNEL.path(target)
+    assert compiled is not None and shared is not None
+    shutil.copytree(compiled.parent, shared.parent)
+
+
 @pytest.mark.extended
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("on_request", [True, False])
@@ -175,6 +189,7 @@ def test_on_a_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_cluster
                 yield entry["path"], bytes(obstore.get(bucket, entry["path"]).bytes())
 
     services.find_etcd()
+    share_kernel(tmp_path / "kernels", monkeypatch)
     minio = services.start_minio(tmp_path)
     try:
         for name, value in services.s3_environment(minio.port).items():

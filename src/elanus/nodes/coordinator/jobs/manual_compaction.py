@@ -173,7 +173,7 @@ class ManualCompactions:
         if any(entry.segment_id in clustering.replaced for entry in manifest.segments):
             return  # The manifest is stale; another check follows.
         like = clustering.like
-        plans = clustering_compaction.plan_pass(manifest, like.order, self._segment_bytes_max)
+        plans = clustering_compaction.plan_pass(manifest, like.order, max(like.bytes_max, self._segment_bytes_max))
         if not plans or not clustering.passes_left:
             self._clusterings.remove(clustering)
             return

@@ -242,11 +242,9 @@ class Merges:
         left = merge.left(manifest)
         if not left or any(unapplied_deletes(entry, manifest) for entry in left):
             return None
-        return (
-            _MergeResult(left, left, 0, 0)
-            if self._needs_only_deletes(collection, merge._replace(inputs=left))
-            else None
-        )
+        if not self._needs_only_deletes(collection, merge._replace(inputs=left)):
+            return None
+        return _MergeResult(left, left, purge_before=0, expired_ms=0)
 
     def _needs_only_deletes(self, collection: Collection, merge: Merge) -> bool:
         """Return whether a merge may leave its inputs alone, unless a delete file hits them."""

@@ -10,11 +10,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import numpy as np
 import pytest
 
+from elanus.base.cache_miss import CacheMissError
 from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.model.channel import ORIGIN
@@ -171,6 +173,15 @@ def test_reads_agree_with_a_list_of_rows(seed: int) -> None:
 def test_more_seeds() -> None:
     for seed in range(len(SEEDS), 40):
         check_seed(seed)
+
+
+def test_a_miss_while_collecting_ends_the_plan(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reading that one segment again would lose the rows of the others."""
+    shard = Shard(4)
+    shard.change()
+    monkeypatch.setattr(locations.LocatedRows, "estimate_us", Mock(side_effect=CacheMissError()))
+    with pytest.raises(CacheMissError):
+        shard.read("", limit=2)
 
 
 MUTANTS = {

@@ -48,7 +48,6 @@ _NUMBER_US: Final = 0.08
 _STRING_US: Final = 0.4
 _DOCUMENT_US: Final = 1.5
 """The cost of adding one row to a path."""
-_SEARCH_COST: Final = 10.0
 _STRING_OBJECT_BYTES: Final = 56
 _NULLS, _VALUES, _ELEMENTS = "sorted nulls", "sorted values", "sorted elements"
 _CREDITS: Final = "scan credits"
@@ -142,7 +141,7 @@ def look_up(source: PathSource, cache: ShredCache, leaf: Any) -> Lookup | None:
             return _look_up_all([_find_equal(runs, (value,)) for value in leaf.values], row_count, known)
         spans = _find_spans(runs, leaf)
     count = sum(map(len, spans))
-    cost = MASK_COST * row_count + SCATTER_COST * count + _SEARCH_COST * len(spans)
+    cost = MASK_COST * row_count + SCATTER_COST * count
     rows = partial(_list_rows, spans, row_count, isinstance(leaf, Contains))
     return Lookup(INDEX_TYPE, cost, count, partial(_build_mask, spans, row_count), known, rows=rows)
 

@@ -72,6 +72,8 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     _missed: tuple[tuple[Steps[None], Step], ...] = ()
     _repeated: tuple[tuple[Steps[None], Step], ...] = ()
     _segment_of: dict[Steps[None], int] = {}
+    _handed_in: set[int] = set()
+    """The segments whose remaining steps merge others' results too, and so cannot start again."""
     _statistics: ReadPlan[Any] | None = None
     """The plan that must end before this one starts."""
     _siblings: list[Span] | None = None
@@ -203,8 +205,8 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         self.miss.add(miss)
 
     def _restart(self, position: int, miss: CacheMissError) -> None:
-        """Read a segment again after the fetch. The merge consumes `parts`, so its miss ends the plan."""
-        if position == len(self.readers):
+        """Read a segment again after the fetch. A merge consumes results, so its miss ends the plan."""
+        if position == len(self.readers) or position in self._handed_in:
             raise CacheMissError(miss.message, miss.blocks)
         steps = self._steps_after_pause(position)
         self._segment_of[steps] = position

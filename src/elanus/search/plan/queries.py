@@ -132,6 +132,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         self._held_count += len(rows)
         has_cutoff = self._firsts and self._held_count >= depth and position + 2 < len(self.readers)
         if has_cutoff or self._held_count > self.masking.thresholds.candidates_max:
+            self._handed_in.add(position)
             yield from self._condense()
 
     def _scan_first_rows(

@@ -137,6 +137,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._held_count += hit_count
         self._searched_row_count += reader.row_count
         if self._held_count > count_max and position not in self.parts:
+            self._handed_in.add(position)
             self.parts[position] = yield from self._collect()
         if position in self.parts:
             yield from self.bound_memory(position)

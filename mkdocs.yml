@@ -50,14 +50,10 @@ nav:
       - Data:
           - guides/schemas.md
           - guides/writes.md
-          - guides/unique-keys.md
-          - guides/undo.md
-          - guides/erasure.md
           - guides/query.md
           - guides/multitenancy.md
           - guides/row-security.md
           - guides/import-export.md
-          - guides/bulk-import.md
           - guides/pipelines.md
       - Search:
           - guides/vector-search.md
@@ -68,24 +64,26 @@ nav:
           - guides/indexes.md
           - guides/explain.md
           - guides/recall.md
-      - Operations:
+      - One server:
           - guides/production.md
-          - guides/backup.md
           - guides/security.md
           - guides/audit.md
           - guides/sizing.md
-          - guides/quotas.md
           - guides/bucket.md
+          - guides/cache.md
+          - guides/monitoring.md
+          - guides/upgrades.md
+          - guides/troubleshooting.md
+      - Protect data:
+          - guides/backup.md
+          - guides/undo.md
+          - guides/recovery.md
+          - guides/erasure.md
+      - Cluster:
           - guides/deployment.md
           - guides/kubernetes.md
           - guides/operate-cluster.md
           - guides/wal.md
-          - guides/monitoring.md
-          - guides/logs.md
-          - guides/recovery.md
-          - guides/disaster-recovery.md
-          - guides/upgrades.md
-          - guides/troubleshooting.md
       - Extending:
           - guides/plugins.md
           - guides/testing.md
@@ -113,5 +111,4 @@ nav:
       - concepts/consistency.md
       - concepts/durability.md
       - concepts/scaling.md
-      - concepts/simulator.md
-      - concepts/safety-rules.md
+      - concepts/glossary.md

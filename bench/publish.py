@@ -20,7 +20,7 @@ import psutil  # type: ignore[import-untyped]
 
 from bench import summary
 from bench.support.environment import ROOT, compile_kernel
-from bench.support.results import GOAL_MISSED, find_tables
+from bench.support.results import GOAL_MISSED, find_tables, without_goals
 
 PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
 BLOCK: Final = re.compile(r"<!-- python -m (?P<command>[^\n]+) -->\n.*?<!-- end ?(?P<build>\w*) -->", re.DOTALL)
@@ -49,14 +49,16 @@ def wait_idle() -> None:
 
 
 def measure(command: str) -> list[str]:
-    """Run a benchmark, and return its tables, or none if it failed."""
+    """Run a benchmark, and return its tables without their goals, or none if it failed."""
     print(f"\nbench: python -m {command}", flush=True)
     lines = []
     with subprocess.Popen([sys.executable, "-m", *command.split()], cwd=ROOT, stdout=subprocess.PIPE, text=True) as run:
         for line in run.stdout or ():
             print(line, end="", flush=True)
             lines.append(line)
-    return find_tables("".join(lines)) if run.returncode in (0, GOAL_MISSED) else []
+    if run.returncode not in (0, GOAL_MISSED):
+        return []
+    return [without_goals(table) for table in find_tables("".join(lines))]
 
 
 def write_block(page: Path, name: str, text: str, build: str = "") -> None:

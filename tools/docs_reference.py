@@ -60,6 +60,20 @@ ADVICE = {
     "QuarantinedError": "[repair the collection](../guides/recovery.md)",
 }
 """What a person should do about errors whose `action` only tells a program not to retry."""
+SHARED_OPTIONS = {
+    "Settings options": ("serve", "--config --set"),
+    "Server options": (
+        "serve",
+        "--host --port --processes --connection-age-max --access --reset-root-password "
+        "--tls-certificate --tls-key --tls-authority --log-level --memory",
+    ),
+    "Cluster options": ("run", "--meta --store --wal"),
+    "Connection options": ("backup", "--token --tls-authority --tls-certificate --tls-key --tls-server-name"),
+    "Collection options": ("fork", "--from --database"),
+    "Read options": ("query", "--filter --limit --columns --partitions --consistency --principal --skip-rls --body"),
+    "Search options": ("search", "--vector --text --like --field --params"),
+}
+"""The groups of options that are described once, each with the command whose help gives their text."""
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -92,11 +106,34 @@ def commands() -> str:
             ((f"[`{one.dest}`](#elanus-{one.dest})", one.help) for one in subparsers._choices_actions),
         )
     ]
+    header = ("Argument", "Meaning")
+    arguments = {name: argument_rows(command) for name, command in subparsers.choices.items()}
+    groups = {
+        title: {option: arguments[name][option] for option in options.split()}
+        for title, (name, options) in SHARED_OPTIONS.items()
+    }
     for name, command in subparsers.choices.items():
-        actions = [action for action in command._actions if action.dest != "help" and action.help != argparse.SUPPRESS]
-        rows = ((f"`{argument(action)}`", (action.help or "") % vars(action)) for action in actions)
-        parts += [f"## elanus {name}", command.description or "", table(("Argument", "Meaning"), rows)]
+        parts += [f"## elanus {name}", command.description or ""]
+        titles = [title for title, group in groups.items() if group.keys() <= arguments[name].keys()]
+        shared_rows = {row for title in titles for row in groups[title].values()}
+        if own_rows := [row for row in arguments[name].values() if row not in shared_rows]:
+            parts.append(table(header, own_rows))
+        if titles:
+            links = (f"[{title.split()[0].lower()}](#{title.lower().replace(' ', '-')})" for title in titles)
+            parts.append(f"Shared options: {', '.join(links)}.")
+    for title, group in groups.items():
+        parts += [f"## {title}", table(header, group.values())]
     return "\n\n".join(parts)
+
+
+def argument_rows(command: argparse.ArgumentParser) -> dict[str, tuple[str, str]]:
+    """Return how each of a command's arguments is typed and what it means, by its name."""
+    rows = {}
+    for action in command._actions:
+        if action.dest != "help" and action.help != argparse.SUPPRESS:
+            name = action.option_strings[-1] if action.option_strings else action.dest
+            rows[name] = (f"`{argument(action)}`", (action.help or "") % vars(action))
+    return rows
 
 
 def argument(action: argparse.Action) -> str:
@@ -283,15 +320,17 @@ def fixed_limits() -> str:
 def calls() -> str:
     """List Milvus's gRPC calls by their support."""
     known = sorted(rpc_table.CALLS.items())
-    rows = (
-        (f"`{name}`", names([call.need.privilege]) if call.need.privilege else "any user")
-        for name, call in known
-        if call.is_served
-    )
+    by_privilege: dict[str, list[str]] = {}
+    for name, call in known:
+        if call.is_served:
+            by_privilege.setdefault(names([call.need.privilege]) if call.need.privilege else "any user", []).append(
+                name
+            )
+    rows = ((names(served), privilege) for privilege, served in by_privilege.items())
     return "\n\n".join(
         (
             "### Supported calls",
-            table(("Call", "Required privilege"), rows),
+            table(("Calls", "Required privilege"), rows),
             "### Rejected calls",
             f"These fail with code 10: {names(name for name, call in known if not call.is_served)}.",
             f"These return the gRPC status `UNIMPLEMENTED`: {names(sorted(rpc_table.ABSENT))}.",

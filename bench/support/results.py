@@ -36,6 +36,14 @@ def find_tables(text: str) -> list[str]:
     return re.findall(r"^\|.*(?:\n\|.*)*", text, re.MULTILINE)
 
 
+def without_goals(table: str) -> str:
+    """Return a table without its last column if that is "Goal". Goals guide the work, and are no part of the manual."""
+    lines = table.splitlines()
+    if not lines[0].endswith("| Goal |"):
+        return table
+    return "\n".join(line[: line.rindex("|", 0, -1) + 1] for line in lines)
+
+
 def read_row(text: str, label: str) -> dict[str, str]:
     """Return the first row with this label, by column. Raises KeyError."""
     for table in find_tables(text):

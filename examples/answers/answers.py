@@ -1,6 +1,6 @@
 """Find the passages that answer a question, by hybrid full-text and dense search.
 
-pip install elanus sentence-transformers
+pip install sentence-transformers  # beside Elanus; `elanus import FOLDER` does the same without it
 python answers.py "how do I reset the clock?" manual/*.txt
 """
 

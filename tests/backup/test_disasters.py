@@ -16,7 +16,7 @@ from tests.docs.examples import commands_of, examples_of
 from tests.support.servers import LocalServer, cluster, elanus
 from tests.support.services import start_etcd
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/disaster-recovery.md"
+GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/recovery.md"
 ROWS_PER_S = 1000
 BATCH_ROWS = 250
 LOST_S_MAX = 30

@@ -21,7 +21,7 @@ def test_publishing_resumes_and_names_the_sections_that_are_older(
     monkeypatch.setattr(publish, "ROOT", tmp_path)
     monkeypatch.setattr(publish, "wait_idle", lambda: None)
     page, codes = tmp_path / "page.md", {"Met": 0, "Missed": GOAL_MISSED, "Failed": 1}
-    table = "| | a |\n|---|---|\n| time | {} |"
+    table = "| | a | Goal |\n|---|---|---|\n| time | {} | 0 |"
     block = "\n## {}\n<!-- python -m part {} -->\n" + table.format(1) + "\n<!-- end -->\n"
     page.write_text("<!-- build -->\n<!-- end -->\n" + "".join(block.format(*one) for one in codes.items()))
 
@@ -34,6 +34,7 @@ def test_publishing_resumes_and_names_the_sections_that_are_older(
     assert "earlier builds: Failed." in page.read_text()
     assert run(3, "0") == ([], ["2", "2", "3"])
     assert "earlier builds" not in page.read_text()
+    assert "Goal" not in page.read_text()
 
 
 @pytest.mark.parametrize(

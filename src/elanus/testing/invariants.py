@@ -1,4 +1,4 @@
-"""The guarantees (docs/concepts/safety-rules.md) as checks on a running `World`.
+"""The guarantees (internals/safety-rules.md) as checks on a running `World`.
 
 The ground truth is the log history: every record that was ever durable, decoded row by row using none of the code under
 test except the record codec. It is compared with the committed manifests (the latest two of each shard) and their

@@ -55,5 +55,5 @@ def test_complete_rule_passes() -> None:
 
 
 def test_docs_list_every_acceptance_mutant() -> None:
-    page = (Path(__file__).parents[3] / "docs/concepts/safety-rules.md").read_text()
+    page = (Path(__file__).parents[3] / "internals/safety-rules.md").read_text()
     assert [name for name in SWITCHED_OFF if f"`{name}`" not in page] == []

@@ -40,5 +40,5 @@ def test_disabled_rule_is_detected(name: str, record_property: pytest.RecordProp
 
 
 def test_docs_list_every_mutant() -> None:
-    page = (Path(__file__).parents[3] / "docs/concepts/safety-rules.md").read_text()
+    page = (Path(__file__).parents[3] / "internals/safety-rules.md").read_text()
     assert [name for name in MUTANTS if f"`{name}`" not in page] == []

@@ -1,4 +1,4 @@
-"""Run the simulator: `python -m elanus.testing.sim replay SEED`, `hunt` or `batch`. See docs/concepts/simulator.md.
+"""Run the simulator: `python -m elanus.testing.sim replay SEED`, `hunt` or `batch`. See internals/simulator.md.
 
 The command re-executes itself with a fixed hash seed and one thread per library, so that a seed produces the same run
 in every shell.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from elanus.base.thresholds import Thresholds
 from elanus.testing.thresholds import draw_thresholds
@@ -53,7 +53,7 @@ def choose_config(seed: int) -> Config:
         settings |= rng.choice(({}, {"access.enabled": "true"}, {"memory.limit": "500M"}, {"server.processes": "2"}))
     if seed % 2:  # Then only leases and the history keep dead rows readable.
         settings["compaction.retention_ms"] = "1000"
-    return Config(
+    config = Config(
         deployment=deployment,
         keys=keys,
         has_text_keys=rng.random() < 0.4,
@@ -67,3 +67,6 @@ def choose_config(seed: int) -> Config:
         properties={"history.seconds": "86400"} if rng.random() < 0.75 else {},
         thresholds=draw_thresholds(rng),
     )
+    if seed % 7 == 3:  # The collection exceeds the limit by itself, so it keeps becoming dormant.
+        return replace(config, shard_count=2, settings=settings | {"segment.open_shards_max": "1"})
+    return config

@@ -4,18 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
 import pytest
 
+from elanus.base.errors import QuarantinedError
+from elanus.base.process.memory_budget import MemoryBudget
+from elanus.meta.backup_manifest import decode_backup_manifest
+from elanus.model.erasure import ErasureStage
 from elanus.model.errors import CollectionNotLoadedError
-from elanus.model.requests import CollectionRequest, PartitionsRequest
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, PartitionsRequest
 from elanus.model.types import LoadStatus
+from elanus.nodes.coordinator.backup import capture
+from elanus.nodes.coordinator.balance import dormancy
+from elanus.nodes.coordinator.jobs.garbage_collector import Collector
+from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
+from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
 from elanus.nodes.protocols.contracts import ShardTarget
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
+from elanus.nodes.streaming.wal_truncation import _flushed_positions
+from elanus.objects import paths
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
-from elanus.testing.harness.standalone import Options, World
+from elanus.testing.harness.standalone import Options, World, play
 from elanus.testing.invariants import check_all
 from tests.nodes.node_calls import Client, refused, rows, run
 
@@ -125,6 +137,143 @@ def test_read_recovers_from_a_delayed_order_to_close() -> None:
     run(scenario, TWO_OPEN)
 
 
+# --- jobs -------------------------------------------------------------------------------------------------------------
+async def sealed_row_count(world: World, client: Client) -> int:
+    return await world.proxy.collection_row_count(CollectionRequest(collection=client.name))
+
+
+async def backup_has_every_collection(world: World, _: Client) -> None:
+    point = await world.process.coordinator.take_moment()
+    backup = decode_backup_manifest(await world.process.objects.get(point.file.key), point.file.key)
+    row_counts = [[entry.row_count for entry in stored.manifests[0].segments] for stored in backup.collections]
+    assert row_counts == [[2]] * 4
+    await world.process.coordinator.end_moment(point.moment_id)
+
+
+async def erasure_rewrites_the_segment(world: World, client: Client) -> None:
+    request = CollectionRequest(collection=client.name)
+    await client.delete_ids([0])
+    await world.proxy.erase(request)
+    await world.sleep(60)
+    assert (await world.proxy.erasure_state(request)).stage is ErasureStage.DONE
+    assert await sealed_row_count(world, client) == 1
+
+
+async def replaced_files_are_deleted(world: World, client: Client) -> None:
+    (segment,) = await world.proxy.list_segments(CollectionRequest(collection=client.name))
+    keys = await world.process.objects.list(paths.collection_prefix(segment.collection_id))
+    await client.insert(rows([5]))
+    await client.flush()
+    await world.sleep(120)
+    assert set(keys).isdisjoint(await world.process.objects.list(paths.collection_prefix(segment.collection_id)))
+
+
+async def expired_rows_are_purged(world: World, client: Client) -> None:
+    properties = {"collection.ttl.seconds": "60"}
+    await world.proxy.alter_collection(AlterPropertiesRequest(collection=client.name, properties=properties))
+    await world.restart()
+    await world.sleep(500)
+    assert await sealed_row_count(world, client) == 0
+    await client.drop()  # The invariants do not know this kind of TTL.
+
+
+async def quotas_and_truncations_count_every_shard(world: World, _: Client) -> None:
+    assert [sum(size.partitions.values()) > 0 for size in await world.proxy.stored_sizes()] == [True] * 4
+    channels = (owned.channel for owned in world.process.streaming._channels.values())
+    assert sum(len(_flushed_positions(channel)) for channel in channels) == 4
+
+
+def _play_on_dormant(job: Callable[[World, Client], Awaitable[None]]) -> None:
+    async def scenario(world: World) -> None:
+        client, *_ = await create_flushed(world, 4)
+        await world.restart()
+        await world.sleep(CLOSED_S)
+        dormant_ids = set(world.process.leader.placement.dormant)
+        assert open_names(world) == {"c2", "c3"}
+        await job(world, client)
+        assert len(world.process.leader.placement.open_shard_counts.keys() & dormant_ids) == 0
+        assert "c1" not in open_names(world)
+
+    run(scenario, TWO_OPEN)
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        backup_has_every_collection,
+        erasure_rewrites_the_segment,
+        replaced_files_are_deleted,
+        expired_rows_are_purged,
+        quotas_and_truncations_count_every_shard,
+    ],
+)
+def test_job_does_its_work_in_a_dormant_collection(job: Callable[[World, Client], Awaitable[None]]) -> None:
+    _play_on_dormant(job)
+
+
+@pytest.mark.parametrize("job", [backup_has_every_collection, erasure_rewrites_the_segment, replaced_files_are_deleted])
+def test_job_that_skips_dormant_collections_is_caught(
+    job: Callable[[World, Client], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    collections_of, check_shard, collect = capture.collections_of, BackgroundScheduler._check_shard, Collector.collect
+
+    def list_open(leader: Any) -> list[Any]:
+        return [record for record in collections_of(leader) if record.collection_id not in leader.placement.dormant]
+
+    async def check_open(scheduler: Any, collection: Any, *arguments: Any) -> bool:
+        is_dormant = collection.collection_id in scheduler._tasks.placement.dormant
+        return not is_dormant and await check_shard(scheduler, collection, *arguments)
+
+    async def collect_open(collector: Collector, collection: Any, placement: Any) -> bool:
+        return collection.collection_id in placement.dormant or await collect(collector, collection, placement)
+
+    mutants: dict[object, tuple[Any, str, Any]] = {
+        backup_has_every_collection: (capture, "collections_of", list_open),
+        erasure_rewrites_the_segment: (BackgroundScheduler, "_check_shard", check_open),
+        replaced_files_are_deleted: (Collector, "collect", collect_open),
+    }
+
+    async def run_mutant(world: World, client: Client) -> None:
+        with monkeypatch.context() as patch, pytest.raises(AssertionError):
+            patch.setattr(*mutants[job])
+            await job(world, client)
+
+    _play_on_dormant(run_mutant)
+
+
+def test_scrubber_finds_damage_in_a_dormant_collection() -> None:
+    async def scenario(world: World) -> None:
+        client, *_ = await create_flushed(world, 4)
+        (segment,) = await world.proxy.list_segments(CollectionRequest(collection=client.name))
+        leader = world.process.leader
+        (entry,) = leader.placement.shards[segment.vchannel].manifest.segments
+        await world.process.objects.delete(entry.scalars.key)
+        scrubber = Scrubber(
+            leader.context, leader.catalog, leader.placement, leader.peers, leader.quarantine, leader.mark
+        )
+        scrubber.start(ScrubLimits(interval_s=10))
+        await world.sleep(15)
+        assert list(leader.quarantine.reasons()) == [segment.collection_id]
+        await refused(client.ids(), QuarantinedError)
+
+    play(scenario, TWO_OPEN)
+
+
+def test_memory_pressure_closes_collections_below_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dormancy, "WARM_SHARDS_MAX", 2)
+
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 4)
+        assert held_segment_count(world) == 4
+        monkeypatch.setattr(MemoryBudget, "recent_share", lambda _: 0.75)
+        await clients[0].create_partition("p")
+        await world.sleep(CLOSED_S)
+        assert held_segment_count(world) == 2
+
+    run(scenario)
+
+
+# --- at random --------------------------------------------------------------------------------------------------------
 async def _play_at_random(world: World | ClusterWorld, clients: list[Client], seed: int) -> None:
     """Have each collection's own client read, write, alter and pause at random, and compare with a model."""
 

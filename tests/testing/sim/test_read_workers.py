@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 import pytest
 
 from elanus.base.errors import ElanusError
-from elanus.model.requests import Consistency
+from elanus.model.requests import CollectionRequest, Consistency
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.testing.client import STRONG, Client, row
@@ -53,11 +54,18 @@ def play_on_three(scenario: Callable[[Run, Client, Client, Client], Awaitable[No
     assert not outcome.failure, outcome.failure
 
 
+async def start_serving(worker: Client) -> None:
+    """Have a worker follow the collection: it forwards the first read, and then asks for the shards."""
+    await worker.count()
+    await asyncio.sleep(1)
+
+
 async def answers_by_itself(run: Run, owner: Client, mirror: Client, other: Client) -> None:
     """A read worker serves sealed and growing rows without the primary, but with no consistency guarantee."""
     await owner.create()
     await owner.insert([row(1), row(2)])
     await owner.flush()
+    await start_serving(mirror)
     await mirror.insert([row(3)])
     assert await mirror.ids(consistency=EVENTUALLY) == [1, 2, 3], "whoever writes at a mirror reads it there"
     await other.delete_ids([1])
@@ -86,14 +94,40 @@ async def serves_what_is_loaded_and_nothing_else(run: Run, owner: Client, mirror
         await raises(ElanusError, client.ids())
 
 
+async def adds_shards_whose_records_it_passed_over(run: Run, owner: Client, mirror: Client, other: Client) -> None:
+    """A worker serves only what it was asked for, with the rows that were written before, flushed or not."""
+
+    def clients_of(proxy: Frontend) -> list[Client]:
+        return [Client(At(proxy, asyncio.sleep), name) for name in ("first", "flushed", "growing", "unread")]
+
+    writers, readers = clients_of(owner.proxy), clients_of(mirror.proxy)
+    for client in writers:
+        await client.create(shard_count=2)
+    for number, (client, reader) in enumerate(zip(writers, readers, strict=True)):
+        await client.insert([row(key) for key in range(number + 4)])
+        if client.name == "flushed":
+            await client.flush()
+        if client.name != "unread":
+            await start_serving(reader)
+    for reader in readers[:3]:  # The replay for the growing rows has taken the others' views away.
+        await start_serving(reader)
+    await readers[3].proxy.describe_collection(CollectionRequest(collection="unread"))
+    run.network.cuts["mirror-1", "server"] = run.network.cuts["server", "mirror-1"] = "partition"
+    for number, reader in enumerate(readers[:3]):
+        assert await reader.ids(consistency=EVENTUALLY) == list(range(number + 4))
+    await raises(ElanusError, readers[3].ids(consistency=EVENTUALLY))
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", [answers_by_itself, serves_what_is_loaded_and_nothing_else])
+@pytest.mark.parametrize(
+    "scenario", [answers_by_itself, serves_what_is_loaded_and_nothing_else, adds_shards_whose_records_it_passed_over]
+)
 def test_read_worker_scenario(scenario: Callable[[Run, Client, Client, Client], Awaitable[None]]) -> None:
     play_on_three(scenario)
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("seed", range(3, 7))
+@pytest.mark.parametrize("seed", [3, 4, 5, 6, 11, 17])
 def test_nothing_is_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         writer, "BY_REFERENCE_BYTES_MIN", 0 if seed % 2 else 1 << 20

@@ -25,7 +25,7 @@ from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.protocol import Primary, WorkerMetrics
-from elanus.nodes.read_workers.worker import LocalFirstReads, PrimaryLog, PrimaryMeta
+from elanus.nodes.read_workers.worker import LocalFirstReads, PrimaryLog, PrimaryMeta, ReadReports
 from elanus.nodes.streaming.read_worker import ReadWorkerStreamingNode
 from elanus.objects.posix import open_posix
 
@@ -60,15 +60,18 @@ class ReadWorkerRoles:
         self.streaming = streaming
         self.query = roles.query()
         streaming.connect(coordinator, {OWNER_ID: self.query})
-        nearest = cast("Streaming", LocalFirstReads(streaming, transport.connect(address, Streaming)))
+        self._reports = ReadReports(roles.context.runtime, self._primary, name, streaming.take_used_shards)
+        owner = transport.connect(address, Streaming)
+        nearest = cast("Streaming", LocalFirstReads(streaming, owner, self._reports.note_forwarded))
         self.proxy: Proxy = roles.proxy(coordinator, {OWNER_ID: nearest})
         self.node_id = 0
 
     async def join(self) -> None:
-        """Join the primary, and return once this worker serves everything that it does."""
+        """Join the primary."""
         roles = {Streaming: self.streaming, Query: self.query, ProxyCache: self.proxy, WorkerMetrics: self}
         offered = cast("dict[type, object]", {**roles, ProcessMonitoring: self._factory.monitor})
         self.node_id = await self._primary.join(self._name, await self._transport.serve(offered))
+        self._reports.start()
         self._factory.start_policy_refresh(self.proxy, self.node_id)
 
     async def metrics(self) -> bytes:

@@ -8,8 +8,8 @@ Workers may lag, because what they serve is always complete (a manifest and all 
 of shards that they do not serve yet to the primary. Only a change in the loaded partitions waits for them. A worker
 that is unresponsive or too slow is evicted: it learns this from its next call, exits, and rejoins as a new worker.
 
-A worker that follows a channel also holds the growing rows of collections that are not loaded. It is notified when they
-are sealed, so that it can free them.
+A worker gets a shard once it reports a forwarded read of it, and keeps it for as long as the primary serves it. So a
+worker without readers follows no WAL.
 """
 
 from __future__ import annotations
@@ -18,14 +18,12 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 import msgspec
 import numpy as np
 
 from elanus.base.errors import (
-    TRANSIENT_ACTIONS,
-    CorruptedError,
     ElanusError,
     FencedError,
     ReplyLostError,
@@ -40,8 +38,7 @@ from elanus.meta.follow import follow
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import SHARDS, NodeRecord, ShardPointer, decode
 from elanus.meta.store import Item, MetaStore, Snapshot
-from elanus.model.channel import Position, pchannel_of
-from elanus.model.errors import ChannelNotAvailableError
+from elanus.model.channel import Position
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import DeleteRange, ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
@@ -64,6 +61,10 @@ WORKER_CALL_S: Final = 2.0
 AGAIN_S: Final = 0.2
 WAIT_S_MAX: Final = 30.0
 """How long a load or release waits for a worker."""
+
+
+class _PrimaryStreaming(Streaming, Protocol):
+    def note_reads(self, vchannels: Iterable[str]) -> None: ...
 
 
 @dataclass(slots=True)
@@ -89,8 +90,8 @@ class _ReadWorker:
     metrics_source: WorkerMetrics
     due: dict[str, None]
     current: str = ""
-    pchannels: set[str] = field(default_factory=set)
     shards: dict[str, _Shard] = field(default_factory=dict)
+    """What the worker was sent of each shard that it has asked for."""
     job: Job | None = None
     metrics: bytes = b""
     turned: asyncio.Event = field(default_factory=asyncio.Event)
@@ -101,8 +102,9 @@ class _ReadWorker:
         turned.set()
 
     def mark(self, vchannel: str) -> None:
-        self.due[vchannel] = None
-        self.turn()
+        if vchannel in self.shards:
+            self.due[vchannel] = None
+            self.turn()
 
     def serves_otherwise(self, target: ShardTarget) -> bool:
         """Return whether the worker serves different partitions of the shard than `target` specifies."""
@@ -120,7 +122,6 @@ class ReadWorkers:
         self._runtime = runtime
         self._events = events
         self._meta: MetaStore = manifests.meta
-        self._manifests = manifests
         self._log = log
         self._transport = transport
         self._shards: dict[str, _Shard] = {}
@@ -135,7 +136,7 @@ class ReadWorkers:
         """Start accepting workers, whose proxies are added to the coordinator's peers."""
         self._peers = peers
         self._controls_access = controls_access
-        self._runtime.tasks.spawn(self._follow_pointers(), name="sealed rows of mirrors")
+        self._runtime.tasks.spawn(self._follow_pointers(), name="dropped shards of mirrors")
         Loop(
             self._runtime, "metrics of mirrors", self._collect_metrics, LoopSchedule(WORKER_CALL_S), self._events
         ).start()
@@ -145,7 +146,7 @@ class ReadWorkers:
         """Wrap one of the primary's roles so that the coordinator's commands are recorded. See `roles.RoleBoundary`."""
         instead: dict[str, Callable[..., Any]] = {}
         if protocol is Streaming:
-            self._streaming = cast("Streaming", role)
+            self._streaming = cast("_PrimaryStreaming", role)
             instead = {"set_target": self._set_target}
         elif protocol is Query:
             self._query = cast("Query", role)
@@ -188,6 +189,7 @@ class ReadWorkers:
     def _mark(self, vchannel: str) -> None:
         for worker in self._read_workers.values():
             worker.mark(vchannel)
+        self._forget(vchannel)
 
     async def _until_served(self, name: str, vchannel: str) -> None:
         """Wait until the worker serves the shard as the primary does, or is evicted."""
@@ -216,7 +218,7 @@ class ReadWorkers:
 
     async def _synchronize(self, worker: _ReadWorker, vchannel: str, requested: _Shard) -> None:
         """Bring a worker's shard to the wanted state. Concurrent changes mark the shard as due again."""
-        has, pchannel = worker.shards.setdefault(vchannel, _Shard()), pchannel_of(vchannel)
+        has = worker.shards.setdefault(vchannel, _Shard())
         target, loads = requested.target, requested.loads
         missing = {id(load): load for one, load in loads.items() if has.loads.get(one) is not load}
         for load in missing.values():
@@ -224,21 +226,19 @@ class ReadWorkers:
             part = msgspec.structs.replace(load.manifest, segments=entries)
             await worker.query.load(msgspec.structs.replace(load, manifest=part))
             has.loads.update({entry.segment_id: load for entry in entries})
-        if target is not None and target is not has.target and (target.loaded or pchannel in worker.pchannels):
-            await worker.streaming.follow(pchannel, target.coordinator_term)
-            worker.pchannels.add(pchannel)
+        # A target that was replaced during the loads is not sent: nothing has waited for this worker to replace it.
+        if target is not None and target is requested.target and target is not has.target:
             has.target = target
             try:
                 await worker.streaming.set_target(target)
-            except ElanusError as error:
+            except ElanusError:
                 has.target = None
-                if target.loaded or not isinstance(error, ChannelNotAvailableError):
-                    raise
+                raise
         surplus = tuple(sorted(has.loads.keys() - loads.keys()))
         if surplus:
             await worker.query.release(surplus, 0)
             has.loads = {one: load for one, load in has.loads.items() if one in loads}
-        if not loads and not requested.is_served:
+        if not loads and not requested.is_served and vchannel not in worker.due:
             worker.shards.pop(vchannel, None)
 
     def _forget(self, vchannel: str) -> None:
@@ -248,36 +248,20 @@ class ReadWorkers:
         if shard is not None and not shard.loads and not shard.is_served and not busy:
             del self._shards[vchannel]
 
-    # --- sealed rows ------------------------------------------------------------------------------------------------
+    # --- dropped shards ---------------------------------------------------------------------------------------------
     async def _follow_pointers(self) -> None:
         async for step in follow(self._runtime.clock, self._meta, SHARDS):
             if isinstance(step, Snapshot):
                 continue  # A joining worker starts from the current manifests.
             for event in step.events:
-                await self._on_manifest(event.key.removeprefix(SHARDS), event.item)
+                self._on_pointer(event.key.removeprefix(SHARDS), event.item)
 
-    async def _on_manifest(self, vchannel: str, item: Item | None) -> None:
-        """Handle a shard's new manifest, or its removal."""
+    def _on_pointer(self, vchannel: str, item: Item | None) -> None:
+        """Forget the target of a dropped shard, for which the coordinator sends no other."""
         shard = self._shards.get(vchannel)
-        if item is None or decode(ShardPointer, item.value, item.key).dropped:
-            if shard is not None:
-                shard.target = None
-                self._mark(vchannel)
-                self._forget(vchannel)
-        elif (shard is None or not shard.is_served) and self._are_following(pchannel_of(vchannel)):
-            try:
-                head = await self._manifests.read(vchannel)
-            except ElanusError as error:
-                if error.action not in TRANSIENT_ACTIONS and not isinstance(error, CorruptedError):
-                    raise
-                return  # The rows are freed at the next flush instead.
-            shard = self._shards.setdefault(vchannel, _Shard())
-            if head is not None and not shard.is_served:
-                shard.target = ShardTarget(manifest=head.manifest, loaded=False)
-                self._mark(vchannel)
-
-    def _are_following(self, pchannel: str) -> bool:
-        return any(pchannel in worker.pchannels for worker in self._read_workers.values())
+        if shard is not None and (item is None or decode(ShardPointer, item.value, item.key).dropped):
+            shard.target = None
+            self._mark(vchannel)
 
     # --- membership -------------------------------------------------------------------------------------------------
     async def join(self, worker: str, address: str) -> int:
@@ -287,10 +271,8 @@ class ReadWorkers:
             number = max(self._peers.streaming, default=0) + self._count
             connect = self._transport.connect
             roles = connect(address, Streaming), connect(address, Query), connect(address, ProxyCache)
-            due = dict.fromkeys(self._shards)
-            known = self._read_workers[worker] = _ReadWorker(number, *roles, connect(address, WorkerMetrics), due)
+            known = self._read_workers[worker] = _ReadWorker(number, *roles, connect(address, WorkerMetrics), {})
             known.job = self._runtime.tasks.spawn(self._keep(worker, known), name=f"mirror {number}")
-        await self._until_whole(worker)
         proxies, records, monitors = self._listed()
         monitors[known.number] = self._transport.connect(address, ProcessMonitoring)
         proxies[known.number] = known.proxy
@@ -298,14 +280,7 @@ class ReadWorkers:
             role="proxy", node_id=known.number, address=address, controls_access=self._controls_access
         )
         self._peers.changes.notify()
-        # Loads up to here did not wait for this worker; later ones will.
-        await self._until_whole(worker)
         return known.number
-
-    async def _until_whole(self, name: str) -> None:
-        for vchannel in list(self._shards):
-            await self._until_served(name, vchannel)
-        self._check(name)
 
     async def leave(self, worker: str) -> None:
         if worker in self._read_workers:
@@ -357,6 +332,17 @@ class ReadWorkers:
             raise FencedError("this read worker was given up because it did not respond; restart it")
 
     # --- calls from workers -----------------------------------------------------------------------------------------
+    async def report_reads(self, worker: str, served: tuple[str, ...], forwarded: tuple[str, ...]) -> None:
+        self._check(worker)
+        self._streaming.note_reads(served)
+        known = self._read_workers[worker]
+        for vchannel in forwarded:
+            shard = self._shards.get(vchannel)
+            if shard is not None and shard.is_served and vchannel != known.current:
+                sent = known.shards.setdefault(vchannel, _Shard())
+                sent.target = sent.target and msgspec.structs.replace(sent.target)  # A copy makes it be sent again.
+                known.mark(vchannel)
+
     async def records(self, worker: str, pchannel: str, after: Position) -> Records:
         self._check(worker)
         found = await self._log.next(worker, pchannel, after)

@@ -1,9 +1,9 @@
 """The RPCs between a store's primary process and its read workers, which run on the same machine.
 
-A worker memory-maps the files and holds the growing rows of every loaded collection, so it serves reads by itself. It
-gets WAL records and metadata through this protocol, and forwards writes. The primary also serves `Coordinator` and
-`Streaming`. A worker serves `WorkerMetrics`, `ProxyCache`, and, to receive the primary's commands, `Streaming` and
-`Query`.
+A worker memory-maps the files and holds the growing rows of the shards that its clients read, so it serves those reads
+by itself. It gets WAL records and metadata through this protocol, and forwards writes. The primary also serves
+`Coordinator` and `Streaming`. A worker serves `WorkerMetrics`, `ProxyCache`, and, to receive the primary's commands,
+`Streaming` and `Query`.
 """
 
 from __future__ import annotations
@@ -40,12 +40,20 @@ class Primary(Protocol):
 
     @call(Effect.SAME, lasts=True)
     async def join(self, worker: str, address: str) -> int:
-        """Register the worker at `address`. Once it has loaded all that the primary serves, return its proxy's id."""
+        """Register the worker at `address`, and return its proxy's id."""
         ...
 
     @idempotent
     async def leave(self, worker: str) -> None:
         """Deregister a worker that has stopped serving."""
+        ...
+
+    @idempotent
+    async def report_reads(self, worker: str, served: tuple[str, ...], forwarded: tuple[str, ...]) -> None:
+        """Keep open the shards whose reads the worker has `served`, and let it serve those that it has `forwarded`.
+
+        Raises FencedError after eviction.
+        """
         ...
 
     @call(Effect.NOTHING, lasts=True)

@@ -2,17 +2,18 @@
 
 `PrimaryMeta` and `PrimaryLog` give the worker's streaming node the meta store and WAL that it needs to follow the
 primary. `LocalFirstReads` is the only streaming node that the worker's proxy sees: it reads locally served shards
-itself and forwards everything else to the primary.
+itself and forwards everything else to the primary. `ReadReports` tells the primary which shards those are.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol, TypeVar
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.store import Compare, Item, Operation, Snapshot, TransactionResult, WatchBatch
 from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
@@ -25,6 +26,10 @@ from elanus.wal.log import Confirm, Extent, LogWriter
 from elanus.wal.worker_feed import StoredRecord
 
 T = TypeVar("T")
+
+REPORT_S: Final = 1.0
+REPORT_PAUSE_S: Final = 0.05
+"""The least time between two reports."""
 
 
 def _refuse(what: str) -> NoReturn:
@@ -129,7 +134,7 @@ class LocalStreamingNode(Protocol):
         ...
 
     async def reach(self, vchannel: str, position: Position) -> None:
-        """If the shard is served here, wait briefly until everything through `position` is applied."""
+        """If the shard is followed here, wait briefly until everything through `position` is applied."""
         ...
 
     async def search(self, read: ShardRead) -> Hits: ...
@@ -137,15 +142,45 @@ class LocalStreamingNode(Protocol):
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]: ...
 
 
+class ReadReports:
+    """Reports forwarded reads at once, and served ones periodically. `take_used` returns the shards of the latter."""
+
+    def __init__(self, runtime: Runtime, primary: Primary, name: str, take_used: Callable[[], tuple[str, ...]]) -> None:
+        self._clock = runtime.clock
+        self._primary = primary
+        self._name = name
+        self._take_used = take_used
+        self._forwarded: set[str] = set()
+        self._loop = Loop(runtime, "reports of reads", self._report, LoopSchedule(REPORT_S))
+
+    def start(self) -> None:
+        """Start reporting, once the worker has joined."""
+        self._loop.start()
+
+    def note_forwarded(self, vchannel: str) -> None:
+        """Ask to serve a shard whose read the primary has answered."""
+        self._forwarded.add(vchannel)
+        self._loop.wake()
+
+    async def _report(self) -> None:
+        served, forwarded = self._take_used(), tuple(sorted(self._forwarded))
+        self._forwarded.clear()
+        await self._primary.report_reads(self._name, served, forwarded)  # Even if empty, to learn of an eviction.
+        await self._clock.sleep(REPORT_PAUSE_S)
+
+
 class LocalFirstReads:
     """Implements `contracts.Streaming` by reading locally when possible and forwarding the rest to the primary."""
 
-    def __init__(self, near: LocalStreamingNode, owner: Streaming) -> None:
+    def __init__(
+        self, near: LocalStreamingNode, owner: Streaming, note_forwarded: Callable[[str], None] = lambda _: None
+    ) -> None:
         for name in methods(Streaming):
             if not hasattr(self, name):
                 setattr(self, name, getattr(owner, name))
         self._near = near
         self._owner = owner
+        self._note_forwarded = note_forwarded
 
     async def search(self, read: ShardRead) -> Hits:
         return await self._read(read, self._near.search, self._owner.search)
@@ -170,7 +205,10 @@ class LocalFirstReads:
             except ElanusError as error:
                 if not _may_differ(error):
                     raise
-        return await owner(read)
+        result = await owner(read)
+        if not self._near.is_serving(read.vchannel):
+            self._note_forwarded(read.vchannel)
+        return result
 
     async def write(self, write: ShardWrite) -> WriteReply:
         """Write through the primary, then wait for the record locally, so that clients read their own writes."""

@@ -198,6 +198,8 @@ class Channel:
         self.deferred: dict[str, DeferredShard] = {}
         """The shards that are not in `shards` yet. They pin the whole WAL."""
         self.dormant: dict[str, DormantShard] = {}
+        self.missed: dict[str, Position] | None = None
+        """For a follower of only some shards: the last record that it has passed over of each other shard."""
         self.stamps = TimestampAllocator(runtime.clock, coordinator)
         self.applied = ORIGIN
         self.applied_writes = AppliedWrites(runtime.clock)
@@ -338,6 +340,10 @@ class Channel:
         check(self.is_owned and not shard.pins_log, f"{shard.vchannel} is closed while it needs the WAL")
         manifest = shard.manifest
         self.dormant[shard.vchannel] = DormantShard(manifest.version, manifest.flushed_through, shard.last_timestamp)
+        self.remove(shard)
+
+    def remove(self, shard: Shard) -> None:
+        """Stop carrying a shard. Reads that wait for its view go elsewhere."""
         del self.shards[shard.vchannel]
         self.usage.total_bytes -= shard.usage.total_bytes
         self.usage.frozen_bytes -= shard.usage.frozen_bytes
@@ -689,6 +695,11 @@ class Channel:
     def apply_to_shard(self, record: WriteRecord | ChangeRecord, position: Position, before: Position) -> None:
         """Do the shard's part of `apply`. `before` is the position of the channel's preceding record."""
         shard = self.shards.get(record.vchannel)
+        if shard is None and self.missed is not None:
+            self.missed[record.vchannel] = position
+            if isinstance(record, ChangeRecord) and record.change.kind == ChangeKind.DROP:
+                del self.missed[record.vchannel]
+            return
         if shard is None and record.vchannel in self.dormant:
             raise InvariantError(f"{record.vchannel} is dormant, and would miss the record at {position}")
         if shard is not None and not shard.pins_log:

@@ -21,7 +21,7 @@ from elanus.model.wal_records import Record, WriteRecord
 from elanus.nodes.streaming.channel import Channel
 from elanus.segment.growing import APPEND_BYTE_US
 from elanus.wal.log import Follower, TruncatedError
-from elanus.wal.records import decode_record
+from elanus.wal.records import decode_record, peek_record
 
 POLL_S: Final = 0.01
 CATCH_UP_S_MAX: Final = 10.0
@@ -67,10 +67,16 @@ class ChannelFollower:
                 await self._runtime.clock.sleep(AGAIN_S)
                 continue
             for position, data in found:
-                record = decode_record(data)
+                record = self._decode(data)
                 await self._stage(record, data.nbytes)
                 self._channel.apply(record, position, data.nbytes)
             self._notify_waiters()
+
+    def _decode(self, data: memoryview) -> Record:
+        """Decode a record, but not the rows of a shard that is not followed. `_stage` does not suspend for those."""
+        if self._channel.missed is not None and (head := peek_record(data)).vchannel not in self._channel.shards:
+            return head
+        return decode_record(data)
 
     async def _stage(self, record: Record, size_bytes: int) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""

@@ -17,6 +17,7 @@ from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.delegator import Delegator
 from elanus.nodes.streaming.follower import ChannelFollower
+from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.term_check import TermCheck
 
 _GROWING_BYTES: Final[Callable[[OpenChannel], int]] = attrgetter("channel.usage.total_bytes")
@@ -63,6 +64,11 @@ class OpenChannels(dict[str, OpenChannel]):
         if found is None:
             raise ChannelNotAvailableError(vchannel)
         return found
+
+    def find_shard(self, vchannel: str) -> Shard | None:
+        """Return the shard if it is in memory."""
+        owned = self.get(pchannel_of(vchannel))
+        return None if owned is None else owned.channel.shards.get(vchannel)
 
     def growing_bytes(self) -> int:
         """Return the memory of all growing data, followed channels included."""

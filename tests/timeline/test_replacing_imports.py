@@ -132,7 +132,7 @@ def test_jobs_that_commit_together_leave_one_row_of_each_key() -> None:
     play(scenario, CODEC)
 
 
-@pytest.mark.parametrize("event", ["compaction", "crash"])
+@pytest.mark.parametrize("event", ["compaction", "crash", "partial upsert"])
 def test_the_commit_outlasts_what_happens_while_it_searches(event: str, monkeypatch: pytest.MonkeyPatch) -> None:
     resolve_deletes = DataNode.resolve_deletes
 

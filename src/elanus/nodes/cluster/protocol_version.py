@@ -85,6 +85,8 @@ DATES_COMMITS: Final = 4
 """From this version, imported rows are dated by their commit, and a write by a filter spares rows that it never saw."""
 COMPACT_ARRAYS: Final = 4
 """From this version, a write of a few rows is logged in the compact format even if it has arrays."""
+IMPORTS_FROM_LAKES: Final = 4
+"""From this version, a bulk import can name URLs and prefixes, and replace rows."""
 LEASES_TIMESTAMPS: Final = 4
 """From this version, flushes and compactions obey readers' leases."""
 KEEPS_COMBINING_MARKS: Final = 4

@@ -11,7 +11,8 @@ unless its followers are of the kind that never does (`replication`). While an a
 rejects Strong reads.
 
 *Imports.* Committed rows appear once their segments are loaded. A repeatable read whose timestamp may have such rows
-waits for that; any other read goes on without them (`Shard.awaits_import`).
+waits for that, and so does the read of a partial upsert if they replace rows. Any other read goes on without them
+(`Shard.awaits_import`).
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ class Delegator:
         shard = self._channel.shard(read.vchannel)
         if self.is_behind(shard, read.level, max(read.guarantee_timestamp, read.at_timestamp)):
             return defer(WaitReason.CONSISTENCY, partial(self._wait_and_start, read, caller, attempt))
-        if read.is_repeatable and shard.awaits_import(read.at_timestamp or shard.last_timestamp):
+        if shard.awaits_import(read, read.at_timestamp or shard.last_timestamp):
             return defer(WaitReason.CONSISTENCY, partial(self._wait_and_start, read, caller, attempt))
         if is_recording():
             with stage("wait", consistency=read.level.name.title()):
@@ -187,14 +188,14 @@ class Delegator:
             if shard.unloaded_reason:
                 raise QuarantinedError(f"the collection is quarantined: {shard.unloaded_reason}")
             raise CollectionNotLoadedError(shard.manifest.collection_id)
-        if read.is_repeatable:  # If the shard loses its view meanwhile, the read starts over.
-            await self._wait_import(shard, read.at_timestamp or TIMESTAMP_MAX)
+        await self._wait_import(shard, read)  # If the shard loses its view meanwhile, the read starts over.
 
-    async def _wait_import(self, shard: Shard, timestamp: int) -> None:
-        if not shard.awaits_import(timestamp):
+    async def _wait_import(self, shard: Shard, read: ShardRead) -> None:
+        timestamp = read.at_timestamp or TIMESTAMP_MAX
+        if not shard.awaits_import(read, timestamp):
             return
         try:
-            await self._tasks.timeout(READ_WAIT_S, shard.wait_import(timestamp))
+            await self._tasks.timeout(READ_WAIT_S, shard.wait_import(read, timestamp))
         except TimeoutError:
             raise ShardLoadingError(f"{shard.vchannel} is still loading the rows of a bulk import") from None
 

@@ -171,6 +171,8 @@ class Shard:
         self._awaited_version = 0
         self._awaited_from = 0
         """From this timestamp on, a view below `_awaited_version` may not know that an import commits."""
+        self._announced_at = 0
+        """When an import last announced its commit, which may replace any row that was read before."""
 
     # --- applying the WAL -------------------------------------------------------------------------------------------
     def apply(self, record: WriteRecord, position: Position) -> None:
@@ -197,18 +199,20 @@ class Shard:
         if self.view is not None and self.view.manifest.version >= self._awaited_version:
             self._awaited_from = timestamp
         self._awaited_version = max(self._awaited_version, version)
+        self._announced_at = timestamp
 
-    def awaits_import(self, timestamp: int) -> bool:
-        """Return whether the view may lack the rows of an import that commits at or before `timestamp`."""
-        if self.view is None:
+    def awaits_import(self, read: ShardRead, timestamp: int) -> bool:
+        """Return whether the read must wait for an import that may commit at or before `timestamp`."""
+        if self.view is None or not (read.is_repeatable or read.precedes_write):
             return False
         manifest = self.view.manifest
         is_outdated = manifest.version < self._awaited_version and timestamp >= self._awaited_from
-        return is_outdated or manifest.may_gain_rows(timestamp)
+        is_awaited = read.is_repeatable or manifest.is_being_replaced
+        return is_outdated or (is_awaited and manifest.may_gain_rows(timestamp))
 
-    async def wait_import(self, timestamp: int) -> None:
+    async def wait_import(self, read: ShardRead, timestamp: int) -> None:
         """Wait while `awaits_import`. Raises ChannelNotAvailableError if the shard is released meanwhile."""
-        while self.awaits_import(timestamp):
+        while self.awaits_import(read, timestamp):
             if self._abandoned:
                 raise ChannelNotAvailableError(self.vchannel)
             await self._turned.wait()
@@ -418,7 +422,7 @@ class Shard:
 
     def find_conflicts(self, keys: Column, timestamp: int) -> Mask:
         """Return which of `keys` were, or may have been, written after `timestamp`."""
-        if timestamp < self._known_since():
+        if timestamp < max(self._known_since(), self._announced_at):
             return np.ones(len(keys), np.bool_)
         is_written = self.deletes.deleted_since(keys.values, timestamp)
         for segment in self.growing():

@@ -130,7 +130,7 @@ class ShardReader(msgspec.Struct, eq=False):
             raise SegmentNotFoundError(shard.vchannel)
         if read.level is _STRONG:
             services.channel.check_confirmed()
-        if read.is_repeatable and shard.awaits_import(read.at_timestamp or shard.last_timestamp):
+        if shard.awaits_import(read, read.at_timestamp or shard.last_timestamp):
             raise SegmentNotFoundError(shard.vchannel)  # The commit began after the delegator's check.
         if read.at_timestamp:
             _check_readable(view, read)

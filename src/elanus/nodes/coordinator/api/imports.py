@@ -15,7 +15,7 @@ from elanus.model.imports import (
 )
 from elanus.model.properties import UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.cluster.protocol_version import DATES_COMMITS, TWO_PHASE_IMPORTS
+from elanus.nodes.cluster.protocol_version import IMPORTS_FROM_LAKES, TWO_PHASE_IMPORTS
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
 from elanus.nodes.coordinator.enforcement.row_security import import_condition
 from elanus.objects.import_sources import is_url
@@ -32,7 +32,7 @@ class BulkImport(Service):
             self.leader.context.protocol.require(TWO_PHASE_IMPORTS, "an import with auto_commit=false")
         names = [name for group in request.groups for name in group]
         if replaces_rows(request.options) or any(is_url(name) or is_prefix(name) for name in names):
-            self.leader.context.protocol.require(DATES_COMMITS, "an import from URLs or prefixes, or an upsert")
+            self.leader.context.protocol.require(IMPORTS_FROM_LAKES, "an import from URLs or prefixes, or an upsert")
         for name in filter(is_url, names):
             self.leader.imports.sources.check(name.rstrip("/") + "/" if is_prefix(name) else name)
         new_id = (await self.leader.ids.allocate(1)).first

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import lru_cache
+from itertools import accumulate
 from typing import Any, Final
 
 import numpy as np
@@ -54,7 +55,9 @@ def parse_key_list(text: str, primary: FieldSchema, templates: Mapping[str, Any]
             return None
     keys = sorted(set(keys))
     if is_string:
-        return pa.array(keys, STRING)
+        encoded = list(map(str.encode, keys))  # `pa.array` would first look for pandas.
+        offsets = np.fromiter(accumulate(map(len, encoded), initial=0), np.int64, len(keys) + 1)
+        return pa.Array.from_buffers(STRING, len(keys), [None, pa.py_buffer(offsets), pa.py_buffer(b"".join(encoded))])
     return np.array(keys, np.int64) if keys[0] > -_INT64_END and keys[-1] < _INT64_END else None
 
 

@@ -154,7 +154,7 @@ class Scorer:
     What depends on neither the queries nor the rows is prepared once, so a new mask costs only the choice of a plan.
     """
 
-    __slots__ = ("_kernel", "_unmasked", "index", "row_count", "vectors")
+    __slots__ = ("_kernel", "_masked", "_unmasked", "index", "row_count", "vectors")
 
     def __init__(self, index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> None:
         self.index = index
@@ -165,6 +165,8 @@ class Scorer:
         self._kernel: _KernelScorer | None = None
         self._unmasked: dict[tuple[int, int], VectorSearchPlan] = {}
         """The plans of all rows, by k and the number of queries."""
+        self._masked: tuple[RowMask, tuple[int, int], VectorSearchPlan] | None = None
+        """The last plan of some rows. A repeated filter's mask comes again, and so does that of the live rows."""
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan the search of the rows in `mask` (None: all)."""
@@ -183,9 +185,12 @@ class Scorer:
                 cost_us = scored_cost_us(vectors, request.queries)
                 return VectorSearchPlan(cost_us, partial(_search_column, vectors, mask))
             return self._plan_anew(request, mask)
-        if mask is not None:
-            return self._plan_anew(request, mask)
         key = request.k, len(request.queries)
+        if mask is not None:
+            last = self._masked
+            if last is None or last[0] is not mask or last[1] != key:
+                last = self._masked = mask, key, self._plan_anew(request, mask)
+            return last[2]
         plan = self._unmasked.get(key)
         if plan is None:
             plan = self._plan_anew(request, None)

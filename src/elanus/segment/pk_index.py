@@ -23,6 +23,7 @@ from elanus.base.sorted_search import search_sorted, view_strings
 from elanus.model.columns import STRING, Rows, Values, copy_strings
 
 _SHORT_ROWS: Final = 256
+_BISECTED_KEYS: Final = 24
 _FEW_KEYS: Final = 16
 """Up to this many new keys go to a dictionary, which costs less than merging them into a run."""
 _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
@@ -84,12 +85,34 @@ def find_rows(sorted_keys: Values, probes: Values, *, is_distinct: bool = False)
     if isinstance(sorted_keys, np.ndarray):
         left = sorted_keys.searchsorted(probes)
         right = sorted_keys.searchsorted(probes, "right")
+    elif 0 < len(probes) <= _BISECTED_KEYS and len(sorted_keys):
+        return _bisect_each(sorted_keys, probes)
     else:
         left = search_sorted(sorted_keys, probes)
         if is_distinct and 0 < len(probes) <= _SHORT_ROWS:
             return _find_equal_strings(sorted_keys, probes, left)
         right = search_sorted(sorted_keys, probes, "right")
     return pairs_between(left, right)
+
+
+def _bisect_each(keys: pa.Array, probes: pa.Array) -> tuple[Rows, Rows]:
+    """Return the pairs for so few strings that Arrow's kernel would take longer to start."""
+    (offsets, text), count, pairs = view_strings(keys), len(keys), []
+    for number, needle in enumerate(copy_strings(*view_strings(probes), range(len(probes)))):
+        start, stop = 0, count
+        while start < stop:
+            middle = (start + stop) >> 1
+            if text[offsets[middle] : offsets[middle + 1]].tobytes() < needle:
+                start = middle + 1
+            else:
+                stop = middle
+        while start < count and text[offsets[start] : offsets[start + 1]].tobytes() == needle:
+            pairs.append((number, start))
+            start += 1
+    if not pairs:
+        return _NOTHING
+    probe_rows, rows = np.array(pairs, np.int64).T.copy()
+    return probe_rows, rows
 
 
 def _find_equal_strings(keys: pa.Array, probes: pa.Array, positions: Rows) -> tuple[Rows, Rows]:

@@ -282,7 +282,7 @@ def test_strong_inline_read_needs_the_term(monkeypatch: pytest.MonkeyPatch) -> N
     run(scenario)
 
 
-def test_no_scorer_keeps_an_evicted_mask(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scorer_keeps_only_its_last_mask(monkeypatch: pytest.MonkeyPatch) -> None:
     masks: list[weakref.ref[Any]] = []
 
     def noted(*request: Any) -> VectorSearchPlan:
@@ -301,6 +301,7 @@ def test_no_scorer_keeps_an_evicted_mask(monkeypatch: pytest.MonkeyPatch) -> Non
         assert mask() is not None
         (node,) = world.process.query.values()
         node._loaded._execution.masks.evict(1 << 30)
+        await outcome(client, [0, 0], filter="id > 3", consistency=STRONG)
         assert mask() is None
 
     monkeypatch.setattr(searches, "plan_with_effort", noted)

@@ -15,7 +15,7 @@ import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -33,6 +33,7 @@ PADDING: Final = (1 << 32) - 1
 ROW_NS: Final = 4.0
 SCANNED_NS: Final = 10.0
 """Cost of one query per row and per entry, measured on 100k rows of 50 entries."""
+_KEPT_ENTRIES_MAX: Final = 4096
 _SIEVE_BITS: Final = 1 << 16
 
 Dimensions = npt.NDArray[np.uint32]
@@ -77,8 +78,11 @@ class SparseVectors:
 
     def cost_us(self, queries: np.ndarray) -> float:
         rows_us = len(self) * ROW_NS * len(queries) / 1000
-        entry_count = int(self._bounds[-1] - self._bounds[0]) // ENTRY_BYTES
-        return rows_us + entry_count * SCANNED_NS * len(queries) / 1000
+        return rows_us + self._entry_count * SCANNED_NS * len(queries) / 1000
+
+    @cached_property
+    def _entry_count(self) -> int:
+        return int(self._bounds[-1] - self._bounds[0]) // ENTRY_BYTES
 
     @property
     def _bounds(self) -> Rows:
@@ -109,19 +113,28 @@ class SparseVectors:
         return found.summed(found.weights.astype(np.float64) * weights[found.positions], len(self), rows)
 
     def holders(self, dimensions: Dimensions) -> FoundEntries:
-        """Return all entries with these dimensions, which must be ascending."""
+        """Return all entries with these dimensions, which must be ascending. Do not modify them."""
+        key, last = dimensions.tobytes(), self.__dict__.pop("_last_found", None)
+        if last is not None and last[0] == key:  # A BM25 search asks for its statistics, and then for its scores.
+            return cast("FoundEntries", last[1])
+        found = self._find_holders(dimensions)
+        if len(found.rows) <= _KEPT_ENTRIES_MAX:
+            self.__dict__["_last_found"] = key, found
+        return found
+
+    def _find_holders(self, dimensions: Dimensions) -> FoundEntries:
         entries = self._entries
         if not len(dimensions):
             return FoundEntries(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.float32))
         # A filter on the low bits of the dimension rejects nearly all entries that the query lacks.
         sieve = np.zeros(_SIEVE_BITS, np.bool_)
         sieve[dimensions % _SIEVE_BITS] = True
-        likely = np.flatnonzero(sieve[entries.dimensions.astype(np.uint16)])
+        likely = sieve.take(entries.dimensions.astype(np.uint16)).nonzero()[0]
         found = entries.dimensions[likely]
-        at = np.minimum(np.searchsorted(dimensions, found), len(dimensions) - 1)
+        at = np.minimum(dimensions.searchsorted(found), len(dimensions) - 1)
         same = dimensions[at] == found
         hits = likely[same]
-        rows = np.searchsorted(entries.offsets, hits, side="right") - 1
+        rows = entries.offsets.searchsorted(hits, "right") - 1
         return FoundEntries(rows, at[same], entries.weights[hits])
 
     @cached_property

@@ -28,6 +28,7 @@ from elanus.model.types import ConsistencyLevel, DataType
 from elanus.search import candidates, locations, scoring
 from elanus.search.execute import SegmentExecutor
 from elanus.search.plan.queries import SegmentQueryPlan
+from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.search.selection import Selection
 from elanus.segment import access_paths
 from elanus.segment.deletes import RowDeletes
@@ -187,6 +188,7 @@ def test_a_miss_while_collecting_ends_the_plan(monkeypatch: pytest.MonkeyPatch) 
 MUTANTS = {
     "ties at the cutoff are dropped": (candidates, "choose_hits", "~(costs > ordered", "~(costs >= ordered"),
     "repeated keys leave too few hits": (candidates, "choose_hits", "len(near) == len(chosen)", "True"),
+    "the best score cuts off": (SegmentSearchPlan, "_is_within_cutoffs", "[:, -1].tolist()\n", "[:, 0].tolist()\n"),
     "a tie at the frontier is settled": (candidates, "choose_hits", "<= last)", "< last)"),
     "fields stay in segment order": (locations.LocatedRows, "__init__", "order.argsort()", "np.arange(len(order))"),
     "a scorer outlives an append": (scoring, "find_scorer", " and scorer.row_count == reader.row_count", ""),

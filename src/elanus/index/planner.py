@@ -457,7 +457,7 @@ def plan_kernel(
 class _KernelScorer:
     """Chooses between the walk and the scan of one graph, whose scores come from `vectors`."""
 
-    __slots__ = ("_efs", "_graph", "_index", "_row_count", "_vectors")
+    __slots__ = ("_all_rows_us", "_efs", "_graph", "_index", "_row_count", "_vectors")
 
     def __init__(self, index: Any, graph: KernelGraph, vectors: Vectors) -> None:
         """`index` is a `VectorIndex` that is `KernelSearchable`."""
@@ -465,6 +465,7 @@ class _KernelScorer:
         self._graph = graph
         self._vectors = vectors
         self._row_count = len(vectors)
+        self._all_rows_us = _scan_us(vectors, self._row_count, 1)
         self._efs: dict[tuple[int, int | None], int] = {}
 
     def plan(self, request: VectorSearch, mask: RowMask | None, passing: int) -> VectorSearchPlan:
@@ -474,14 +475,15 @@ class _KernelScorer:
         coded_us = graph.scan_us(k, passing)
         if count * coded_us < min(NUMPY_SETUP_US, count * graph.walk_us(k, int(rank))):  # Nothing can cost less.
             return self._plan_scan(request, mask, count * coded_us, 0.0)
-        exact_us = _scan_us(vectors, passing, 1)
+        is_nearly_all = passing > NEARLY_ALL * self._row_count
+        exact_us = self._all_rows_us if is_nearly_all else _scan_us(vectors, passing, 1)
         alone_us = min(coded_us, exact_us)
         if count > 1:
             exact_us = _scan_us(vectors, passing, count)
         if params.get(EXACT) or graph.walk_us(k, int(rank)) >= alone_us:  # No walk is narrower than the rank.
             return self._plan_scan(request, mask, count * coded_us, exact_us)
         unfiltered_ef = self._ef_for(k, None, params)
-        if _is_nearly_all(mask):
+        if is_nearly_all:
             ef, per_rank = unfiltered_ef, 1.0
         else:  # The calibration as a line through two ranks.
             ef, far = self._ef_for(k, k, params), max(2 * k, math.ceil(rank))

@@ -215,8 +215,8 @@ class Selection(msgspec.Struct):
             if live is not None and live.mask is not None:
                 version += (field_id, live.since)
                 unexpired.append(live.mask)
-        if deleted.live is None and not unexpired:
-            return mask
+        if not unexpired and (mask is None or deleted.live is None):
+            return deleted.live if mask is None else mask
         key = (segment.cache_owner, None if mask is None else self.filter.cache_key, "visible")
         is_cached = is_cached or mask is None
         visible: RowMask | None = cache.get(key, version) if is_cached else None
@@ -227,7 +227,7 @@ class Selection(msgspec.Struct):
             for keep in unexpired:
                 visible = RowMask.of(keep) if visible is None else visible.intersect(keep)
             if is_cached:
-                cache.put(key, visible, version, is_shared=visible is deleted.live)
+                cache.put(key, visible, version)
         return visible
 
 

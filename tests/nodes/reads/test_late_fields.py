@@ -13,7 +13,7 @@ from elanus.model.types import DataType
 from elanus.nodes.proxy.reads import hybrid
 from elanus.nodes.proxy.reads.fetch_by_key import fetch_by_key
 from elanus.search import locations
-from elanus.search.plan import searches
+from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.testing.client import STRONG, Client, python_values, row
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import NO_MERGES
@@ -48,10 +48,11 @@ def test_a_hybrid_search_fetches_the_rows_that_it_ranked(shard_count: int) -> No
             return await fetch_by_key(*arguments)
 
         with (
-            patch.object(searches, "take_fields", side_effect=AssertionError("a candidate was fetched")),
+            patch.object(SegmentSearchPlan, "_fetch", autospec=True, side_effect=SegmentSearchPlan._fetch) as fetch,
             patch.object(hybrid, "fetch_by_key", write_and_fetch),
         ):
             assert await search_hybrid(client) == expected
+        assert not any(call.args[0].read.output_field_ids for call in fetch.call_args_list)
         await client.upsert([row(7, 70)])
         await client.insert([row(8, -1, vector=[900.0, 0.0])])  # The key's newest row is not the ranked one.
         assert await search_hybrid(client) == expected

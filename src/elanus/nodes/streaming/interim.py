@@ -26,7 +26,9 @@ from elanus.segment.growing import GrowingReader, GrowingSegment
 from elanus.segment.interim_index import InterimHeads, build_interim_head
 
 _SETTLED: Final = "needs no interim index"
-"""Among what a segment has prepared: the row count at which that was last found."""
+"""Among what a segment has prepared: the row count below which that holds."""
+_RECHECK_SHARE: Final = 16
+"""A segment is looked at again once it has grown by one row in this many."""
 
 
 class InterimBuilds:
@@ -75,12 +77,12 @@ class InterimBuilds:
         field_id = vector.field_id
         for reader in readers:
             segment, key = reader.segment, (_SETTLED, field_id, vector.metric)
-            if reader.prepared.get(key) == reader.row_count or segment.is_virtual(field_id):
+            if reader.row_count < reader.prepared.get(key, 0) or segment.is_virtual(field_id):
                 continue
             if segment.interim.wants(field_id, reader.vectors(field_id), Metric(vector.metric)):
                 return True
             if segment.interim.has(field_id) or not segment.interim.is_settled(field_id):  # No build is running.
-                reader.prepare(key, reader.row_count)
+                reader.prepare(key, reader.row_count + 1 + reader.row_count // _RECHECK_SHARE)
         return False
 
     def _start_build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> Job:

@@ -238,7 +238,8 @@ class StreamingNode:
 
     async def write(self, write: ShardWrite) -> WriteReply:
         await self.backpressure.wait_for_memory()
-        channel = self._channels.of_shard(write.vchannel).channel
+        opened = self._channels.of_shard(write.vchannel)
+        channel = opened.channel
         shard = channel.shards.get(write.vchannel)
         if shard is None or write.schema_version > shard.schema.version:
             await self._prepare_shard(write.vchannel, write.schema_version)
@@ -260,6 +261,8 @@ class StreamingNode:
             return WriteReply(0, ORIGIN, shard.find_conflicts(keys, write.guard_timestamp))
         if shard is not None:
             self._interims.extend_postings(shard.active)
+            if write.delete_keys is not None:
+                opened.delegator.services.sealed.pass_on_deletes(shard)
         return reply
 
     async def _adopt_partitions(self, vchannel: str) -> None:

@@ -9,12 +9,14 @@ segment, this one is told to load it immediately, so that reads need not wait fo
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from elanus.base.errors import (
+    CorruptedError,
     ReplyLostError,
     StorageError,
     UnavailableError,
@@ -45,6 +47,9 @@ from elanus.search.vector_pruning import ByNode
 from elanus.segment.deletes import Deletes, concatenate_deletes
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import Visibility
+
+PASSED_ON_US_MAX: Final = 200.0
+"""The work that a write may do for the next read."""
 
 
 class ReadState(msgspec.Struct, frozen=True):
@@ -80,6 +85,8 @@ class SealedSources:
         self._replicas = replicas
         self._sent: dict[tuple[int, str, int], Position] = {}
         """The position of the last delete that was sent, by node id, vchannel and manifest version."""
+        self._read_here: dict[str, int] = {}
+        """The shards with unflushed deletes that a node of this process has read since the last one, and that node."""
 
     def is_local(self, node_id: int) -> bool:
         """Return whether the query node is in this process."""
@@ -102,8 +109,12 @@ class SealedSources:
         node = self._nodes.get(node_id)
         if not isinstance(node, LocalSegments):
             return WaitReason.QUERY_NODE
-        if node_id in state.unsent and not self._apply_locally(state, node_id, node, budget):
-            return WaitReason.DELETES
+        if node_id in state.unsent:
+            if not self._apply_locally(state.shard, state.view, node_id, state.unsent[node_id], budget):
+                return WaitReason.DELETES
+            del state.unsent[node_id]
+        if state.deletes_through is not state.view.manifest.flushed_through:
+            self._read_here[state.read.vchannel] = node_id
         request = state.request_for(segment_ids, state.read)
         try:
             return node.start_read(request, state.filter, state.visibility, budget, growing)
@@ -188,16 +199,27 @@ class SealedSources:
                     unsent[node_id] = _UnsentDeletes(shard.vchannel, after, through, parts)
         return unsent
 
-    def _apply_locally(self, state: ReadState, node_id: int, node: LocalSegments, budget: LoopBudget) -> bool:
+    def pass_on_deletes(self, shard: Shard) -> None:
+        """After a delete, spare the next read its application, if the shard has been read here since the last one."""
+        node_id, view, through = self._read_here.pop(shard.vchannel, None), shard.view, shard.deletes.last
+        if node_id is None or view is None or through is None:
+            return
+        for unsent in self.find_unsent(shard, view, [((node_id,), ())], through).values():
+            with suppress(CorruptedError):  # The read reports it.
+                self._apply_locally(shard, view, node_id, unsent, LoopBudget(PASSED_ON_US_MAX))
+
+    def _apply_locally(
+        self, shard: Shard, view: View, node_id: int, unsent: _UnsentDeletes, budget: LoopBudget
+    ) -> bool:
         """Apply the deletes that a node in this process lacks, and return True, unless that would have to wait."""
-        unsent, view = state.unsent[node_id], state.view
-        if not budget.covers(HIT_US * sum(map(len, unsent.parts))):
+        node = self._nodes.get(node_id)
+        if not isinstance(node, LocalSegments) or not budget.covers(HIT_US * sum(map(len, unsent.parts))):
             return False
         if not node.apply_deletes_now(
-            _address_deletes(state.shard, view, _concatenate_deletes(unsent)), view.locations, budget
+            _address_deletes(shard, view, _concatenate_deletes(unsent)), view.locations, budget
         ):
             return False
-        self._record_sent(view, node_id, state.unsent.pop(node_id))
+        self._record_sent(view, node_id, unsent)
         return True
 
     async def _send_deletes(self, shard: Shard, view: View, node_id: int, unsent: _UnsentDeletes) -> None:

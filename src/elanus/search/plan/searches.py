@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import gt, lt
 from typing import Any, Final
 
 import numpy as np
@@ -82,6 +83,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     _boosts: Sequence[Filter] = ()
     _candidates: dict[int, Candidates] = {}
     _estimates: dict[int, tuple[Source, BestRows]] = {}
+    _cutoffs: Sequence[float] = ()
     _held_count: int = 0
     _searched_row_count: int = 0
     _floor: float = -np.inf
@@ -132,15 +134,27 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._estimates[position] = source, (yield from self._estimate(source, request))
             self._held_count += hit_count
         else:
-            found = yield from self._find_candidates(source, request, budget)
-            self._candidates[position] = found
-            self._held_count += hit_count
+            nearest = yield from self._score(source, request, budget)
+            if len(self.readers) == 1 or self._is_within_cutoffs(nearest, reader.may_repeat_keys):
+                self._candidates[position] = locate_nearest(source, nearest, reader.may_repeat_keys)
+                self._held_count += hit_count
         self._searched_row_count += reader.row_count
         if self._held_count > count_max and position not in self.parts:
             self._handed_in.add(position)
             self.parts[position] = yield from self._collect()
         if position in self.parts:
             yield from self.bound_memory(position)
+
+    def _is_within_cutoffs(self, nearest: BestRows, may_repeat_keys: bool) -> bool:
+        """Return whether one of the rows may be a hit, given the k-th best score of each query in earlier segments."""
+        is_worse, better = (lt, max) if self._request.metric in _LARGER_IS_BETTER else (gt, min)
+        cutoffs = self._cutoffs
+        if cutoffs and all(map(is_worse, nearest.scores[:, 0].tolist(), cutoffs)):
+            return False
+        if not may_repeat_keys and nearest.rows.shape[1] == self.vector.k and nearest.is_full:
+            last = nearest.scores[:, -1].tolist()
+            self._cutoffs = list(map(better, cutoffs, last)) if cutoffs else last
+        return True
 
     def _find_source(self, position: int, mask: RowMask | None) -> Source | None:
         """Return what the segment has to search among the rows in `mask`, or None if that is nothing."""
@@ -157,7 +171,11 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         passing = scorer.planner.row_count if mask is None else mask.count
         return Source(position, scorer, mask, passing) if passing else None
 
-    def _find_candidates(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[Candidates]:
+    def _find_candidates(self, source: Source, request: VectorSearch) -> Steps[Candidates]:
+        nearest = yield from self._score(source, request, _NO_BUDGET)
+        return locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys)
+
+    def _score(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
         """Return the source's `request.k` nearest rows, and one more if a tie would have to be broken by key."""
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         k = min(request.k + may_repeat_keys, source.passing)
@@ -169,7 +187,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         nearest = yield from self._find_nearest(source, request, budget)
         if is_sparse and not may_repeat_keys:
             self._raise_floor(nearest)
-        return locate_nearest(source, nearest, may_repeat_keys)
+        return nearest
 
     def _raise_floor(self, nearest: BestRows) -> None:
         """Let the remaining segments of one sparse query skip the rows that score below these k."""
@@ -232,7 +250,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def _search_rows(self, source: Source, vector: VectorQuery) -> Steps[Hits]:
         """Return the segment's top k, after its boosts and its chain."""
         request = VectorSearch(vector.queries, vector.k, self._request.metric, self.params)
-        hits = yield from self._choose([(yield from self._find_candidates(source, request, _NO_BUDGET))], request)
+        hits = yield from self._choose([(yield from self._find_candidates(source, request))], request)
         if vector.segment_chain is not None:
             hits = yield from self._fetch(hits)
         if vector.boosting is not None or vector.segment_chain is not None:
@@ -371,7 +389,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                         estimates.append((yield from self._estimate(source, deeper)))  # noqa: PERF401 (it yields)
                     found[number] = yield from self._rescore(sources, estimates, deeper)
                 else:
-                    found[number] = yield from self._find_candidates(sources[0], deeper, _NO_BUDGET)
+                    found[number] = yield from self._find_candidates(sources[0], deeper)
 
     def _fetch(self, hits: Hits) -> Steps[Hits]:
         """Return the hits with the output fields, and with their keys. Raises RequestError if they are too large."""

@@ -7,11 +7,14 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
+import msgspec
 import pytest
 
 from elanus.base.errors import QuarantinedError
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.meta.backup_manifest import decode_backup_manifest
+from elanus.meta.records import IDLE
+from elanus.meta.store import Put
 from elanus.model.erasure import ErasureStage
 from elanus.model.errors import CollectionNotLoadedError
 from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, PartitionsRequest
@@ -171,7 +174,10 @@ async def replaced_files_are_deleted(world: World, client: Client) -> None:
 async def expired_rows_are_purged(world: World, client: Client) -> None:
     properties = {"collection.ttl.seconds": "60"}
     await world.proxy.alter_collection(AlterPropertiesRequest(collection=client.name, properties=properties))
+    await world.sleep(CLOSED_S)
     await world.restart()
+    await world.sleep(CLOSED_S)
+    assert client.name not in seen_names(world)
     await world.sleep(500)
     assert await sealed_row_count(world, client) == 0
     await client.drop()  # The invariants do not know this kind of TTL.
@@ -271,6 +277,57 @@ def test_memory_pressure_closes_collections_below_the_limit(monkeypatch: pytest.
         assert held_segment_count(world) == 2
 
     run(scenario)
+
+
+# --- idle records -----------------------------------------------------------------------------------------------------
+def seen_names(world: World) -> set[str]:
+    """Return the collections whose manifests the coordinator has read."""
+    leader = world.process.leader
+    collection_ids = {state.manifest.collection_id for state in leader.placement.shards.values()}
+    return {leader.catalog.collections[collection_id].record.name for collection_id in collection_ids}
+
+
+def test_start_reads_no_manifest_of_an_idle_collection_and_reports_the_same() -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 5)
+        before = (await world.proxy.status_report()).collections, await world.proxy.stored_sizes()
+        await world.restart()
+        await world.sleep(CLOSED_S)
+        assert ((await world.proxy.status_report()).collections, await world.proxy.stored_sizes()) == before
+        assert seen_names(world) == {"c3", "c4"}
+        assert len((await world.proxy.segment_list(CollectionRequest(collection="c2"))).segments) == 1
+
+        await clients[0].insert(rows([7]))
+        assert (await world.proxy.status_report()).collections[0].rows == 3
+        await clients[1].drop()
+        await world.sleep(CLOSED_S)
+        assert len(await world.meta.range(IDLE)) == 2
+
+    run(scenario, TWO_OPEN)
+
+
+@pytest.mark.parametrize("change", ["manifest", "collection", "setting"])
+def test_start_checks_a_collection_whose_record_is_outdated(change: str) -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 4)
+        items = await world.meta.range(IDLE)
+        if change == "manifest":
+            await clients[0].insert(rows([7]))
+            await clients[0].flush()
+        elif change == "collection":
+            await clients[0].index("value", {"index_type": "INVERTED"})
+        else:
+            world.options = msgspec.structs.replace(world.options, retention_ms=1000)
+        for client in clients[2:]:  # A start opens those that were last written.
+            await client.insert(rows([8]))
+            await client.flush()
+        await world.meta.transact((), [Put(item.key, item.value) for item in items])
+        await world.crash()
+        assert len(world.process.leader.idle.records) == (0 if change == "setting" else 1)
+        await world.sleep(1)
+        assert "c0" in seen_names(world)
+
+    run(scenario, TWO_OPEN)
 
 
 # --- at random --------------------------------------------------------------------------------------------------------

@@ -32,6 +32,7 @@ from elanus.model.row_policies import RowPolicy, Tags
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import COMMIT_TIMESTAMP_FORMAT, FileRef, Manifest
 from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
+from elanus.model.status import CollectionSummary
 from elanus.model.types import ConsistencyLevel
 from elanus.model.write_ids import SavedWriteIds
 
@@ -75,6 +76,7 @@ RESTORES: Final = "restore/"
 GROUP_CONFIGS: Final = "resource_groups/configs"
 GROUPED_NODES: Final = "resource_groups/nodes"
 READER_LEASES: Final = "reader_leases/"
+IDLE: Final = "idle/"
 PCHANNELS: Final = "pchannel/"
 SHARDS: Final = "shard/"
 NODES: Final = "node/"
@@ -544,6 +546,24 @@ class ReaderLeaseRecord(CatalogRecord, frozen=True, kw_only=True):
         return reader_leases_key(self.collection_id)
 
 
+class IdleRecord(CatalogRecord, frozen=True, kw_only=True):
+    """What the last check of a dormant collection found. Only a cache: without it, a start reads the manifests.
+
+    While `fingerprint` matches, the collection needs no background work before `due_ms`. `summary` is its status,
+    without its names, and `partition_bytes` what disk quotas count.
+    """
+
+    collection_id: int
+    fingerprint: bytes
+    due_ms: int
+    summary: CollectionSummary
+    partition_bytes: dict[int, int]
+
+    @property
+    def key(self) -> str:
+        return idle_key(self.collection_id)
+
+
 # --- backups --------------------------------------------------------------------------------------------------------
 class BackupPointRecord(CatalogRecord, frozen=True, kw_only=True):
     """A pinned backup point. `file` is its manifest (`meta.backup_manifest`), whose files are pinned too."""
@@ -701,6 +721,10 @@ def reader_leases_key(collection_id: int) -> str:
     return f"{READER_LEASES}{collection_id:020d}"
 
 
+def idle_key(collection_id: int) -> str:
+    return f"{IDLE}{collection_id:020d}"
+
+
 def backup_point_key(moment_id: int) -> str:
     return f"{BACKUP_POINTS}{moment_id:020d}"
 
@@ -765,6 +789,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     SavedDefinition: "saved_definition",
     ImportJob: "import_job",
     ReaderLeaseRecord: "reader_leases",
+    IdleRecord: "idle",
     BackupPointRecord: "moment",
     LastBackup: "last_backup",
     RestoreRecord: "restore",

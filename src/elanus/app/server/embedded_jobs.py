@@ -64,7 +64,10 @@ def _is_awaited(job: JobSummary) -> bool:
 async def _flushing_shards(roles: AllRoles) -> int:
     """Count the shards that are being flushed, and bring the coordinator up to date with the others' manifests."""
     leader, count = roles.coordinator.leader, 0
-    for vchannel in [one for stored in leader.catalog.collections.values() for one in stored.record.vchannels]:
+    records = [stored.record for stored in leader.catalog.collections.values()]
+    vchannels = {shard.vchannel for shard in roles.streaming.shards()}
+    vchannels.update(*(record.vchannels for record in records if record.collection_id not in leader.idle.records))
+    for vchannel in sorted(vchannels):
         with suppress(ElanusError):  # A quarantined or dropped shard has no work to finish.
             status, known = await roles.streaming.status(vchannel), leader.placement.shards.get(vchannel)
             count += status.is_sealing

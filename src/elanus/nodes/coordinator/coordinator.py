@@ -27,6 +27,7 @@ from elanus.nodes.coordinator.api.snapshot_exports import SnapshotExports
 from elanus.nodes.coordinator.api.snapshots import Snapshots
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
+from elanus.nodes.coordinator.jobs.idle_recorder import IdleRecorder
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols import contracts
 from elanus.nodes.protocols.facade import attach_calls
@@ -85,6 +86,7 @@ class Coordinator:
             allotment = RateLimitShares(leader.context.runtime.clock, leader.peers)
             leader.tasks.spawn(allotment.follow(), name="allotment of limits")
             await leader.start()
+            leader.tasks.spawn(IdleRecorder(leader).run(), name="idle records")
             self.is_started = True
         await self._snapshots.resume()
         await self._exports.resume()

@@ -1,8 +1,8 @@
 """The active coordinator's state: the catalog, the channel owners, and the loops that reconcile them.
 
 Startup order: load the catalog, assign every channel an owner, complete open DDL intents, then schedule every
-collection for reconciliation. Afterwards a watch on the shard pointers triggers placement and background work for the
-affected collection, as do channel moves and membership changes.
+collection that is not idle for reconciliation. Afterwards a watch on the shard pointers triggers placement and
+background work for the affected collection, as do channel moves and membership changes.
 """
 
 from __future__ import annotations
@@ -66,6 +66,7 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
 from elanus.nodes.coordinator.metadata.ddl import ShardDdl
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
+from elanus.nodes.coordinator.metadata.idle_collections import IdleCollections
 from elanus.nodes.crash_journal import JobCrashedError
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.quotas.counts import CountLimits
@@ -138,6 +139,9 @@ class Leader:
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
         self.dormancy = Dormancy(context, self.catalog, self.placement, peers, limits.open_shards_max, self._mark_first)
+        self.idle = IdleCollections(context, self.catalog, self.placement.dormant, limits.background)
+        self._pointer_revisions: dict[str, int] = {}
+        """By key, the revision of each shard pointer that has been acted on."""
         self.collector = Collector(context, self.guard, self.channels.open_term, limits.background.erasure_deadline_s)
         workers = TaskSlots(context, peers, self.collector.abandon)
         self.background = BackgroundScheduler(
@@ -200,6 +204,16 @@ class Leader:
         await self.oracle.start()
         await self.background.leases.load()
         await self.dormancy.prepare()
+        if not self._adopts:
+            await self._load_idle()
+
+    async def _load_idle(self) -> None:
+        """Take from the idle collections' records what their first rounds would have found."""
+        self._pointer_revisions = await self.idle.load()
+        for key, revision in self._pointer_revisions.items():
+            self.context.recent_heads.moved(key.removeprefix(SHARDS), revision)
+        for collection_id, record in self.idle.records.items():
+            self.disk_quotas.account(self.catalog.collections[collection_id].record, record.partition_bytes)
 
     async def start(self) -> None:
         """Assign the channels, complete open intents and start all loops."""
@@ -242,7 +256,7 @@ class Leader:
             if is_needed:
                 Loop(self.context.runtime, name, step, LoopSchedule(CLEANUP_S), self.context.events).start(at_once=True)
         for collection_id in self.catalog.collections:
-            self.mark(collection_id)
+            self._mark_unless_idle(collection_id)
         if self.placement.dormant:
             for collection_id in sorted(self.catalog.loads.keys() - self.placement.dormant):
                 self._mark_first(collection_id)
@@ -283,6 +297,15 @@ class Leader:
         self._marked[collection_id] = None
         self._placement_loop.wake()
         self.background.mark(collection_id)
+        self.idle.note_change(collection_id)
+
+    def _mark_unless_idle(self, collection_id: int) -> None:
+        if collection_id not in self.idle.records:
+            self.mark(collection_id)
+
+    def is_scheduled(self, collection_id: int) -> bool:
+        """Return whether a placement round of the collection is queued, running or to be retried."""
+        return collection_id in self._marked or collection_id in self._placing or collection_id in self._unsettled
 
     @property
     def is_reconciling(self) -> bool:
@@ -306,10 +329,8 @@ class Leader:
             self.prioritize(collection_id)
 
     def _mark_first(self, collection_id: int) -> None:
-        """Schedule only placement, at the head of the queue."""
-        self._marked[collection_id] = None
+        self.mark(collection_id)
         self._marked.move_to_end(collection_id, last=False)
-        self._placement_loop.wake()
 
     def _mark_open(self) -> None:
         """Schedule the collections that a change of the nodes can concern."""
@@ -340,7 +361,7 @@ class Leader:
             vchannels = [one for one in known.record.vchannels if pchannel_of(one) == pchannel]
             if vchannels:
                 self.collector.schedule_scan(vchannels)
-                self.mark(collection_id)
+                self._mark_unless_idle(collection_id)
 
     async def _channel_moved(self, pchannel: str, node_id: int) -> None:
         """Resend targets and invalidate proxy caches after a channel's delegators have changed."""
@@ -350,12 +371,12 @@ class Leader:
             if vchannels:
                 for vchannel in vchannels:
                     self.placement.forget_delegator(vchannel, node_id)
-                self.mark(collection_id)
+                self._mark_unless_idle(collection_id)
                 moved.append(collection_id)
         await self.caches.announce(*moved)
 
     async def _follow_pointers(self) -> None:
-        seen: dict[str, int] = {}
+        seen = self._pointer_revisions
         async for step in follow(self.context.runtime.clock, self.context.meta, SHARDS):
             if isinstance(step, Snapshot):
                 there = {item.key: item for item in step.items}

@@ -38,9 +38,15 @@ _PUBLIC_WARNINGS: Final = ("coordinator_silent", "writes_refused")
 
 
 class StatusBody(b.Body, frozen=True, kw_only=True):
-    """With `collections` false, the report has their totals but does not list them."""
+    """With `collections` false, the report has their totals but does not list them.
+
+    Otherwise it lists those whose name contains `name_contains`, by database and name: `limit` of them from `offset`.
+    """
 
     collections: bool = True
+    name_contains: str = ""
+    offset: Annotated[int, msgspec.Meta(ge=0)] = 0
+    limit: Annotated[int, msgspec.Meta(ge=1)] | None = None
 
 
 class SlowQueriesBody(b.Body, frozen=True, kw_only=True):
@@ -144,7 +150,10 @@ _SET_LEVEL: Final = internal_call("SetLogLevel", needs("ConfigureServer"), lambd
 
 async def _status(caller: RestCaller, body: StatusBody) -> StatusReport:
     report: StatusReport = await caller.make(_STATUS, None)
-    return report if body.collections else replace(report, collections=())
+    if not body.collections:
+        return replace(report, collections=())
+    matching = [summary for summary in report.collections if body.name_contains in summary.name]
+    return replace(report, collections=tuple(matching[body.offset :][: body.limit]))
 
 
 async def _segments(caller: RestCaller, body: b.CollectionBody) -> SegmentList:

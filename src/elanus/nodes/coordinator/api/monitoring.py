@@ -20,6 +20,7 @@ from elanus.model.status import (
     CRITICAL,
     BackupStatus,
     ChannelSummary,
+    CollectionSummary,
     JobSummary,
     MethodCounts,
     NodeSummary,
@@ -27,12 +28,14 @@ from elanus.model.status import (
     SegmentList,
     SlowQuery,
     StatusReport,
+    StatusWarning,
 )
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
 from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
+from elanus.nodes.coordinator.status.plugins import plugin_warnings
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
@@ -70,7 +73,15 @@ class StoreMonitor(Service):
         counts.built.update(summed_built_rows(reports.values()))
         records = self._records()
         await self._check_models(records)
-        collections = [CollectionStatus(leader, record, counts, self._sums) for record in records]
+        collections, summaries = list[CollectionStatus](), list[CollectionSummary]()
+        idle_warnings: list[StatusWarning] = []
+        for record in records:
+            if (summary := self._idle_summary(record, counts.growing)) is None:
+                collections.append(CollectionStatus(leader, record, counts, self._sums))
+                summaries.append(collections[-1].summary)
+            else:
+                summaries.append(summary)
+                idle_warnings += plugin_warnings(record, summary.database)
         for vchannel in self._sums.keys() - leader.placement.shards.keys():
             del self._sums[vchannel]
         nodes = tuple(self._node(one, reports.get(one), loaded.get(one)) for one in sorted(leader.peers.monitors))
@@ -83,12 +94,13 @@ class StoreMonitor(Service):
             *warn_of_protections(leader, records),
             *warn_of_pooling(records, reports.values(), leader.catalog.database_name),
             *(warning for one in collections for warning in one.warnings()),
+            *idle_warnings,
         ]
         return StatusReport(
             at_ms=leader.context.runtime.clock.now_ms(),
             health="degraded" if conditions or any(one.severity == CRITICAL for one in found) else "ok",
             warnings=tuple(sorted(found, key=lambda one: one.severity != CRITICAL)),
-            collections=tuple(sorted((one.summary for one in collections), key=lambda one: (one.database, one.name))),
+            collections=tuple(sorted(summaries, key=lambda one: (one.database, one.name))),
             jobs=(*(job for one in collections for job in one.jobs()), *self._imports()),
             nodes=nodes,
             channels=channels,
@@ -99,6 +111,7 @@ class StoreMonitor(Service):
     async def segment_list(self, request: CollectionRequest) -> SegmentList:
         counts = await self._counts(*await self._call_proxies())
         record = self.leader.catalog.collection(request).record
+        await self._read_manifests([record], counts.growing)
         return SegmentList(segments=tuple(CollectionStatus(self.leader, record, counts, {}).segments()))
 
     async def slow_queries(self) -> tuple[SlowQuery, ...]:
@@ -160,22 +173,35 @@ class StoreMonitor(Service):
     async def _counts(self, wals: Mapping[int, WalUsage], loaded: Mapping[int, NodeStatus]) -> NodeCounts:
         """Combine the nodes' counts, and bring the manifests up to them."""
         growing = {vchannel: usage for one in wals.values() for vchannel, usage in one.shards.items()}
+        records = [record for record in self._records() if not self._is_idle(record, growing)]
         with suppress(TimeoutError):
-            await self.leader.tasks.timeout(MANIFESTS_S_MAX, self._read_manifests(growing))
+            await self.leader.tasks.timeout(MANIFESTS_S_MAX, self._read_manifests(records, growing))
         deleted: dict[int, int] = {}
         for status in loaded.values():
             deleted |= {one: count for one, count in status.deleted.items() if count > deleted.get(one, 0)}
         return NodeCounts(growing, deleted)
 
-    async def _read_manifests(self, growing: Mapping[str, ShardUsage]) -> None:
+    async def _read_manifests(self, records: Sequence[Collection], growing: Mapping[str, ShardUsage]) -> None:
         """Read the manifests that placement has not yet seen, which are all of them just after a start."""
         placement = self.leader.placement
-        for record in self._records():
+        for record in records:
             for vchannel in record.vchannels:
                 state, usage = placement.shards.get(vchannel), growing.get(vchannel)
                 if state is None or (usage is not None and state.manifest.version < usage.manifest_version):
                     with suppress(ElanusError):  # Placement meets the same error, and reports it as a condition.
                         await placement.shard(vchannel)
+
+    def _is_idle(self, record: Collection, growing: Mapping[str, ShardUsage]) -> bool:
+        """Return whether the collection's stored summary is current."""
+        leader = self.leader
+        is_unwritten = record.collection_id in leader.idle.records and growing.keys().isdisjoint(record.vchannels)
+        return is_unwritten and not leader.background.leases.active(record)
+
+    def _idle_summary(self, record: Collection, growing: Mapping[str, ShardUsage]) -> CollectionSummary | None:
+        if not self._is_idle(record, growing):
+            return None
+        summary = self.leader.idle.records[record.collection_id].summary
+        return replace(summary, database=self.leader.catalog.database_name(record.database_id), name=record.name)
 
     def _records(self) -> list[Collection]:
         stored = self.leader.catalog.collections.values()

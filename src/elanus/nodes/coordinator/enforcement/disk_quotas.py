@@ -8,7 +8,7 @@ freed. Writes in between may exceed the quota.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from elanus.base.runtime.periodic import Loop, LoopSchedule
@@ -118,15 +118,23 @@ class DiskQuotas:
         known = self._catalog.collections.get(collection_id)
         if known is None or known.record.state is not CollectionState.CREATED:
             return
-        record, found = known.record, Counter[int]()
+        self.account(known.record, self.measure(known.record))
+
+    def measure(self, record: Collection) -> Counter[int]:
+        """Return the bytes of each of the collection's partitions, in the manifests that placement has seen."""
+        found = Counter[int]()
         there = {partition.partition_id for partition in record.partitions}
         for vchannel in record.vchannels:
             shard = self._placement.shards.get(vchannel)
             for entry in () if shard is None else shard.manifest.segments:
                 if entry.partition_id in there:
                     found[entry.partition_id] += entry.size_bytes
-        self._stored[collection_id] = record.database_id, found
-        self._add(record.database_id, found.total())
+        return found
+
+    def account(self, record: Collection, partition_bytes: Mapping[int, int]) -> None:
+        """Add a collection that is not counted yet."""
+        self._stored[record.collection_id] = record.database_id, Counter(partition_bytes)
+        self._add(record.database_id, sum(partition_bytes.values()))
 
     def _add(self, database_id: int, size_bytes: int) -> None:
         self._total_bytes += size_bytes

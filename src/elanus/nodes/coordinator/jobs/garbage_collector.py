@@ -362,6 +362,10 @@ class Collector:
         """Return whether the shard's garbage is deleted, as of this version of its manifest or a later one."""
         return vchannel not in self._due and self._seen_version.get(vchannel, -1) >= version
 
+    def is_done(self, vchannel: str, version: int) -> bool:
+        """Like `has_collected`, but also the previous manifest must have no files of its own."""
+        return self.has_collected(vchannel, version) and vchannel not in self._retiring
+
     def unknown_files(self, vchannel: str, keys: Iterable[str]) -> set[str]:
         """Return those of a shard's files that are neither in use nor about to be deleted."""
         return set(keys) - self._known.get(vchannel, set())

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
@@ -142,6 +142,17 @@ class BackgroundScheduler:
     def is_busy(self) -> bool:
         """Whether a task is planned or running, or a changed collection has yet to be checked."""
         return bool(self._tasks.count or self._dirty or self._checking)
+
+    def is_settled(self, collection: Collection, manifests: Iterable[Manifest]) -> bool:
+        """Return whether these manifests of the collection need no work before `next_check_in_s`."""
+        collection_id = collection.collection_id
+        if collection_id in self._dirty or collection_id in self._checking or self._tasks.of(collection_id):
+            return False
+        return all(self._settled.is_settled(collection, manifest) for manifest in manifests)
+
+    def next_check_in_s(self, collection_id: int) -> float:
+        """Return the time until the collection is checked even if it does not change; infinite if never."""
+        return self._timers.get(collection_id, (math.inf,))[0] - self._runtime.clock.monotonic_s()
 
     def merge_failure(self, collection_id: int) -> str:
         """Return why the collection's last merge failed; empty if it did not."""

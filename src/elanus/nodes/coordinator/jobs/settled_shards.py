@@ -29,6 +29,11 @@ class SettledShards:
         """Have the whole collection planned next time, because time has passed or a client asked for compaction."""
         self._settled.pop(collection_id, None)
 
+    def is_settled(self, collection: Collection, manifest: Manifest) -> bool:
+        """Return whether this record and this manifest were found to need no work."""
+        known = self._settled.get(collection.collection_id, {}).get(manifest.vchannel)
+        return known is not None and known[0] is collection and known[1].version == manifest.version
+
     def unsettled(self, collection: Collection, manifest: Manifest) -> Manifest:
         """Return the manifest without the partitions that are known to need no work."""
         record, settled = self._settled.get(collection.collection_id, {}).get(manifest.vchannel, (None, manifest))

@@ -1,0 +1,114 @@
+"""Stores an `IdleRecord` for each dormant collection whose background work has ended, and checks it again when due."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.meta.catalog import run
+from elanus.meta.records import Collection, IdleRecord, encode, idle_key
+from elanus.meta.store import Delete, Put, Transaction
+from elanus.model.segment import Manifest
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts
+
+ROUND_S: Final = 5.0
+RECORDS_AT_ONCE: Final = 64
+PARTITIONS_MAX: Final = 128
+"""A collection with more gets no record, which keeps transactions small."""
+RECHECK_MS: Final = 7 * 86_400_000
+"""Every collection is checked after one to two such periods, for what no fingerprint covers, such as orphaned files."""
+
+
+class IdleRecorder:
+    """Keeps the records of `Leader.idle` up to date."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self._idle = leader.idle
+        self._runtime = leader.context.runtime
+
+    async def run(self) -> None:
+        """Run for as long as the leadership lasts."""
+        await self._idle.is_used.wait()
+        events = self._leader.context.events
+        await Loop(self._runtime, "idle records", self._update, LoopSchedule(ROUND_S), events).run()
+
+    async def _update(self) -> None:
+        for collection_id in list(self._idle.take_due()):
+            self._leader.mark(collection_id)
+        changed_ids = iter(list(self._idle.changed_ids))
+        while batch_ids := list(islice(changed_ids, RECORDS_AT_ONCE)):
+            await self._update_batch(batch_ids)
+            await self._runtime.clock.sleep(0)
+
+    async def _update_batch(self, collection_ids: list[int]) -> None:
+        leader, idle = self._leader, self._idle
+        records: list[IdleRecord] = []
+        dropped_ids: list[int] = []
+        for collection_id in collection_ids:
+            known = leader.catalog.collections.get(collection_id)
+            if known is None or not leader.catalog.database_of(collection_id):
+                dropped_ids.append(collection_id)
+            elif collection_id in leader.placement.dormant:
+                manifests = self._settled_manifests(known.record)
+                if manifests is None:
+                    continue
+                if (record := self._describe(known.record, manifests)) is not None:
+                    records.append(record)
+            del idle.changed_ids[collection_id]
+        puts = [
+            Put(record.key, encode(record)) for record in records if record != idle.stored.get(record.collection_id)
+        ]
+        deletes = [Delete(idle_key(collection_id)) for collection_id in dropped_ids if collection_id in idle.stored]
+        try:
+            if puts or deletes:
+                await run(leader.context.meta, Transaction((), (*puts, *deletes)), (leader.guard,))
+        except BaseException:
+            idle.changed_ids.update(dict.fromkeys(collection_ids))
+            raise
+        for collection_id in dropped_ids:
+            idle.stored.pop(collection_id, None)
+        for record in records:
+            idle.stored[record.collection_id] = record
+            if record.collection_id in leader.placement.dormant and record.collection_id not in idle.changed_ids:
+                idle.add(record)
+
+    def _settled_manifests(self, collection: Collection) -> list[Manifest] | None:
+        """Return the collection's manifests if placement, the scheduler and the collector are done with them."""
+        leader = self._leader
+        states = [leader.placement.shards.get(vchannel) for vchannel in collection.vchannels]
+        manifests = [state.manifest for state in states if state is not None]
+        if len(manifests) < len(states) or leader.is_scheduled(collection.collection_id):
+            return None
+        is_collected = all(leader.collector.is_done(manifest.vchannel, manifest.version) for manifest in manifests)
+        return manifests if is_collected and leader.background.is_settled(collection, manifests) else None
+
+    def _describe(self, collection: Collection, manifests: list[Manifest]) -> IdleRecord | None:
+        """Return the collection's record, or None if a start has to look at it in any case."""
+        leader, collection_id = self._leader, collection.collection_id
+        status = CollectionStatus(leader, collection, NodeCounts(), {})
+        summary = status.summary
+        if summary.state != "loaded" or summary.oldest_lease or summary.unindexed_rows:
+            return None
+        if any(status.jobs()) or any(status.warnings()) or len(collection.partitions) > PARTITIONS_MAX:
+            return None
+        if any(manifest.imports or manifest.deletes for manifest in manifests):
+            return None
+        now_ms = self._runtime.clock.now_ms()
+        recheck_ms = now_ms + RECHECK_MS + self._runtime.random.below(RECHECK_MS)
+        timer_ms = now_ms + 1000 * leader.background.next_check_in_s(collection_id)
+        record = IdleRecord(
+            collection_id=collection_id,
+            fingerprint=self._idle.fingerprint(collection, (manifest.token for manifest in manifests)),
+            due_ms=int(min(recheck_ms, timer_ms)),
+            summary=replace(summary, database="", name=""),
+            partition_bytes=dict(leader.disk_quotas.measure(collection)),
+        )
+        known = self._idle.stored.get(collection_id)
+        if known is not None and known.fingerprint == record.fingerprint and now_ms < known.due_ms <= timer_ms + 1000:
+            return known  # It was only read since.
+        return record

@@ -91,6 +91,10 @@ def test_monitor_sees_collections_on_which_it_has_no_grant(tmp_path: Path) -> No
         status = call(server, "/elanus/status", ADA)
         assert [collection["name"] for collection in status["collections"]] == ["books", "other"]
         assert status["totals"]["collections"] == 2
+        for page, name in (({"limit": 1}, "books"), ({"offset": 1}, "other"), ({"nameContains": "the"}, "other")):
+            status = call(server, "/elanus/status", ADA, **page)
+            assert [collection["name"] for collection in status["collections"]] == [name]
+            assert status["totals"]["collections"] == 2
 
 
 @pytest.mark.extended

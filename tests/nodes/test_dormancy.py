@@ -23,7 +23,7 @@ from elanus.nodes.coordinator.backup import capture
 from elanus.nodes.coordinator.balance import dormancy
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
-from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
+from elanus.nodes.coordinator.jobs.scrubber import DORMANT_EVERY, Scrubber, ScrubLimits
 from elanus.nodes.protocols.contracts import ShardTarget
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
@@ -258,7 +258,7 @@ def test_scrubber_finds_damage_in_a_dormant_collection() -> None:
             leader.context, leader.catalog, leader.placement, leader.peers, leader.quarantine, leader.mark
         )
         scrubber.start(ScrubLimits(interval_s=10))
-        await world.sleep(15)
+        await world.sleep(10 * DORMANT_EVERY + 5)
         assert list(leader.quarantine.reasons()) == [segment.collection_id]
         await refused(client.ids(), QuarantinedError)
 

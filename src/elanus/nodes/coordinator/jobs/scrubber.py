@@ -2,14 +2,15 @@
 
 Bytes are verified on first use, but may never be read, or change on disk afterwards. In each pass, every query node
 reads its own copies of the loaded segments again, one segment at a time and at a limited rate. The coordinator verifies
-the manifests of all collections. On a local disk it also verifies all files of dormant collections, which no query node
-holds. Data files of released collections are verified when they are next read.
+the manifests of all collections. Dormant ones, which no query node holds, take turns, and on a local disk it verifies
+all their files. Data files of released collections are verified when they are next read.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
 from elanus.base.errors import CorruptedError, suppress_transient
 from elanus.base.limits import MIB
@@ -23,6 +24,9 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError
 from elanus.objects.transfers import is_local
+
+DORMANT_EVERY: Final = 24
+"""Each pass verifies one in this many dormant collections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +55,7 @@ class Scrubber:
         self._peers = peers
         self._quarantine = quarantine
         self._changed = changed
+        self._pass_count = 0
 
     def start(self, limits: ScrubLimits) -> None:
         """Run a pass every `limits.interval_s`, the first one after that time."""
@@ -60,8 +65,12 @@ class Scrubber:
             Loop(context.runtime, "scrub", lambda: self._scrub(limits.bytes_per_s), pace, context.events).start()
 
     async def _scrub(self, bytes_per_s: int) -> None:
-        for collection_id in list(self._catalog.collections):
-            if collection_id in self._placement.dormant and is_local(self._context.objects):
+        self._pass_count += 1
+        for number, collection_id in enumerate(sorted(self._catalog.collections), self._pass_count):
+            is_dormant = collection_id in self._placement.dormant
+            if is_dormant and number % DORMANT_EVERY:
+                continue
+            if is_dormant and is_local(self._context.objects):
                 await self._scrub_dormant(collection_id, bytes_per_s)
             else:
                 await self._quarantine.verify(collection_id, lambda file: paths.parse_manifest(file.key) is not None)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
+import elanus
 from elanus.base.errors import DiskFullError, TooLargeError
+from elanus.base.runtime.backoff import Backoff
 from elanus.http.application import Method
 from elanus.index.compiled.beam import Records
 from elanus.model.errors import CallerError
@@ -138,6 +141,26 @@ def test_released_limits_still_limit() -> None:
                 await memory.promised(1000).__aenter__()
 
     play(scenario)
+
+
+def test_subclass_may_call_a_released_constructor() -> None:
+    class Patient(Backoff):
+        def __init__(self, runtime: Any) -> None:
+            super().__init__(runtime)
+
+    async def scenario(world: World) -> None:
+        runtime = world.process.runtime
+        began_s = runtime.clock.monotonic_s()
+        await Patient(runtime).wait()
+        assert runtime.clock.monotonic_s() > began_s
+
+    play(scenario)
+
+
+def test_adapters_declare_the_class_of_self() -> None:
+    """Otherwise mypy would not see a change of that class break them."""
+    modules = (Path(elanus.__file__).parent / "legacy").glob("*.py")
+    assert [module.name for module in modules if "self: Any" in module.read_text(encoding="utf-8")] == []
 
 
 def test_released_values_keep_their_meaning() -> None:

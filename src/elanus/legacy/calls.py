@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Coroutine, Mapping, Sequence
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 
 from elanus.base import compat
 from elanus.base.errors import ElanusError
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime, Tasks
 from elanus.exchange import proposal
 from elanus.meta import etcd_client
@@ -26,13 +27,21 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.nodes.coordinator.api import base, loads
 from elanus.nodes.coordinator.jobs import compaction_policy
+from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols import call_traits
+from elanus.nodes.protocols.call_traits import Traits
 from elanus.nodes.proxy.reads import outputs, search_by_ids
+from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
+from elanus.nodes.streaming.flush import Storage
 from elanus.rows import defaults
 from elanus.search.grouping.reduce import merge_searched
 from elanus.segment import merge
 from elanus.segment.formats import storage
 from elanus.segment.formats.files import SegmentData
+
+if TYPE_CHECKING:
+    from elanus.testing.sim.etcd import MetaServer
+    from elanus.testing.sim.meta import MetaClient
 
 
 # --- base and metadata ------------------------------------------------------------------------------------------------
@@ -41,14 +50,14 @@ def copy_error(error: ElanusError) -> ElanusError:
     return error.copy()
 
 
-def init_etcd_backoff(self: Any, doors: Runtime) -> None:
-    self.__init__(doors.random, etcd_client.BACKOFF_S, etcd_client.BACKOFF_MAX_S)
-    self.clock = doors.clock
+def init_etcd_backoff(self: Backoff, doors: Runtime) -> None:
+    Backoff.__init__(self, doors.random, etcd_client.BACKOFF_S, etcd_client.BACKOFF_MAX_S)
+    vars(self)["clock"] = doors.clock
 
 
-async def wait_for_backoff(self: Any) -> None:
+async def wait_for_backoff(self: Backoff) -> None:
     """Sleep for the next delay of a backoff that `init_etcd_backoff` made."""
-    await self.clock.sleep(self.next_s())
+    await vars(self)["clock"].sleep(self.next_s())
 
 
 def complete_module(module: Any) -> None:
@@ -61,13 +70,13 @@ def call(effect: call_traits.Effect, *, lasts: bool = False, spills: bool = Fals
 
 
 def init_traits(
-    self: Any,
+    self: Traits,
     effect: call_traits.Effect = call_traits.Effect.REFUSED,
     lasts: bool = False,
     spills: bool = False,
     has_substitute: bool = False,
 ) -> None:
-    self.__init__(effect, lasts, spills)
+    Traits.__init__(self, effect, lasts, spills)
 
 
 # --- coordinator ------------------------------------------------------------------------------------------------------
@@ -170,7 +179,7 @@ async def open_segment(
 
 
 def init_data_node(
-    self: Any,
+    self: DataNode,
     doors: Runtime,
     objects: Any,
     threads: int,
@@ -179,16 +188,20 @@ def init_data_node(
     services: Any = None,
 ) -> None:
     """The runtime's memory budget replaces both memory arguments."""
-    self.__init__(doors, objects, threads, services=services)
+    DataNode.__init__(self, doors, objects, threads, services=services)
 
 
-def init_storage(self: Any, doors: Runtime, meta: Any, objects: Any, free_bytes: Any, memory_share: Any = None) -> None:
+def init_storage(
+    self: Storage, doors: Runtime, meta: Any, objects: Any, free_bytes: Any, memory_share: Any = None
+) -> None:
     """The runtime's memory budget replaces `memory_share`."""
-    self.__init__(doors, meta, objects, free_bytes)
+    Storage.__init__(self, doors, meta, objects, free_bytes)
 
 
-def init_read_dispatcher(self: Any, runtime: Runtime, reader: Any, cache: Any, routes: Any, nodes: Any) -> None:
-    self.__init__(runtime, reader, cache, routes)
+def init_read_dispatcher(
+    self: ReadDispatcher, runtime: Runtime, reader: Any, cache: Any, routes: Any, nodes: Any
+) -> None:
+    ReadDispatcher.__init__(self, runtime, reader, cache, routes)
 
 
 # --- the simulator ----------------------------------------------------------------------------------------------------
@@ -196,15 +209,15 @@ def _raise(error: BaseException) -> None:
     raise error
 
 
-def init_meta_server(self: Any, chance: Any, trace: Any) -> None:
-    self.__init__(chance, trace, _raise)
+def init_meta_server(self: MetaServer, chance: Any, trace: Any) -> None:
+    type(self).__init__(self, chance, trace, _raise)
 
 
-def init_meta_client(self: Any, server: Any, host: Any) -> None:
-    self.__init__(server, host, host.runtime(lambda host, task, error: _raise(error)))
+def init_meta_client(self: MetaClient, server: Any, host: Any) -> None:
+    type(self).__init__(self, server, host, host.runtime(lambda host, task, error: _raise(error)))
 
 
-def transact(self: Any, compares: Sequence[Compare], operations: Sequence[Operation], by: str = "") -> Any:
+def transact(self: MetaServer, compares: Sequence[Compare], operations: Sequence[Operation], by: str = "") -> Any:
     """Run a transaction on the simulator's etcd."""
     if not self.state.holds(compares):
         return TransactionResult(False, self.state.revision)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from elanus.meta.catalog import elected
 from elanus.meta.manifests import RecentHeads
@@ -14,34 +14,44 @@ from elanus.model.errors import UnsupportedError
 from elanus.model.requests import CompactRequest
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.coordinator.allocators import IdAllocator
-from elanus.nodes.coordinator.api.base import DdlRunner
+from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
-from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S
+from elanus.nodes.coordinator.balance.placement import LoadedSegment, Placement
+from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S, StreamingProbe
 from elanus.nodes.coordinator.context import NOT_ELECTED, CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator
 from elanus.nodes.coordinator.jobs.imports import GROUP_S
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
+from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
+from elanus.nodes.coordinator.metadata.ddl import ShardDdl
 from elanus.objects.export_locations import ExportLocations
 
 
 # --- services, each of which was a coordinator with only some of the calls ------------------------------------------
-def init_service(self: Any, make: Callable[[Any], Any]) -> None:
+def init_service(self: DdlRunner | Service, make: Callable[[Any], Any]) -> None:
     """Create a whole coordinator, and share the state of its part of the same class."""
     coordinator = Coordinator(make)
     calls = {name: call for name, call in vars(coordinator).items() if hasattr(call, "__self__") and name != "_make"}
     parts = [vars(coordinator)["_ddl"], *(call.__self__ for call in calls.values())]
     self.__dict__ = vars(next(part for part in parts if isinstance(self, type(part))))
-    self.coordinator = coordinator
+    vars(self)["coordinator"] = coordinator
     # The released classes inherited calls from each other.
     vars(self).update({name: call for name, call in calls.items() if not hasattr(self, name)})
 
 
-async def take_over(self: Any, lead: Any) -> None:
-    await self.coordinator.take_over(lead)
+def _coordinator_of(service: DdlRunner | Service) -> Coordinator:
+    coordinator: Coordinator = vars(service)["coordinator"]
+    return coordinator
 
 
-def step_down(self: Any) -> None:
-    self.coordinator.step_down()
+async def take_over(self: DdlRunner | Service, lead: Any) -> None:
+    await _coordinator_of(self).take_over(lead)
+
+
+def step_down(self: DdlRunner | Service) -> None:
+    _coordinator_of(self).step_down()
 
 
 tasks = property(lambda self: self.leader.tasks)
@@ -56,7 +66,7 @@ async def commit(
 
 # --- metadata -------------------------------------------------------------------------------------------------------
 def init_context(
-    self: Any,
+    self: CoordinatorContext,
     node_id: int,
     doors: Any,
     meta: Any,
@@ -71,14 +81,16 @@ def init_context(
         raise UnsupportedError(f"an export to {url}")
 
     locations = ExportLocations(objects, (), refuse)
-    self.__init__(node_id, doors, meta, objects, events, locations, right, recent_heads or RecentHeads())
+    CoordinatorContext.__init__(
+        self, node_id, doors, meta, objects, events, locations, right, recent_heads or RecentHeads()
+    )
 
 
-def init_checkpoints(self: Any, ground: CoordinatorContext, ids: IdAllocator) -> None:
-    self.__init__(ground, ids, vars(ids)["_guard"])
+def init_checkpoints(self: CatalogCheckpoints, ground: CoordinatorContext, ids: IdAllocator) -> None:
+    CatalogCheckpoints.__init__(self, ground, ids, vars(ids)["_guard"])
 
 
-async def write_checkpoints(self: Any) -> None:
+async def write_checkpoints(self: CatalogCheckpoints) -> None:
     """Never return. The checkpoints are written until the context's tasks end."""
     self.start()
     await asyncio.Event().wait()
@@ -97,9 +109,11 @@ class _UnloggedDdl:
         return transaction
 
 
-def init_shard_ddl(self: Any, ground: CoordinatorContext, catalog: Any, guard: Any, owners: Any, term: int) -> None:
+def init_shard_ddl(
+    self: ShardDdl, ground: CoordinatorContext, catalog: Any, guard: Any, owners: Any, term: int
+) -> None:
     ddl_log = _UnloggedDdl(IdAllocator(ground.meta, ground.runtime.clock, guard))
-    self.__init__(ground, catalog, guard, owners, ddl_log, term)
+    ShardDdl.__init__(self, ground, catalog, guard, owners, cast(Any, ddl_log), term)
 
 
 # --- placement ------------------------------------------------------------------------------------------------------
@@ -111,41 +125,47 @@ class _GroupsOnDemand(GroupReconciler):
         return super().nodes_of(name)
 
 
-def init_placement(self: Any, ground: CoordinatorContext, catalog: Any, owners: Any, peers: Any, term: int) -> None:
-    self.__init__(ground, catalog, owners, peers, _GroupsOnDemand(ground, catalog, peers, elected(term)), term)
+def init_placement(
+    self: Placement, ground: CoordinatorContext, catalog: Any, owners: Any, peers: Any, term: int
+) -> None:
+    Placement.__init__(
+        self, ground, catalog, owners, peers, _GroupsOnDemand(ground, catalog, peers, elected(term)), term
+    )
 
 
-def list_replica_nodes(self: Any, collection_id: int) -> tuple[tuple[int, ...], ...]:
+def list_replica_nodes(self: Placement, collection_id: int) -> tuple[tuple[int, ...], ...]:
     return tuple(replica.nodes for replica in self._replicas.get(collection_id, ()))
 
 
-def init_loaded_segment(self: Any, entry: SegmentEntry | None = None, deletes_through: Position = ORIGIN) -> None:
-    self.__init__(0 if entry is None else entry.size_bytes, entry, deletes_through)
+def init_loaded_segment(
+    self: LoadedSegment, entry: SegmentEntry | None = None, deletes_through: Position = ORIGIN
+) -> None:
+    LoadedSegment.__init__(self, 0 if entry is None else entry.size_bytes, entry, deletes_through)
 
 
-async def probe_forever(self: Any) -> None:
+async def probe_forever(self: StreamingProbe) -> None:
     while True:
         await self._ping_all()
         await self._runtime.clock.sleep(PROBE_S)
 
 
 # --- jobs -----------------------------------------------------------------------------------------------------------
-def start_scheduler(self: Any) -> None:
+def start_scheduler(self: BackgroundScheduler) -> None:
     guard = elected(self._tasks.placement.term)
     self.start(Quarantine(self._context, vars(self._tasks)["_catalog"], guard, self.mark))
 
 
-async def compact(self: Any, collection: Any, compaction_id: int, clustered_by: int = 0) -> Any:
+async def compact(self: BackgroundScheduler, collection: Any, compaction_id: int, clustered_by: int = 0) -> Any:
     request = CompactRequest(collection_id=collection.collection_id, major=bool(clustered_by))
     return await self.compact(collection, compaction_id, request, collection.schema.field_by_id(clustered_by))
 
 
-async def run_task(self: Any, vchannel: str, begin: Callable[..., Any]) -> Any:
+async def run_task(self: TaskSlots, vchannel: str, begin: Callable[..., Any]) -> Any:
     """Run a task of unknown duration among the long ones."""
     return await self.run(vchannel, GROUP_S, begin)
 
 
-def _count_slots(self: Any) -> int:
+def _count_slots(self: TaskSlots) -> int:
     return max(1, sum(self._peers.resources(one).cores for one in self._peers.non_draining(self._peers.data)))
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from elanus.http.application import GrpcCall, GrpcError, UnaryHandler
+from elanus.http.application import GrpcCall, GrpcError, Method, UnaryHandler
 from elanus.http.grpc import Status
 
 inline_handler = property(lambda method: getattr(method.handle, "handle_inline", None))
 
 
 def init_method(
-    self: Any,
+    self: Method,
     handle: UnaryHandler | None = None,
     stream: Any = None,
     runs_to_end: bool = False,
@@ -21,7 +21,7 @@ def init_method(
     handle_inline: Callable[[bytes, GrpcCall], bytes | None] | None = None,
 ) -> None:
     if handle_inline is None:
-        self.__init__(handle, stream, runs_to_end, handle_each, prepare)
+        Method.__init__(self, handle, stream, runs_to_end, handle_each, prepare)
         return
 
     async def try_both(message: bytes, call: GrpcCall) -> bytes:
@@ -33,4 +33,4 @@ def init_method(
         return await handle(message, call)
 
     vars(try_both)["handle_inline"] = handle_inline
-    self.__init__(try_both, stream, runs_to_end, handle_each, prepare)
+    Method.__init__(self, try_both, stream, runs_to_end, handle_each, prepare)

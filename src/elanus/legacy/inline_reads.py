@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import numpy as np
@@ -38,32 +38,44 @@ from elanus.nodes.streaming import shard_plan, shard_reader
 from elanus.nodes.streaming.query_batching import UNBATCHED
 from elanus.search.pending import PendingRead
 
+if TYPE_CHECKING:
+    from elanus.link.dispatch import CallDispatcher
+    from elanus.nodes.proxy.proxy import Proxy
+    from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
+    from elanus.nodes.proxy.reads.shards import ShardFanOut
+    from elanus.nodes.proxy.row_security import RowSecurity
+    from elanus.nodes.proxy.shard_router import ShardRouter
+    from elanus.nodes.streaming.delegator import Delegator
+    from elanus.nodes.streaming.node import StreamingNode
+    from elanus.nodes.streaming.query_batching import QueryNodeCaller
+    from elanus.wire.auth.authorize import AccessGate
 
-def decline(self: Any, *arguments: Any, **keywords: Any) -> None:
+
+def decline(self: object, *arguments: Any, **keywords: Any) -> None:
     """Return None: the caller awaits the read."""
 
 
-async def decline_prepared(self: Any, shards: Any, read: ShardRead, argument: Any) -> None:
+async def decline_prepared(self: ShardFanOut, shards: Any, read: ShardRead, argument: Any) -> None:
     """Return None: the caller sends the whole read."""
 
 
-def inline_of(self: Any, offered: Any) -> list[None]:
+def inline_of(self: CallDispatcher, offered: Any) -> list[None]:
     """Return no inline handler for any method: a transport awaits them all."""
     return [None] * len(self.of(offered))
 
 
 # --- the proxy --------------------------------------------------------------------------------------------------------
-def epoch(self: Any) -> object:
-    return self._known.rights(), self._known.names_version
+def epoch(self: AccessGate) -> object:
+    return self._known.rights(), self._known.names_version  # type: ignore[attr-defined]  # an alias of the proxy
 
 
-def read_at_proxy(self: Any, quota: Any, request: Any, as_rows: bool = True) -> Any:
+def read_at_proxy(self: Proxy, quota: Any, request: Any, as_rows: bool = True) -> Any:
     if self._reads is None or not self._admission.is_free(quota, request):
         return None
     return dispatch_read(self._reads, request, as_rows)
 
 
-def dispatch_read(self: Any, request: Any, as_rows: bool = False) -> Any:
+def dispatch_read(self: ReadDispatcher, request: Any, as_rows: bool = False) -> Any:
     entry = self._cache.peek(request)
     reader = InlineReader(self._reader, self._routes)
     try:
@@ -113,11 +125,11 @@ class InlineReader:
         return parts
 
 
-def restrict_route(self: Any, entry: CollectionEntry, request: Any) -> Any:
+def restrict_route(self: ShardRouter, entry: CollectionEntry, request: Any) -> Any:
     return None if self._row_security is None else restrict_rows(self._row_security, entry, request)
 
 
-def restrict_rows(self: Any, entry: CollectionEntry, request: Any) -> Any:
+def restrict_rows(self: RowSecurity, entry: CollectionEntry, request: Any) -> Any:
     principal = self._principals.get((entry.collection_id, "" if request.skip_rls else request.principal))
     if principal is None or not self._keep_lease():
         return None
@@ -168,19 +180,19 @@ def hits_of(
 
 
 # --- streaming and query nodes ----------------------------------------------------------------------------------------
-def read_at_node(self: Any, read: ShardRead) -> Any:
+def read_at_node(self: StreamingNode, read: ShardRead) -> Any:
     owned = self._channels.get(pchannel_of(read.vchannel))
     if owned is None or read.profiled or must_wait(owned.delegator, read):
         return None
     return read_at_delegator(owned.delegator, read, LoopBudget(self._execution.inline_us_max))
 
 
-def must_wait(self: Any, read: ShardRead) -> bool:
+def must_wait(self: Delegator, read: ShardRead) -> bool:
     shard = self._channel.shards.get(read.vchannel)
     return shard is None or self.is_behind(shard, read.level, max(read.guarantee_timestamp, read.at_timestamp))
 
 
-def read_at_delegator(self: Any, read: ShardRead, budget: LoopBudget) -> Any:
+def read_at_delegator(self: Delegator, read: ShardRead, budget: LoopBudget) -> Any:
     shard = self._channel.shards.get(read.vchannel)
     if shard is None or read.schema_version != shard.schema.version:
         return None
@@ -194,7 +206,7 @@ def plan_shard(shard: Any, view: Any, read: ShardRead, filter_: Filter) -> shard
     return shard_plan.ShardPlan(view, needed, shard_plan.visibility_of(shard, view, read, 0))
 
 
-def before(self: Any, growing: Callable[..., Any]) -> Callable[..., Any]:
+def before(self: QueryNodeCaller, growing: Callable[..., Any]) -> Callable[..., Any]:
     """Return `growing` itself: growing rows no longer wait for the calls to query nodes."""
     return growing
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -10,9 +10,15 @@ from elanus.index.compiled.beam import NodeLayout, step
 from elanus.index.scan.faiss_kernels import library
 from elanus.legacy.sq8_scan import Sq8Codes
 
+if TYPE_CHECKING:
+    from elanus.index.compiled.beam import Records
+    from elanus.index.compiled.postings import PostingLists, Scratch, Terms
+    from elanus.index.graphs.diskann_layout import DiskGraph, Layout
+    from elanus.index.graphs.hnsw import FloatGraph
+
 
 def new_records(
-    self: Any, floats: Any, integers: Any, kept_floats: Any, kept_integers: Any, starts: Any, degree: int
+    self: type[Records], floats: Any, integers: Any, kept_floats: Any, kept_integers: Any, starts: Any, degree: int
 ) -> Any:
     """Append the cached words to those that were read. A negative start is the offset -1 - start in the former."""
     words = np.concatenate([integers, kept_integers])
@@ -23,37 +29,45 @@ def new_records(
 
 
 def walk_disk_graph(
-    self: Any, queries: Any, list_size: int, beam: int, is_distance: bool, compiles: bool = False
+    self: DiskGraph, queries: Any, list_size: int, beam: int, is_distance: bool, compiles: bool = False
 ) -> Any:
     return self.walk(queries, list_size, beam, is_distance, step if compiles else step.now)
 
 
-def find_record_starts(self: Any, nodes: Any) -> Any:
+def find_record_starts(self: Layout, nodes: Any) -> Any:
     groups, slots = np.divmod(nodes, self.group_nodes)
     return groups * self.group_words + slots * self.record_words
 
 
-def view_byte_codes(self: Any) -> Sq8Codes:
+def view_byte_codes(self: FloatGraph) -> Sq8Codes:
     downcast = library().downcast_index
     return Sq8Codes.of(downcast(downcast(self._index.base_index).storage), self)
 
 
 def new_posting_lists(
-    self: Any, rows: Any, weights: Any, block_maxima: Any, codes: Any, splits: Any, row_count: int
+    self: type[PostingLists], rows: Any, weights: Any, block_maxima: Any, codes: Any, splits: Any, row_count: int
 ) -> Any:
     no_counts = np.empty(0, np.float32)
     return self(rows, weights, block_maxima, codes, splits, no_counts, no_counts, row_count)
 
 
 def new_terms(
-    self: Any, starts: Any, stops: Any, blocks: Any, dense: Any, steps: Any, weights: Any, ratio: float, prunes: bool
+    self: type[Terms],
+    starts: Any,
+    stops: Any,
+    blocks: Any,
+    dense: Any,
+    steps: Any,
+    weights: Any,
+    ratio: float,
+    prunes: bool,
 ) -> Any:
     """The three constants of BM25 have no effect on lists without term frequencies."""
     return self(starts, stops, blocks, dense, steps, weights, weights, 0.0, 0.0, 0.0, ratio, prunes)
 
 
 def new_scratch(
-    self: Any,
+    self: type[Scratch],
     begins: Any,
     ends: Any,
     bounds: Any,

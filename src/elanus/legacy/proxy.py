@@ -14,7 +14,11 @@ from elanus.legacy.first_release import Guard
 from elanus.model.errors import DeniedError
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import ShardRoute
-from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S
+from elanus.nodes.proxy.cache import CollectionCache
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.proxy import Proxy
+from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S, ShardRouter
+from elanus.nodes.proxy.writes.upsert import Upserter
 
 _GUARDED_CALLS: Final = {
     "create_collection": "CreateCollection",
@@ -58,18 +62,18 @@ _GUARDED_CALLS: Final = {
 
 
 def init_proxy(
-    self: Any,
+    self: Proxy,
     doors: Runtime,
     coordinator: Any,
     streaming_nodes: Any,
     guard: Guard | None = None,
     patience_s: float = RETRY_DEADLINE_S,
 ) -> None:
-    self.__init__(doors, coordinator, streaming_nodes, float(patience_s))
+    Proxy.__init__(self, doors, coordinator, streaming_nodes, float(patience_s))
     if guard is not None:
         for name in _GUARDED_CALLS:
             setattr(self, name, partial(_call_guarded, guard, name, getattr(self, name)))
-        self._reads = None  # `read_inline` would bypass the guard.
+        vars(self)["_reads"] = None  # `read_inline` would bypass the guard.
 
 
 async def _call_guarded(guard: Guard, name: str, call: Callable[..., Awaitable[Any]], request: Any) -> Any:
@@ -98,24 +102,24 @@ def _default_services() -> Services:
     return Services(real_runtime(report))
 
 
-def init_cache(self: Any, coordinator: Any, services: Services | None = None) -> None:
+def init_cache(self: CollectionCache, coordinator: Any, services: Services | None = None) -> None:
     services = services or _default_services()
-    self.__init__(coordinator, services, services.runtime.tasks)
+    CollectionCache.__init__(self, coordinator, services, services.runtime.tasks)
 
 
-def init_entry(self: Any, view: Any) -> None:
-    self.__init__(view, _default_services())
+def init_entry(self: CollectionEntry, view: Any) -> None:
+    CollectionEntry.__init__(self, view, _default_services())
 
 
-def init_upserter(self: Any, clock: Clock, routes: Any, ids: Any, reader: Any) -> None:
-    self.__init__(vars(reader)["_runtime"], routes, ids, reader)
+def init_upserter(self: Upserter, clock: Clock, routes: Any, ids: Any, reader: Any) -> None:
+    Upserter.__init__(self, vars(reader)["_runtime"], routes, ids, reader)
 
 
-def init_mixin(self: Any) -> None:
+def init_mixin(self: object) -> None:
     """The class was a mixin, whose subclass assigns the coordinator itself."""
 
 
-def list_readers(self: Any, shards: Sequence[ShardRoute]) -> list[tuple[Any, list[int]]]:
+def list_readers(self: ShardRouter, shards: Sequence[ShardRoute]) -> list[tuple[Any, list[int]]]:
     """Return the nodes that serve the shards' reads, each with the positions of its shards."""
     positions: dict[int, list[int]] = {}
     for position, node_id in enumerate(self._replicas.choose([self._delegators(shard) for shard in shards])):
@@ -123,12 +127,12 @@ def list_readers(self: Any, shards: Sequence[ShardRoute]) -> list[tuple[Any, lis
     return [(self._nodes[node_id], own) for node_id, own in positions.items()]
 
 
-def choose_reader(self: Any, shard: ShardRoute) -> Any:
+def choose_reader(self: ShardRouter, shard: ShardRoute) -> Any:
     return list_readers(self, (shard,))[0][0]
 
 
 async def with_entry(
-    self: Any, request: Any, action: Callable[[Any], Awaitable[Any]], *, kind: str = "", repeats: bool = True
+    self: ShardRouter, request: Any, action: Callable[[Any], Awaitable[Any]], *, kind: str = "", repeats: bool = True
 ) -> Any:
     async def run_unless_denied(entry: Any) -> Any:
         if kind in entry.denied:
@@ -138,5 +142,5 @@ async def with_entry(
     return await self.with_entry(request, run_unless_denied, repeats=repeats)
 
 
-def require_field(self: Any, field: Any) -> None:
+def require_field(self: CollectionEntry, field: Any) -> None:
     """Do nothing: every field of a loaded collection can be read."""

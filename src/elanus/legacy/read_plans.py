@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import numpy as np
@@ -25,6 +25,10 @@ from elanus.search.ranking.boost import boost_scores
 from elanus.search.sizing import check_response_size, taken_bytes
 from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.reader import SegmentReader
+
+if TYPE_CHECKING:
+    from elanus.search.plan.filtering import FilteredPlan
+    from elanus.search.plan.queries import SegmentQueryPlan
 
 SEGMENTS_MIN: Final = 3
 CANDIDATES_MAX: Final = 1 << 18
@@ -72,23 +76,23 @@ def fetch_located(readers: Sequence[SegmentReader], read: ShardRead, fields: dic
     fields.update((yield located.estimate_us(field_ids), partial(located.take, field_ids, read)))
 
 
-def filter_rows(self: Any, reader: SegmentReader, lookups: Any = None) -> Steps[RowMask | None]:
+def filter_rows(self: FilteredPlan[Any], reader: SegmentReader, lookups: Any = None) -> Steps[RowMask | None]:
     """Return the rows that are visible and match. None means all."""
     mask: RowMask | None = yield from self.new_selection().select(reader, LoopBudget(-1.0), lookups)
     return mask
 
 
-def find_rows(self: Any, reader: SegmentReader, cutoff: Any = None) -> Steps[Rows]:
+def find_rows(self: SegmentQueryPlan, reader: SegmentReader, cutoff: Any = None) -> Steps[Rows]:
     """Return the visible rows that match, in ascending order."""
     mask = yield from filter_rows(self, reader)
     return np.arange(reader.row_count) if mask is None else mask.rows
 
 
-def account_caches(self: Any, reader: SegmentReader) -> None:
+def account_caches(self: FilteredPlan[Any], reader: SegmentReader) -> None:
     """Do nothing: the selection charges what it caches."""
 
 
-def hold_columns(self: Any, reader: SegmentReader, filters: Sequence[Filter] = ()) -> None:
+def hold_columns(self: FilteredPlan[Any], reader: SegmentReader, filters: Sequence[Filter] = ()) -> None:
     """Do nothing: any thread may read a growing segment's columns."""
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from inspect import isawaitable
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 import numpy as np
@@ -22,6 +22,7 @@ from elanus.model.types import Metric
 from elanus.nodes.streaming import shard_reader
 from elanus.search import masks
 from elanus.search.fulltext.bm25_stats import plan_term_count
+from elanus.search.grouping.segment_search import GroupedSearch
 from elanus.search.key_order_scan import scan_in_key_order
 from elanus.search.locations import take_fields
 from elanus.search.masks import without_nulls
@@ -30,6 +31,9 @@ from elanus.search.plan import searches
 from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.sizing import CHUNK_BYTES, SMALL_ROWS, check_response_size
 from elanus.segment.reader import SegmentReader
+
+if TYPE_CHECKING:
+    from elanus.search.execute import SegmentExecutor
 
 P = TypeVar("P", Hits, QueryResult)
 
@@ -90,7 +94,9 @@ class SegmentSearch(NamedTuple):
         )
 
 
-def as_hits(self: Any, one: SegmentSearch, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
+def as_hits(
+    self: SegmentExecutor, one: SegmentSearch, nearest: BestRows, field_ids: Sequence[int], timestamp: int
+) -> Hits:
     """Convert the nearest rows to hits: apply boosts and the segment chain, and keep each key once."""
     vector, larger = one.vector, one.metric.larger_is_better
     if vector.boosting is not None:
@@ -109,12 +115,14 @@ def _larger_is_better(vector: VectorQuery) -> bool:
 larger_is_better = staticmethod(_larger_is_better)
 
 
-def search_mask(self: Any, reader: SegmentReader, filter_: Any, visibility: Any, field_id: int) -> RowMask | None:
+def search_mask(
+    self: SegmentExecutor, reader: SegmentReader, filter_: Any, visibility: Any, field_id: int
+) -> RowMask | None:
     """Return the rows that are visible, match the filter and have a vector. None means all."""
     return without_nulls(reader, field_id, row_masks.row_mask(reader, filter_, visibility, self.masking))
 
 
-def init_grouped_search(self: Any, *arguments: Any, **keywords: Any) -> None:
+def init_grouped_search(self: GroupedSearch, *arguments: Any, **keywords: Any) -> None:
     """Take an awaitable `nearest`. The first release passed the number of rows for `mask`, and none to `nearest`."""
     names = ("reader", "vector", "grouping", "mask", "larger_is_better", "nearest")
     fields = dict(zip(names, arguments, strict=False)) | keywords
@@ -123,7 +131,7 @@ def init_grouped_search(self: Any, *arguments: Any, **keywords: Any) -> None:
     if isinstance(passing, int):
         fields["mask"] = None
         fields["nearest"] = partial(_find_within_mask, fields["nearest"], passing)
-    self.__init__(*[fields[name] for name in names])
+    GroupedSearch.__init__(self, *[fields[name] for name in names])
 
 
 async def _find_within_mask(nearest: Any, passing: int, queries: Any, k: int, mask: RowMask | None) -> BestRows:
@@ -136,7 +144,7 @@ async def _find_within_mask(nearest: Any, passing: int, queries: Any, k: int, ma
     return BestRows(scores, np.pad(np.take_along_axis(rows, order, 1), padding, constant_values=-1))
 
 
-async def run_grouped_search(self: Any, read: ShardRead) -> Any:
+async def run_grouped_search(self: GroupedSearch, read: ShardRead) -> Any:
     """Return the best groups of each query."""
 
     def find_nearest(*arguments: Any) -> Any:

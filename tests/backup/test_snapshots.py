@@ -168,6 +168,27 @@ def test_snapshot_is_exported_as_backup_and_restored() -> None:
     _play(scenario)
 
 
+def test_export_notices_a_damaged_copy_of_the_right_size() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(20)))
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="one"))
+        await _exported(world, "exports/one")
+        copies = PosixObjectStore(world.process.runtime, f"{world.backend.folder}/objects/exports/one")
+        file = next(iter((await backup_in(copies, "")).moment.files.values()))
+        objects = PosixObjectStore(world.process.runtime, f"{world.backend.folder}/objects")
+        key = f"exports/one/{file.key}"
+        await objects.delete(key)
+        await objects.put(key, bytes(file.size_bytes))
+        reply = await _exported(world, "exports/one")
+        assert (reply.state, file.key in reply.reason) == (SnapshotExportState.FAILED, True)
+        await objects.delete(key)
+        assert (await _exported(world, "exports/one")).state is SnapshotExportState.COMPLETED
+
+    _play(scenario)
+
+
 @pytest.mark.extended
 def test_export_resumes_after_crash() -> None:
     async def scenario(world: World) -> None:

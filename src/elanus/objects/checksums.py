@@ -150,6 +150,18 @@ async def verify_file(runtime: Runtime, store: ObjectStore, ref: FileRef, bytes_
     _check_checksum(ref, state)
 
 
+async def is_intact(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
+    """Return whether the object exists with the expected size and checksum."""
+    info = await store.stat(file.key)
+    if info is None or info.size_bytes != file.size_bytes:
+        return False
+    state = 0
+    for offset in range(0, file.size_bytes, READ_BYTES):
+        chunk = await store.get_range(file.key, offset, READ_BYTES)
+        state = await runtime.compute.run_io(crc32, chunk, state)
+    return state == file.checksum
+
+
 async def read_private_copy(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
     """Return a verified, private, writable copy of the object. Raises CorruptedError or ObjectNotFoundError."""
     if not is_block_cache(store):

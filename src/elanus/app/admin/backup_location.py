@@ -34,7 +34,7 @@ from elanus.app.admin.backup_coverage import (
     summarize,
     time_of,
 )
-from elanus.app.admin.store_migration import PrintLine, is_intact
+from elanus.app.admin.store_migration import PrintLine
 from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import run_concurrently
@@ -52,6 +52,7 @@ from elanus.model.segment import FileRef
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.backup.restore_plan import Name
 from elanus.objects import paths
+from elanus.objects.checksums import is_intact
 from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import ObjectNotFoundError, ObjectStore, delete_all
 

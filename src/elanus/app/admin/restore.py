@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from elanus.app.admin.backup_location import Backup, BackupError
-from elanus.app.admin.store_migration import PrintLine, is_intact
+from elanus.app.admin.store_migration import PrintLine
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.interfaces import Runtime
@@ -36,7 +36,7 @@ from elanus.nodes.protocols.backup import (
     RestoreRequest,
 )
 from elanus.nodes.protocols.transport import NotOfferedError
-from elanus.objects.checksums import checksum
+from elanus.objects.checksums import checksum, is_intact
 from elanus.objects.store import Content, ObjectStore, buffers
 from elanus.objects.transfers import WINDOW_REQUESTS_MAX, TransferWindow
 

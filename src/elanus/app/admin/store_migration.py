@@ -24,7 +24,6 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.crc32 import crc32
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import decode_backup_manifest
@@ -63,7 +62,8 @@ from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.timestamp import compose
 from elanus.objects import paths
-from elanus.objects.checksums import READ_BYTES, map_verified, read_verified
+from elanus.objects.checksums import read_verified
+from elanus.objects.file_copy import ensure_copy
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.objects.transfers import TransferWindow
 from elanus.wal.log import Confirm, Log, SharedLog
@@ -264,35 +264,13 @@ async def _copy_all(
 
     async def copy(file: FileRef) -> bool:
         nonlocal done_count
-        is_copied = await _copy(runtime, source.objects, target.objects, file)
+        is_copied = await ensure_copy(runtime, source.objects, file, target.objects, file.key)
         done_count += 1
         if done_count % PROGRESS_EVERY_FILES == 0 or done_count == len(files):
             print_line(f"{done_count} of {len(files)} files")
         return is_copied
 
     return sum(await TransferWindow().map(copy, files, lambda file: file.size_bytes))
-
-
-async def _copy(runtime: Runtime, source: ObjectStore, target: ObjectStore, file: FileRef) -> bool:
-    """Copy and verify a file unless it is intact already. Return whether it was copied. Raises CorruptedError."""
-    if await is_intact(runtime, target, file):
-        return False
-    await target.put(file.key, await map_verified(runtime, source, file))
-    if not await is_intact(runtime, target, file):
-        raise CorruptedError(f"{file.key} does not read back as it was written")
-    return True
-
-
-async def is_intact(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
-    """Return whether the object exists with the expected size and checksum."""
-    info = await store.stat(file.key)
-    if info is None or info.size_bytes != file.size_bytes:
-        return False
-    state = 0
-    for offset in range(0, file.size_bytes, READ_BYTES):
-        chunk = await store.get_range(file.key, offset, READ_BYTES)
-        state = await runtime.compute.run_io(crc32, chunk, state)
-    return state == file.checksum
 
 
 async def _write_catalog(source: Stores, target: Stores, cluster_id: str, terms: dict[str, int]) -> None:

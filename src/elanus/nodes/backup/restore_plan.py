@@ -14,13 +14,11 @@ from elanus.meta.records import Collection
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft
-from elanus.objects.checksums import map_verified, read_verified, write_file
+from elanus.objects.checksums import read_verified, write_file
 from elanus.objects.export_locations import ExportLocation
-from elanus.objects.store import Content, CopyingStore, ObjectStore
-from elanus.objects.transfers import (
-    LOCAL_REQUESTS_MAX,
-    TransferWindow,
-)
+from elanus.objects.file_copy import copy_file
+from elanus.objects.store import Content, ObjectStore
+from elanus.objects.transfers import LOCAL_REQUESTS_MAX, TransferWindow
 from elanus.segment.deletes import Deletes, decode_deletes
 from elanus.segment.formats.storage import SegmentDestination
 from elanus.segment.restore import FileCopier, SourceShard, restore_segment
@@ -173,6 +171,5 @@ class ExternalFileCopier:
         objects, source = self._objects, self._source
         # An export may have been edited, so only a snapshot's own files are copied without being verified.
         is_snapshot = source.objects is objects and not source.directory
-        if not (is_snapshot and isinstance(objects, CopyingStore) and await objects.try_copy(file, key)):
-            await objects.put(key, await map_verified(self._runtime, source.objects, source.at(file)))
+        await copy_file(self._runtime, source.objects, source.at(file), objects, key, is_trusted=is_snapshot)
         return msgspec.structs.replace(file, key=key)

@@ -21,12 +21,10 @@ from elanus.meta.backup_manifest import (
 )
 from elanus.model.errors import BadParameterError
 from elanus.model.segment import FileRef
-from elanus.objects.checksums import map_verified
 from elanus.objects.export_locations import ExportLocation
+from elanus.objects.file_copy import ensure_copy
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore, is_key
-from elanus.objects.transfers import (
-    window_for,
-)
+from elanus.objects.transfers import window_for
 
 DESCRIPTION_BYTES_MAX: Final = 64 * MIB
 
@@ -50,7 +48,7 @@ def split_address(file: str) -> tuple[str, str]:
 
 
 class Export:
-    """Copies a snapshot's files, then its backup manifest, to an export location. Existing files are skipped."""
+    """Copies a snapshot's files, then its backup manifest, to an export location. Intact copies are kept."""
 
     def __init__(self, runtime: Runtime, objects: ObjectStore, location: ExportLocation) -> None:
         self._runtime = runtime
@@ -64,13 +62,11 @@ class Export:
             await window.map(partial(self._bring, copied=copied), files, lambda file: file.size_bytes)
             await self._location.objects.put(self._location.directory + key, encode_backup_manifest(point))
         except ObjectExistsError as error:
-            raise BadParameterError(f"{error.message}: export to a location that contains nothing else") from error
+            advice = "delete it if it is a damaged copy, or export to a location that contains nothing else"
+            raise BadParameterError(f"{error.message}: {advice}") from error
 
     async def _bring(self, file: FileRef, copied: Callable[[], None]) -> None:
-        target = self._location.at(file)
-        stored = await self._location.objects.stat(target.key)
-        if stored is None or stored.size_bytes != file.size_bytes:
-            await self._location.objects.put(target.key, await map_verified(self._runtime, self._objects, file))
+        await ensure_copy(self._runtime, self._objects, file, self._location.objects, self._location.at(file).key)
         copied()
 
 

@@ -26,8 +26,9 @@ from elanus.nodes.protocols.backup import (
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.protocols.health import CollectionCheck
 from elanus.objects import paths
-from elanus.objects.checksums import checksum, map_verified
-from elanus.objects.store import CopyingStore, ObjectNotFoundError, ObjectStore, delete_all, is_key, size_of
+from elanus.objects.checksums import checksum
+from elanus.objects.file_copy import copy_file
+from elanus.objects.store import ObjectNotFoundError, ObjectStore, delete_all, is_key, size_of
 from elanus.objects.transfers import TransferWindow, is_local
 
 PART_MS: Final = 3_600_000
@@ -109,8 +110,7 @@ class StoredFiles:
         is_outside_store = is_key(source.key) and paths.imported(f"{request.directory}/x") is not None
         if not is_outside_store or await file_fault(self._runtime, objects, source):
             return False
-        if not (isinstance(objects, CopyingStore) and await objects.try_copy(source, request.key)):
-            await objects.put(request.key, await map_verified(self._runtime, objects, source))
+        await copy_file(self._runtime, objects, source, objects, request.key, is_trusted=True)  # verified just now
         return True
 
     async def _check_destination(self, restore_id: int, key: str) -> None:

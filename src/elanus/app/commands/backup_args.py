@@ -27,6 +27,12 @@ _WORK: Final = "elanus.app.commands.backup"
 
 
 def add(commands: Any) -> None:
+    _add_backup(commands)
+    _add_backups(commands)
+    _add_restore(commands)
+
+
+def _add_backup(commands: Any) -> None:
     command = commands.add_parser("backup", help="back up a store while it stays online", description=BACKUP)
     command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--from", f"{SERVER}, or a server's bucket URL")
@@ -61,10 +67,16 @@ def add(commands: Any) -> None:
         help="afterwards, delete all backups of this other store; repeatable",
     )
     command.set_defaults(action=lambda args: import_module(_WORK).make_backup(args))
+
+
+def _add_backups(commands: Any) -> None:
     command = commands.add_parser("backups", help="list backups", description=BACKUPS)
     command.add_argument("place", metavar="LOCATION", help=LOCATION_HELP)
     command.add_argument("--verify", action="store_true", help="read all their files and verify the checksums")
     command.set_defaults(action=lambda args: import_module(_WORK).list_backups(args))
+
+
+def _add_restore(commands: Any) -> None:
     command = commands.add_parser("restore", help="restore collections from a backup", description=RESTORE)
     command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--to")

@@ -64,6 +64,14 @@ def _wait_seconds(text: str) -> float:
 
 
 def add(commands: Any) -> None:
+    _add_run(commands)
+    _add_up(commands)
+    _add_status(commands)
+    _add_balance(commands)
+    _add_drain(commands)
+
+
+def _add_run(commands: Any) -> None:
     run = commands.add_parser("run", help="run one role of a cluster", description=RUN)
     run.add_argument("role", choices=sorted(UP_COUNTS), help="the role of this process")
     flags.add(run, *RUN_FLAGS)
@@ -73,6 +81,8 @@ def add(commands: Any) -> None:
     )
     run.set_defaults(action=lambda args: import_module(_WORK).run(args))
 
+
+def _add_up(commands: Any) -> None:
     up = commands.add_parser("up", help="run a local cluster, with one process per role", description=UP)
     for role, count in UP_COUNTS.items():
         plural = {"proxy": "proxies", "coordinator": "coordinators"}.get(role, role)
@@ -89,6 +99,8 @@ def add(commands: Any) -> None:
     flags.add(up, *UP_FLAGS)
     up.set_defaults(action=lambda args: import_module(_WORK).up(args))
 
+
+def _add_status(commands: Any) -> None:
     show = commands.add_parser("status", help="show the state of a server or a cluster", description=STATUS)
     show.add_argument("--json", action="store_true", help="as JSON")
     show.add_argument("--watch", action="store_true", help="repeat until Ctrl-C; with --json, one line each time")
@@ -109,11 +121,15 @@ def add(commands: Any) -> None:
         )
     )
 
+
+def _add_balance(commands: Any) -> None:
     balance = commands.add_parser("balance", help="show, suspend or resume a cluster's balancing", description=BALANCE)
     balance.add_argument("change", nargs="?", choices=("suspend", "resume"), help="what to do (default: only show)")
     flags.add(balance, "--meta")
     balance.set_defaults(action=lambda args: import_module(_BALANCE).run_balance(args))
 
+
+def _add_drain(commands: Any) -> None:
     drain = commands.add_parser("drain", help="move all work off a node of a cluster", description=DRAIN)
     drain.add_argument("node", type=int, metavar="NODE", help="the node's id, as `elanus balance` shows it")
     drain.add_argument("--undo", action="store_true", help="put the node back in service")

@@ -26,6 +26,11 @@ _WORK: Final = "elanus.app.commands.tables"
 
 
 def add(commands: Any) -> None:
+    _add_import(commands)
+    _add_export(commands)
+
+
+def _add_import(commands: Any) -> None:
     command = commands.add_parser("import", help="import documents or tables into a collection", description=IMPORT)
     command.add_argument(
         "files",
@@ -84,6 +89,9 @@ def add(commands: Any) -> None:
     add_connection(command)
     add_source_connection(command)
     command.set_defaults(action=lambda args: import_module(_WORK).run_import(args))
+
+
+def _add_export(commands: Any) -> None:
     command = commands.add_parser("export", help="export a collection to a file", description=EXPORT)
     command.add_argument("collection", metavar="NAME", help="the collection")
     command.add_argument(

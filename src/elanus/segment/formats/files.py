@@ -509,7 +509,9 @@ class ScalarFile:
                 included = self.included[field_id] = included.unverified
             return included
         column = self.block_column(field_id, size_bytes)
-        return self.column(field_id) if column is None else column if column.cache.whole is None else column.cache.whole
+        if column is None:
+            return self.column(field_id)
+        return column if column.cache.whole is None else column.cache.whole
 
     def block_column(self, field_id: int, size_bytes: int) -> BlockColumn | None:
         """Return the column of about `size_bytes` as blocks, or None if it is only decoded as a whole."""

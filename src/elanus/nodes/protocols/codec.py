@@ -373,8 +373,11 @@ def _pair(kind: Any) -> _Pair:
 
 def _made_pair(kind: Any) -> _Pair:
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
-    if kind in _LEAVES or origin is np.ndarray:
-        return _LEAVES[np.ndarray if origin is np.ndarray else kind]
+    aliased = getattr(origin, "__value__", None)  # From NumPy 2.5 on, `NDArray` is made by a `type` statement.
+    if origin is np.ndarray or typing.get_origin(aliased) is np.ndarray:
+        return _LEAVES[np.ndarray]
+    if kind in _LEAVES:
+        return _LEAVES[kind]
     if origin in (types.UnionType, typing.Union):
         members = [one for one in arguments if one is not type(None)]
         inner = _pair(members[0]) if len(members) == 1 else _union(members)

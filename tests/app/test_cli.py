@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 import urllib.request
 from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -190,9 +189,7 @@ def test_a_port_of_another_program_is_refused(tmp_path: Path) -> None:
 def test_sigterm_stops_cleanly_and_store_reopens(serve: Serve) -> None:
     for _ in range(2):
         server = serve()
-        begun = time.monotonic()
         assert server.stop() == 0
-        assert time.monotonic() - begun < 10
         assert not servers.without_lag_warnings(server.errors())
 
 

@@ -37,11 +37,11 @@ from elanus.base.process.directory_lock import DirectoryLock
 from elanus.exchange import bulk_import, file_readers
 from tests.support.directories import find_files
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 IDLE_EXIT_S = 1.0
-END_S_MAX = 20.0
 KILLS = 5
 CALLS_BETWEEN_KILLS = 20
 THREE_PROCESSES = """
@@ -89,15 +89,6 @@ def is_gone(pid: int) -> bool:
         return True
 
 
-def eventually(condition: Callable[[], bool]) -> bool:
-    deadline = time.monotonic() + END_S_MAX
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        threading.Event().wait(0.05)
-    return True
-
-
 def rows(first: int, count: int) -> list[dict[str, Any]]:
     return [{"id": number, "vector": [float(number), 1.0]} for number in range(first, first + count)]
 
@@ -117,7 +108,7 @@ def test_rows_persist_after_embedded_server_exits(folder: Path) -> None:
     assert count(client) == 10
     pid = helper_pid(folder)
     client.close()
-    assert eventually(lambda: is_gone(pid))
+    wait_until(lambda: is_gone(pid))
     client = elanus.connect(folder)
     assert count(client) == 10
     assert helper_pid(folder) != pid
@@ -140,7 +131,7 @@ def test_helper_indexes_a_long_wal_before_it_exits(folder: Path, monkeypatch: py
     write_vectors(client, 10)
     pid = helper_pid(folder)
     client.close()
-    assert eventually(lambda: is_gone(pid))
+    wait_until(lambda: is_gone(pid))
     assert len(find_files(folder, "index-*")) == len(find_files(folder, "vector-*")) == 1
 
 
@@ -151,7 +142,8 @@ def test_helper_does_not_bring_a_removed_directory_back(folder: Path, monkeypatc
     pid = helper_pid(folder)
     shutil.rmtree(folder)
     client.close()
-    assert eventually(lambda: is_gone(pid)) and not folder.exists()
+    wait_until(lambda: is_gone(pid))
+    assert not folder.exists()
 
 
 def test_helper_waits_only_for_jobs_that_progress() -> None:
@@ -211,7 +203,7 @@ def test_a_fork_shares_its_files_and_survives_its_source(folder: Path) -> None:
     client = elanus.connect(folder)
     write_vectors(client, 2000)
     client.flush("rows2000")
-    assert eventually(lambda: client.describe_index("rows2000", "vector")["state"] == "Finished")
+    wait_until(lambda: client.describe_index("rows2000", "vector")["state"] == "Finished")
     client.delete("rows2000", ids=[0])
     main(["fork", "rows2000", "notes", "--from", str(folder)])
     files = [path for pattern in ("vector-*", "index-*") for path in find_files(folder, pattern)]
@@ -219,7 +211,7 @@ def test_a_fork_shares_its_files_and_survives_its_source(folder: Path) -> None:
     with pytest.raises(SystemExit):
         main(["fork", "rows2000", "notes", "--from", str(folder)])
     client.drop_collection("rows2000")
-    assert eventually(lambda: len(find_files(folder, "vector-*")) == 1), "a snapshot was left behind"
+    wait_until(lambda: len(find_files(folder, "vector-*")) == 1, "the snapshot to be dropped")
     client.load_collection("notes")
     assert count(client) == 1999
     client.close()
@@ -248,7 +240,7 @@ def test_a_fork_of_a_gigabyte_adds_under_a_twentieth_to_the_disk(folder: Path) -
     print(f"{time.monotonic() - started_s:.2f} s; {before:,} bytes, then {stored_bytes():,}")
     assert before > 10**9 and stored_bytes() < 1.05 * before
     client.drop_collection("source")
-    assert eventually(lambda: len({path.parents[3] for path in find_files(folder, "vector-*")}) == 1)
+    wait_until(lambda: len({path.parents[3] for path in find_files(folder, "vector-*")}) == 1)
     client.load_collection("notes")
     assert count(client) == row_count
     assert client.search("notes", vectors[-1:], limit=1)[0].ids == [row_count - 1]
@@ -260,7 +252,7 @@ def test_garbage_collected_client_does_not_keep_server_alive(folder: Path) -> No
     pid = helper_pid(folder)
     del client
     gc.collect()
-    assert eventually(lambda: is_gone(pid))
+    wait_until(lambda: is_gone(pid))
 
 
 def test_killed_server_is_restarted_by_next_call(folder: Path) -> None:
@@ -366,7 +358,7 @@ def test_server_lives_as_long_as_process_that_requested_address(folder: Path) ->
     threading.Event().wait(2 * IDLE_EXIT_S)
     assert not is_gone(pid)
     caller.communicate()
-    assert eventually(lambda: is_gone(pid))
+    wait_until(lambda: is_gone(pid))
 
 
 def test_killed_server_restarts_at_same_address(folder: Path) -> None:
@@ -381,7 +373,7 @@ def test_killed_server_restarts_at_same_address(folder: Path) -> None:
             return False  # pymilvus fails immediately while the server is down
 
     os.kill(helper_pid(folder), signal.SIGKILL)
-    assert eventually(is_whole)
+    wait_until(is_whole)
     client.close()
 
 

@@ -22,9 +22,10 @@ from elanus.model.caller import Caller
 from elanus.model.errors import ReadOnlyError
 from elanus.wire.auth.read_only import WriteGuard
 from elanus.wire.rpc_table import CALLS
-from tests.app.test_embedded import eventually, folder, rows, short_lives  # noqa: F401
+from tests.app.test_embedded import folder, rows, short_lives  # noqa: F401
 from tests.app.test_stored import DELETED, STORED, row
 from tests.support.servers import LocalServer, StartRefusedError, without_lag_warnings
+from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
 
 pytestmark = pytest.mark.slow
@@ -110,7 +111,7 @@ def test_store_killed_during_writes_is_whole_on_a_read_only_mount(tmp_path: Path
     thread = threading.Thread(target=write)
     thread.start()
     try:
-        assert eventually(lambda: len(acknowledged) > 500)
+        wait_until(lambda: len(acknowledged) > 500)
     finally:
         writer.kill()
         thread.join()

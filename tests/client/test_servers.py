@@ -19,9 +19,10 @@ from pymilvus import DataType, MilvusClient, MilvusException
 
 import elanus
 from elanus.app import embedded_link
-from tests.app.test_embedded import eventually, folder, helper_pid, is_gone, short_lives  # noqa: F401
+from tests.app.test_embedded import folder, helper_pid, is_gone, short_lives  # noqa: F401
 from tests.support.certificates import Authority
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -125,14 +126,14 @@ def test_an_async_client_restarts_an_embedded_server(folder: Path) -> None:  # n
         assert await client.query("notes", output_fields=["count(*)"]) == [{"count(*)": 100}]
         killed = helper_pid(folder)
         os.kill(killed, 9)
-        assert eventually(lambda: is_gone(killed))
+        wait_until(lambda: is_gone(killed))
         elanus.connect(folder).close()  # so the next write finds its connection closed
         await client.insert("notes", {"id": 100, "vector": [1, 1]})
         assert await client.query("notes", output_fields=["count(*)"]) == [{"count(*)": 101}]
         await client.close()
 
     asyncio.run(work())
-    assert eventually(lambda: is_gone(helper_pid(folder)))
+    wait_until(lambda: is_gone(helper_pid(folder)))
 
 
 def test_an_async_client_waits_for_the_exit_of_an_embedded_server(
@@ -147,7 +148,7 @@ def test_an_async_client_waits_for_the_exit_of_an_embedded_server(
         await client.insert("notes", {"id": 1, "vector": [1, 1]})
         killed, looks_open, is_open = helper_pid(folder), [True, True], embedded_link.is_open
         os.kill(killed, 9)
-        assert eventually(lambda: is_gone(killed))
+        wait_until(lambda: is_gone(killed))
         monkeypatch.setattr(embedded_link, "is_open", lambda link: looks_open.pop() if looks_open else is_open(link))
         assert await client.query("notes", output_fields=["count(*)"]) == [{"count(*)": 1}]
         await client.close()

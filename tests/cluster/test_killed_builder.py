@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from pymilvus import MilvusClient
 from tests.cluster.clusters import FAULT_MARKS, LEASE_S, RoleProcess, wait_serving
 from tests.support.filled import create, fill, normal_vectors
 from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
@@ -27,7 +27,6 @@ SLOW_TO_BUILD = {"index_type": "HNSW", "metric_type": "L2", "params": {"M": 48, 
 NAMES = ("coordinator", "streaming", "query", "data-1", "data-2", "proxy")
 BUILDING_CPU_S = 0.5
 """CPU time since idle that only an index build can explain."""
-WAIT_S_MAX = 120.0
 CALL_S_MAX = 20.0
 LEAST_CALLS = 5
 
@@ -100,14 +99,6 @@ def cpu_s(process: RoleProcess) -> float:
     return float(times.user + times.system)
 
 
-def wait_for(what: str, holds: Callable[[], bool]) -> None:
-    """Wait until `holds` returns True."""
-    end_s = time.monotonic() + WAIT_S_MAX
-    while not holds():
-        assert time.monotonic() < end_s, f"waited {WAIT_S_MAX} s for {what}"
-        time.sleep(0.05)
-
-
 def kill_all_that_hold_data(processes: dict[str, RoleProcess]) -> None:
     """Kill and restart every node that holds data."""
     killed = [processes[name] for name in ("coordinator", "streaming", "query")]
@@ -147,21 +138,21 @@ def test_another_node_takes_over_killed_index_build(processes: dict[str, RolePro
 
     def each_succeeds() -> None:
         before = [caller.succeeded for caller in callers]
-        wait_for(
-            "searches and writes",
+        wait_until(
             lambda: all(
                 caller.failure is not None or caller.succeeded >= then + LEAST_CALLS
                 for caller, then in zip(callers, before, strict=True)
             ),
+            "searches and writes",
         )
 
-    wait_for("a build", lambda: max(map(used_s, builders)) > BUILDING_CPU_S)
+    wait_until(lambda: max(map(used_s, builders)) > BUILDING_CPU_S, "a build")
     killed = max(builders, key=used_s)
     builders[killed].kill()
     assert state() == "InProgress", "the kill came too late"
     each_succeeds()
     other = "data-2" if killed == "data-1" else "data-1"
-    wait_for("the index", lambda: state() == "Finished")
+    wait_until(lambda: state() == "Finished", "the index")
     each_succeeds()
     for caller in callers:
         caller.stop()

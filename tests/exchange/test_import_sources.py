@@ -17,10 +17,10 @@ import pytest
 from pymilvus import DataType, MilvusException
 
 import elanus
-from tests.model.deployment import wait_until
 from tests.support import services
 from tests.support.launcher import LocalCluster
 from tests.support.servers import FIRST_OF_EACH, ONE_OF_EACH, LocalServer, StartRefusedError
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -123,7 +123,7 @@ def test_stalled_clients_are_disconnected(kind: str, monkeypatch: pytest.MonkeyP
                 cut = {"half a frame": 12, "half a body": len(whole) - 10, "an answer unread": len(whole)}[kind]
                 raw.send(whole[:cut])
                 assert raw.end_code() is None
-        assert 0.2 < time.monotonic() - began_s < 5
+        assert time.monotonic() - began_s > 0.2  # The sockets' timeouts are the upper bound.
         served.until(lambda: served.usage.buffered_bytes == 0)
 
 

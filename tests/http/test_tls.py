@@ -6,7 +6,6 @@ import http.client
 import random
 import socket
 import ssl
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -18,8 +17,12 @@ from elanus.http.tls import serving_context
 from tests.http.sites import ECHO, serving
 from tests.support.certificates import Authority, Pair
 
-QUICK_S = 3.0
-"""Shorter than any timeout involved."""
+
+@pytest.fixture
+def patient_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the server outwait its clients, so that a refusal that only its timeout causes fails the test."""
+    for module in ("tls", "protocol_detection"):
+        monkeypatch.setattr(f"elanus.http.{module}.GREETING_S_MAX", 600.0)
 
 
 @pytest.fixture(scope="module")
@@ -117,12 +120,12 @@ def test_client_certificate_subject_is_reported(authority: Authority, server: Pa
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.usefixtures("patient_server")
 def test_missing_or_untrusted_client_certificate_fails_fast(
     authority: Authority, server: Pair, version: ssl.TLSVersion, tmp_path: Path
 ) -> None:
     stranger = Authority(tmp_path, "theirs").issue("stranger")
     with serving(tls=mutual(server, authority)) as served:
-        begun_s = time.monotonic()
         for own, alert in ((None, "certificate required|handshake failure"), (stranger, "unknown ca")):
             context = trusting(authority, own)
             context.maximum_version = version
@@ -132,12 +135,11 @@ def test_missing_or_untrusted_client_certificate_fails_fast(
                 with pytest.raises(grpc.RpcError) as refused:
                     channel.unary_unary(ECHO)(b"1", timeout=10)
                 assert refused.value.code() is grpc.StatusCode.UNAVAILABLE
-        assert time.monotonic() - begun_s < QUICK_S
         served.until(lambda: not served.server._host.connections)
 
 
+@pytest.mark.usefixtures("patient_server")
 def test_plaintext_tls_mismatch_fails_fast(authority: Authority, server: Pair) -> None:
-    begun_s = time.monotonic()
     with serving(tls=one_way(server)) as served:
         client = http.client.HTTPConnection("localhost", served.port, timeout=10)
         client.request("POST", "/", bytes(100_000))
@@ -150,7 +152,6 @@ def test_plaintext_tls_mismatch_fails_fast(authority: Authority, server: Pair) -
         served.until(lambda: not served.server._host.connections)
     with serving() as served, pytest.raises(ssl.SSLError, match="WRONG_VERSION_NUMBER"):
         got(served.port, trusting(authority))
-    assert time.monotonic() - begun_s < QUICK_S
 
 
 def test_damaged_records_end_the_connection(authority: Authority, server: Pair) -> None:

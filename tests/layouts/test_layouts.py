@@ -19,7 +19,8 @@ from tests.layouts.conditions import Conditions
 from tests.layouts.oracle import CHECKS, Probe
 from tests.layouts.values import Row, Values
 from tests.model.config import choose_config
-from tests.model.deployment import Deployment, wait_until
+from tests.model.deployment import Deployment
+from tests.support.waiting import wait_until
 
 pytest.importorskip("pymilvus", minversion="3")
 pytestmark = [pytest.mark.extended, pytest.mark.apart]

@@ -13,11 +13,11 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.servers import BUSY, LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 ROWS = 4000
-WAIT_S_MAX = 60.0
 INDEXES: dict[str, tuple[dict[str, object], str]] = {
     "number": ({"index_type": "STL_SORT"}, "number < 20"),
     "word": ({"index_type": "Trie"}, "word like 'w1%'"),
@@ -87,14 +87,6 @@ def create_json_index(client: MilvusClient, name: str, index_name: str, **params
     client.create_index(name, index, sync=False)
 
 
-def wait_for(what: str, holds: Callable[[], bool]) -> None:
-    """Wait until `holds` returns True."""
-    until = time.monotonic() + WAIT_S_MAX
-    while not holds():
-        assert time.monotonic() < until, f"waited {WAIT_S_MAX} s for {what}"
-        time.sleep(0.1)
-
-
 def is_finished(client: MilvusClient, name: str, field: str) -> bool:
     """Return whether all sealed rows are indexed."""
     state = client.describe_index(name, f"of_{field}")
@@ -153,10 +145,10 @@ def test_index_on_loaded_collection_is_used_immediately_and_can_be_dropped(
     for field, (_, filter) in INDEXES.items():
         assert not counted.uses_index(lambda text=filter: ids(client, "rows", fresh(text)))
         create_index(client, "rows", field)
-        wait_for(f"the index of {field}", lambda name=field: is_finished(client, "rows", name))
-        wait_for(
-            f"filters on {field} to use the index",
+        wait_until(lambda name=field: is_finished(client, "rows", name), f"the index of {field}")
+        wait_until(
             lambda text=filter: counted.uses_index(lambda: ids(client, "rows", fresh(text))),
+            f"filters on {field} to use the index",
         )
         assert ids(client, "rows", fresh(filter)) == expected[field]
         opposite = ids(client, "rows", f"not ({filter})")
@@ -174,9 +166,9 @@ def test_index_on_loaded_collection_is_used_immediately_and_can_be_dropped(
     assert ids(client, "rows", "number < 20") == [n for n in range(ROWS + 500) if n % 500 < 20]
     client.delete("rows", ids=list(range(ROWS, ROWS + 500)))
     client.drop_index("rows", "of_number")
-    wait_for(
-        "filters to do without the dropped index",
+    wait_until(
         lambda: not counted.uses_index(lambda: ids(client, "rows", fresh("number < 20"))),
+        "filters to do without the dropped index",
     )
     assert ids(client, "rows", fresh("number < 20")) == expected["number"]
 
@@ -187,9 +179,9 @@ def test_whole_documents_are_indexed(counted: Counted, client: MilvusClient) -> 
     expected = [ids(client, "whole", filter) for filter in filters]
     assert list(map(len, expected)) == [ROWS // 50, 2 * ROWS // 400, 0, 0]
     create_json_index(client, "whole", "of_doc", json_path="doc", json_cast_type="JSON")
-    wait_for("the index", lambda: is_finished(client, "whole", "doc"))
+    wait_until(lambda: is_finished(client, "whole", "doc"), "the index")
     for filter, keys in zip(filters, expected, strict=True):
-        wait_for(filter, lambda text=filter: counted.uses_index(lambda: ids(client, "whole", fresh(text))))
+        wait_until(lambda text=filter: counted.uses_index(lambda: ids(client, "whole", fresh(text))), filter)
         assert ids(client, "whole", fresh(filter)) == keys
 
 
@@ -204,8 +196,8 @@ def test_strings_are_cast_to_numbers_by_index_definition(counted: Counted, clien
         json_path="doc['price']", json_cast_type="DOUBLE", json_cast_function="STRING_TO_DOUBLE",
     )  # fmt: skip
     assert ids(client, "cast", filter) == expensive
-    wait_for("the index", lambda: is_finished(client, "cast", "doc"))
-    wait_for("its use", lambda: counted.uses_index(lambda: ids(client, "cast", fresh(filter))))
+    wait_until(lambda: is_finished(client, "cast", "doc"), "the index")
+    wait_until(lambda: counted.uses_index(lambda: ids(client, "cast", fresh(filter))), "its use")
     assert ids(client, "cast", fresh(filter)) == expensive
     assert ids(client, "cast", 'doc["price"] == "399.5"') == expensive
     client.insert("cast", [row(ROWS + 399)])
@@ -232,9 +224,9 @@ def test_a_kill_during_builds_loses_nothing(tmp_path: Path) -> None:
         server = LocalServer(tmp_path / "data", *BUSY).wait_ready()
         client = MilvusClient(server.uri)
     for field in INDEXES:
-        wait_for(f"the index of {field}", lambda name=field: is_finished(client, "rows", name))
+        wait_until(lambda name=field: is_finished(client, "rows", name), f"the index of {field}")
     for field, (_, filter) in INDEXES.items():
         keys = expected[field]
-        wait_for("the rows", lambda text=filter, keys=keys: ids(client, "rows", text) == keys)
+        wait_until(lambda text=filter, keys=keys: ids(client, "rows", text) == keys, "the rows")
     client.close()
     server.stop()

@@ -19,8 +19,9 @@ from pymilvus import (
     RRFRanker,
 )
 
-from tests.lifecycle.test_scalar_indexes import Counted, fresh, ids, wait_for
+from tests.lifecycle.test_scalar_indexes import Counted, fresh, ids
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -75,7 +76,7 @@ def test_text_match_on_growing_and_sealed_rows(tmp_path: Path) -> None:
             assert ids(client, "texts", filter) == keys
     client.flush("texts")
     for filter, keys in expected(ROWS).items():
-        wait_for("the index", lambda text=filter: counted.uses_index(lambda: ids(client, "texts", fresh(text))))
+        wait_until(lambda text=filter: counted.uses_index(lambda: ids(client, "texts", fresh(text))), "the index")
         assert ids(client, "texts", fresh(filter)) == keys
     assert client.list_indexes("texts") == ["v"]
     client.insert("texts", [row(number) for number in range(ROWS, ROWS + 10)])

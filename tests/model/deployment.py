@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
@@ -116,10 +114,3 @@ def _kill(server: servers.LocalServer) -> None:
     server.kill()
     psutil.wait_procs(family, timeout=WAIT_S_MAX)
     assert "Traceback" not in log, log
-
-
-def wait_until(is_done: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + WAIT_S_MAX
-    while not is_done():
-        assert time.monotonic() < deadline_s, "the job did not finish"
-        time.sleep(0.05)

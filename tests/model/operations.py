@@ -14,7 +14,6 @@ import pytest
 from pymilvus import DataType, MilvusException
 
 import elanus
-from tests.model.deployment import wait_until
 from tests.model.filters import EVERY_ROW
 from tests.model.reads import (
     begin_long_read,
@@ -27,6 +26,7 @@ from tests.model.reads import (
 )
 from tests.model.session import NAME, Past, Session, is_refused
 from tests.model.state import EXPIRED, FIELDS, Row, State, newest_by_key
+from tests.support.waiting import wait_until
 
 Operation = Callable[[Session], None]
 WEIGHTS: dict[Operation, float] = {}

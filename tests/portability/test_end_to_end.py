@@ -9,8 +9,7 @@ import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
@@ -26,6 +25,7 @@ import elanus
 from elanus.app import cli
 from elanus.base.platform import SYSTEM
 from tests.portability.travelling_store import check, create, kill_server, row
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.extended, pytest.mark.soak, pytest.mark.apart, pytest.mark.usefixtures("on_loopback")]
 
@@ -77,20 +77,13 @@ def fetch(url: str, body: object = None, key: str = "") -> str:
         return str(response.read().decode())
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_S_MAX
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 def wait_indexed(client: Any, name: str, field: str) -> None:
     def is_indexed() -> bool:
         described = client.describe_index(name, field)
         assert described["state"] != "Failed", described
         return bool(described["indexed_rows"] == ROWS)
 
-    wait_until(is_indexed)
+    wait_until(is_indexed, "the index", within_s=WAIT_S_MAX)
 
 
 def segment_files(directory: str) -> list[str]:
@@ -126,7 +119,7 @@ def test_two_processes_share_a_store_that_survives_a_kill_and_gives_space_back(f
 
         assert segment_files(folder)
         client.drop_collection("notes")
-        wait_until(lambda: not segment_files(folder))
+        wait_until(lambda: not segment_files(folder), "the files to go", within_s=WAIT_S_MAX)
 
 
 def test_every_index_type_is_built_and_searched(folder: str) -> None:

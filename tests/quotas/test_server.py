@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from pymilvus import MilvusClient, MilvusException
 
-from elanus.nodes.coordinator.enforcement.disk_quotas import CHECK_S
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 REJECTED = "request is rejected by grpc RateLimiter middleware, please retry later: rate limit exceeded"
 DENIED = "quota exceeded[reason=access has been disabled by the administrator]"
@@ -39,6 +39,12 @@ def client(server: LocalServer) -> Iterator[MilvusClient]:
         connected.insert(name, {"id": 1, "vector": [0, 1]})
     yield connected
     connected.close()
+
+
+def measured_bytes(server: LocalServer, collection_id: int) -> int:
+    with urllib.request.urlopen(f"{server.uri}/v2/vectordb/quotacenter/describe", b"{}") as response:
+        metrics = json.loads(json.load(response)["data"])["DataCoordMetrics"]
+    return metrics["CollectionBinlogSize"].get(str(collection_id), 0)
 
 
 def refused(call: Any, *values: Any, code: int = 8, **named: Any) -> str:
@@ -80,12 +86,13 @@ def test_collection_properties_set_limits(client: MilvusClient) -> None:
 
 
 @pytest.mark.slow
-def test_collection_over_disk_quota_rejects_inserts(client: MilvusClient) -> None:
+def test_collection_over_disk_quota_rejects_inserts(server: LocalServer, client: MilvusClient) -> None:
     """Reads and deletes continue."""
     client.create_collection("full", dimension=2, consistency_level="Strong")
     client.insert("full", {"id": 1, "vector": [0, 1]})
     client.flush("full")
-    time.sleep(CHECK_S + 1.0)
+    collection_id = client.describe_collection("full")["collection_id"]
+    wait_until(lambda: measured_bytes(server, collection_id), "the flushed row to be measured")
     client.alter_collection_properties("full", {"partition.diskProtection.diskQuota.mb": "0.0001"})
     text = "quota exceeded[reason=disk quota exceeded, please allocate more resources]"
     for write in (client.insert, client.upsert):

@@ -18,6 +18,7 @@ import subprocess
 import sys
 import time
 import urllib.request
+from collections import deque
 from collections.abc import Sequence
 from email.utils import formatdate
 from pathlib import Path
@@ -28,13 +29,17 @@ READY_S_MAX = 60.0
 
 PORTS = range(20_000, 32_000)
 """Below the ephemeral range, so that no outgoing connection takes a port before its server binds it."""
+RESERVATIONS_MAX = 64
+"""Each takes a file descriptor. The server of an older one has long bound its port."""
 _given: set[int] = set()
+_reservations: deque[int] = deque()
 
 
 def free_port(count: int = 1) -> int:
     """Return the first of `count` consecutive free ports that were not returned before.
 
-    The choice is random because other test processes search concurrently.
+    Other test processes search concurrently. A UDP socket on the same number keeps them from choosing a port before its
+    server has bound it, and is not in that server's way.
     """
     while True:
         first = random.SystemRandom().choice(PORTS)
@@ -42,9 +47,14 @@ def free_port(count: int = 1) -> int:
         if ports & _given:
             continue
         with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for port in ports:
+            reservations = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in ports]
+            for port, reservation in zip(ports, reservations, strict=True):
+                reservation.bind(("127.0.0.1", port))
                 stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
             _given.update(ports)
+            _reservations.extend(reservation.detach() for reservation in reservations)
+            while len(_reservations) > RESERVATIONS_MAX:
+                socket.close(_reservations.popleft())
             return first
 
 
@@ -251,6 +261,15 @@ def make_container(port: int) -> None:
     urllib.request.urlopen(request, timeout=10).close()
 
 
+class Minio(Service):
+    """MinIO, which also listens briefly before it serves."""
+
+    def wait_ready(self) -> None:
+        """Wait until it has the test bucket, which is created if it is missing."""
+        super().wait_ready()
+        make_bucket(self.port)
+
+
 def start_minio(directory: Path) -> Service:
     """Start MinIO, from PATH or .services (see tools/cluster_services.sh), and create the test bucket."""
     program = shutil.which("minio", path=f"{os.environ.get('PATH', '')}:{SERVICES / 'minio/bin'}")
@@ -259,9 +278,8 @@ def start_minio(directory: Path) -> Service:
     port = free_port()
     command = [program, "server", "--quiet", "--address", f"127.0.0.1:{port}", str(directory / "minio")]
     keys = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_BROWSER": "off"}
-    service = Service(command, port, directory / "minio.log", {**keys, "MINIO_UPDATE": "off"})
+    service = Minio(command, port, directory / "minio.log", {**keys, "MINIO_UPDATE": "off"})
     service.wait_ready()
-    make_bucket(port)
     return service
 
 

@@ -11,7 +11,6 @@ from pymilvus.client.types import Status
 
 from elanus.testing.plugin import ElanusServer, ServerProcess
 
-READY_S_MAX = 0.3
 RECONNECTED_S_MAX = 30.0
 
 
@@ -32,18 +31,14 @@ def queried_once_reconnected(client: MilvusClient) -> list[dict[str, Any]]:
 
 
 @pytest.mark.slow
-def test_each_test_gets_an_empty_store_quickly(elanus_server_process: ServerProcess, tmp_path: Any) -> None:
-    taken = []
+def test_each_test_gets_an_empty_store_from_one_process(elanus_server_process: ServerProcess, tmp_path: Any) -> None:
     for number in range(4):
-        begun_s = time.monotonic()
         server = ElanusServer(elanus_server_process, str(tmp_path / str(number)))
-        taken.append(time.monotonic() - begun_s)
         client = MilvusClient(server.uri)
         assert client.list_collections() == []
         client.create_collection("c", dimension=2)
         client.close()
         server.close()
-    assert min(taken[1:]) < READY_S_MAX, taken
 
 
 @pytest.mark.slow

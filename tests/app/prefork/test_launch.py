@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -19,8 +18,8 @@ from elanus.app.prefork import launch
 from elanus.app.prefork.launch import process_count, shared_port
 from elanus.base.errors import InUseError
 from tests.support.servers import LocalServer, StartRefusedError
+from tests.support.waiting import wait_until
 
-WITHIN_S = 60.0
 OWN_CONNECTION: dict[str, Any] = {"dedicated": True, "grpc_options": {"grpc.use_local_subchannel_pool": 1}}
 """Otherwise clients in one Python process share a connection and reach only one server process."""
 
@@ -70,13 +69,6 @@ def family(server: LocalServer) -> list[psutil.Process]:
     return psutil.Process(server.process.pid).children()
 
 
-def wait_for(is_so: Callable[[], bool]) -> None:
-    end_s = time.monotonic() + WITHIN_S
-    while not is_so():
-        assert time.monotonic() < end_s
-        time.sleep(0.02)
-
-
 def wait_replaced(server: LocalServer, killed: list[psutil.Process]) -> None:
     """Wait until all three processes run again. Read workers start once the primary serves."""
 
@@ -84,13 +76,13 @@ def wait_replaced(server: LocalServer, killed: list[psutil.Process]) -> None:
         there = family(server)
         return len(there) == 3 and not set(killed) & set(there)
 
-    wait_for(are_there)
+    wait_until(are_there)
 
 
 @pytest.mark.extended
 def test_three_processes_serve_one_store(serve: Callable[..., LocalServer]) -> None:
     server = serve("--processes", "3")
-    wait_for(lambda: len(family(server)) == 3)
+    wait_until(lambda: len(family(server)) == 3)
     clients = [MilvusClient(server.uri, **OWN_CONNECTION) for _ in range(12)]
     clients[0].create_collection("c", dimension=2, metric_type="L2", consistency_level="Strong")
     for number, client in enumerate(clients):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import ssl
-import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
@@ -14,8 +13,7 @@ from pymilvus import MilvusClient
 
 from tests.support.certificates import Authority
 from tests.support.servers import LocalServer
-
-FOLLOWED_S_MAX = 20.0
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.extended
@@ -49,10 +47,3 @@ def test_server_reloads_renewed_certificate(serve: Callable[..., LocalServer], t
     wait_until(lambda: message() == "OK")
     assert client.list_collections() == ["a"], "connections of before go on"
     client.close()
-
-
-def wait_until(holds: Callable[[], bool]) -> None:
-    end_s = time.monotonic() + FOLLOWED_S_MAX
-    while not holds():
-        assert time.monotonic() < end_s
-        time.sleep(0.1)

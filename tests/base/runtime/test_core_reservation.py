@@ -9,16 +9,15 @@ import os
 import struct
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from elanus.base.runtime import core_reservation as cores
 from elanus.base.runtime.core_reservation import LongWork, available_cores
+from tests.support.waiting import wait_until
 
-WITHIN_S = 30.0
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="threads choose their cores on Linux only")
 
 
@@ -52,7 +51,7 @@ class LongCall:
         self._threads: list[int] = []
         self._caller = threading.Thread(target=work.run, args=(self._call,))
         self._caller.start()
-        wait_for(lambda: len(self._threads) == 2)
+        wait_until(lambda: len(self._threads) == 2)
 
     def _call(self) -> None:
         _thread.start_new_thread(self._wait, ())
@@ -70,13 +69,6 @@ class LongCall:
     def end(self) -> None:
         self._ended.set()
         self._caller.join()
-
-
-def wait_for(is_so: Callable[[], bool]) -> None:
-    end_s = time.monotonic() + WITHIN_S
-    while not is_so():
-        assert time.monotonic() < end_s
-        time.sleep(0.001)
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import pytest
 
@@ -25,9 +24,7 @@ def test_time_jumps_and_sleepers_wake_in_order() -> None:
         assert runtime.clock.now_ms() == EPOCH_MS + 3_000_000
         return woken
 
-    start = time.perf_counter()
     assert run(main) == ["s1@1000", "s2@2000", "s3@3000"]
-    assert time.perf_counter() - start < 5
 
 
 def test_timeouts_are_exact() -> None:

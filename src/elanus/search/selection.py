@@ -81,9 +81,8 @@ class Selection(msgspec.Struct):
                     is_cached = self.is_repeated is not None and (self.is_repeated or is_costly)
                     if is_cached:
                         cache.put(key, mask)
-            if mask is not None and (not mask.count or (self.with_deleted and filter_.keys is not None)):
-                pass
-            elif reader.may_hide_rows(visibility):
+            is_final = mask is not None and (not mask.count or (self.with_deleted and filter_.keys is not None))
+            if not is_final and reader.may_hide_rows(visibility):
                 mask = yield from self._keep_visible(reader, mask, is_cached, budget)
             if filter_.sample is not None:  # After the deletes, so that a deleted row takes no live row's place.
                 keep = np.ones(reader.row_count, np.bool_) if mask is None else mask.keep

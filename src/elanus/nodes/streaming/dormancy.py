@@ -24,8 +24,8 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import fetch_all
 from elanus.meta.records import INTENTS, Intent
 from elanus.model.channel import pchannel_of
-from elanus.nodes.cluster.protocol_version import DORMANT_SHARDS
 from elanus.nodes.protocols.contracts import Coordinator, ShardStatus
+from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Flusher, Storage
 from elanus.nodes.streaming.flush_policy import FlushPolicy
@@ -109,9 +109,6 @@ class ShardCache:
 
     async def wait_view(self, shard: Shard) -> None:
         """Like `Shard.wait_view`, but have the coordinator wake the collection, and say whether it is loaded."""
-        if self._storage.protocol.active < DORMANT_SHARDS:
-            await shard.wait_view()
-            return
         self._waiting_reads[shard.vchannel] += 1
         try:
             is_overdue = False
@@ -130,10 +127,16 @@ class ShardCache:
                 del self._waiting_reads[shard.vchannel]
 
     async def _wake_collection(self, shard: Shard, is_overdue: bool) -> bool:
-        """Return whether the collection is loaded, or may be: the coordinator does not respond."""
+        """Return whether the collection is loaded, or may be: the coordinator does not respond.
+
+        It is asked at any protocol version, since it may learn of a higher one before this node.
+        """
         with suppress(TimeoutError), suppress_transient():
             request = self._services.coordinator.wake_collection(shard.manifest.collection_id, is_overdue)
-            return await self._tasks.timeout(WAKE_RETRY_S, request)
+            try:
+                return await self._tasks.timeout(WAKE_RETRY_S, request)
+            except NotOfferedError:
+                return shard.awaited
         return True
 
     # --- closing ----------------------------------------------------------------------------------------------------

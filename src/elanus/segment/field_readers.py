@@ -169,7 +169,7 @@ class _MappedReader(ColumnReader):
     def take(self, rows: Rows) -> Column:
         if not self._is_verified:
             self._mapped.verify_rows(rows)
-            self._is_verified = "values" in vars(self._mapped)
+            self._is_verified = self._mapped.is_known_verified
         return self._unverified.take(rows)
 
     def read_us(self, row_count: int) -> float:

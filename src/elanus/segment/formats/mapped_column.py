@@ -57,6 +57,8 @@ class MappedColumn(Column):
     text_start: int
     stop: int
     valid: Mask | None = None
+    is_known_verified = False
+    """Whether `verify_all` has succeeded. Unlike `is_verified`, it does not ask the verifier."""
 
     def __init__(self, values: Values, verifier: BlockVerifier, valid: Mask | None = None) -> None:
         if isinstance(values, np.ndarray):
@@ -83,23 +85,29 @@ class MappedColumn(Column):
 
     @cached_property
     def values(self) -> Values:
-        self.verifier.verify(self.start, self.stop)
+        self.verify_all()
         return self.unverified.values
+
+    def verify_all(self) -> None:
+        """Verify every block of the column."""
+        if not self.is_known_verified:
+            self.verifier.verify(self.start, self.stop)
+            self.__dict__["is_known_verified"] = True
 
     @property
     def is_verified(self) -> bool:
         """Whether all blocks are verified."""
-        if "values" in self.__dict__:
+        if self.is_known_verified:
             return True
         if not self.verifier.is_verified(self.start, self.stop):
             return False
-        _ = self.values
+        self.verify_all()
         return True
 
     @property
     def absent_bytes(self) -> int:
         """About how much of the column is only in the object store."""
-        return 0 if "values" in self.__dict__ else self.verifier.absent_bytes(self.start, self.stop)
+        return 0 if self.is_known_verified else self.verifier.absent_bytes(self.start, self.stop)
 
     @property
     def nbytes(self) -> int:
@@ -107,7 +115,7 @@ class MappedColumn(Column):
 
     def verify_us(self, row_count: int) -> float:
         """Estimate the cost of verification that taking this many scattered rows would cause now."""
-        pending_bytes = 0 if "values" in self.__dict__ else self.verifier.pending_bytes(self.start, self.stop)
+        pending_bytes = 0 if self.is_known_verified else self.verifier.pending_bytes(self.start, self.stop)
         return VERIFIED_BYTE_US * pending_bytes * min(1.0, row_count * BLOCK_BYTES / self.nbytes)
 
     def verify_span(self, start: int, stop: int) -> None:
@@ -128,7 +136,7 @@ class MappedColumn(Column):
             if listed:
                 map_gathering_misses(self._verify_row, listed)
         elif len(rows) * BLOCK_BYTES >= _ROWS_PER_BLOCK_MAX * self.nbytes:
-            _ = self.values
+            self.verify_all()
         else:
             rows, offsets = rows.astype(np.int64) % len(self), self.offsets
             starts = self.start + rows * self.row_bytes
@@ -141,7 +149,7 @@ class MappedColumn(Column):
         self.verify_span(row, row + 1)
 
     def take(self, rows: Rows) -> Column:
-        if "values" not in self.__dict__:
+        if not self.is_known_verified:
             self.verify_rows(rows)
         return self.unverified.take(rows)
 

@@ -5,14 +5,18 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import psutil
 import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.filled import INSERT_ROWS, create_index, normal_vectors
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 ROWS, DIM = 60_000, 64
 TURNS = 3
+BUILDING_CPU_S = 2.0
+"""CPU time since the flush that only the build can explain."""
 
 
 def fill(client: MilvusClient) -> None:
@@ -26,6 +30,11 @@ def fill(client: MilvusClient) -> None:
         some = range(start, start + INSERT_ROWS)
         client.insert("rows", [{"id": key, "v": vectors[key], "price": key * 7919 % 1000} for key in some])
     client.flush("rows")
+
+
+def used_cpu_s(server: LocalServer) -> float:
+    times = psutil.Process(server.process.pid).cpu_times()
+    return float(times.user + times.system)
 
 
 def pending_rows(client: MilvusClient, name: str) -> int:
@@ -44,12 +53,13 @@ def build_and_drop_scalar_index(client: MilvusClient) -> None:
 @pytest.mark.extended
 @pytest.mark.timed
 def test_a_scalar_index_does_not_wait_for_a_vector_index(tmp_path: Path) -> None:
-    server = LocalServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data", "--processes", "1").wait_ready()
     try:
         client = MilvusClient(server.uri)
         fill(client)
+        idle_cpu_s = used_cpu_s(server)
         create_index(client, "rows", {"index_type": "DISKANN", "metric_type": "L2"}, sync=False)
-        time.sleep(3)  # until the build has begun
+        wait_until(lambda: used_cpu_s(server) > idle_cpu_s + BUILDING_CPU_S, "the build to begin")
         for _ in range(TURNS):
             build_and_drop_scalar_index(client)
         still_building = pending_rows(client, "v")

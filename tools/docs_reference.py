@@ -181,6 +181,16 @@ def body_keys(body: type) -> str:
     return names(field.encode_name for field in msgspec.structs.fields(body) if field.encode_name != "dbName")
 
 
+def shortened_body_keys(body: type) -> str:
+    """Like `body_keys`, but name the route of version 2 whose long list of keys the body repeats."""
+    keys = body_keys(body)
+    for path in ("entities/search", "entities/hybrid_search", "entities/query", "entities/upsert"):
+        repeated = body_keys(paths.PATHS[path][0])
+        if keys == repeated or keys.startswith(f"{repeated}, "):
+            return f"Those of `{path}`{keys.removeprefix(repeated)}"
+    return keys
+
+
 def routes() -> str:
     """List the REST routes by resource."""
     parts = []
@@ -193,9 +203,16 @@ def routes() -> str:
         parts += [f"### {resource}", table(("Path", "Body keys"), rows)]
     parts += ["### Not supported", f"These routes fail with code 10: {names(paths.UNSERVED)}."]
     methods = (("GET", version1.GET_PATHS), ("POST", version1.POST_PATHS))
-    rows = ((f"`{method} {path}`", body_keys(body)) for method, known in methods for path, (body, _) in known.items())
+    rows = (
+        (f"`{method} {path}`", shortened_body_keys(body))
+        for method, known in methods
+        for path, (body, _) in known.items()
+    )
     parts += ["## Version 1", "Paths are below `/v1/vector/`.", table(("Route", "Keys"), rows)]
-    own = ((f"`{path}`", body_keys(one.body), one.summary) for path, one in sorted(elanus_paths.ELANUS_PATHS.items()))
+    own = (
+        (f"`{path}`", shortened_body_keys(one.body), one.summary)
+        for path, one in sorted(elanus_paths.ELANUS_PATHS.items())
+    )
     intro = "These take `POST`, are below `/elanus/`, and follow the conventions of version 2."
     return "\n\n".join([*parts, "## Routes of Elanus", intro, table(("Path", "Body keys", "Purpose"), own)])
 

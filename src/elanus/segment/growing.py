@@ -21,7 +21,7 @@ from elanus.index.contract import VectorIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.vectors import Vectors, as_float32, squared_norms
 from elanus.model.channel import ORIGIN, Position
-from elanus.model.columns import FEW_ROWS, Batch, Column, Mask, Rows, Values
+from elanus.model.columns import FEW_ROWS, Batch, Column, FewStrings, Mask, Rows, Values
 from elanus.model.reads import PARTITION_IDS_ID
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.timestamp import TIMESTAMP_MAX
@@ -116,7 +116,8 @@ class GrowingSegment:
         self._timestamps.repeat(timestamp, count)
         self._deleted_at.repeat(TIMESTAMP_MAX, count)
         self._partitions.extend(partition_ids)
-        self._keys.add(batch.columns[self.primary_id].values, self.row_count)
+        keys = batch.columns[self.primary_id]
+        self._keys.add(keys if isinstance(keys, FewStrings) else keys.values, self.row_count)
         self.row_count += count
         self.size_bytes += batch.nbytes
         self.timestamp_min = min(self.timestamp_min, timestamp)

@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.sorted_search import search_sorted, view_strings
-from elanus.model.columns import STRING, Rows, Values, copy_strings
+from elanus.model.columns import STRING, FewStrings, Rows, Values, copy_strings
 
 _SHORT_ROWS: Final = 256
 _BISECTED_KEYS: Final = 24
@@ -181,16 +181,18 @@ class KeyRuns:
         self._state: tuple[Sequence[_Run], dict[Key, tuple[int, ...]]] = ((), {})
         self._recent_count = 0
 
-    def add(self, keys: Values, first_row: int) -> None:
+    def add(self, keys: Values | FewStrings, first_row: int) -> None:
         """Index `keys` as rows first_row, first_row + 1, ..."""
         runs, recent = self._state
         if len(keys) > _FEW_KEYS:
+            keys = keys.values if isinstance(keys, FewStrings) else keys
             order = sort_order(keys)
             self._state = _merge_last_run([*runs, (take_values(keys, order), order + first_row)]), recent
             return
-        for row, key in enumerate(keys.tolist(), first_row):
+        listed = list(map(bytes.decode, keys.items)) if isinstance(keys, FewStrings) else keys.tolist()
+        for row, key in enumerate(listed, first_row):
             recent[key] = (*recent.get(key, ()), row)
-        self._recent_count += len(keys)
+        self._recent_count += len(listed)
         if self._recent_count >= _SHORT_ROWS:
             self._state, self._recent_count = (_merge_last_run([*runs, _run_of(recent)]), {}), 0
 

@@ -218,7 +218,7 @@ class ShardReader(msgspec.Struct, eq=False):
     # --- sources ----------------------------------------------------------------------------------------------------
     def _start_sources(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> list[StartedRead]:
         sealed, sources = self.services.sealed, list[StartedRead]()
-        needs_index = self._needs_index(state, growing)
+        needs_index = state.read.vector is not None and self._needs_index(state, growing)
         for node_id, segment_ids in by_node.items():
             SEARCHED_SEGMENTS.value += len(segment_ids)
             started = sealed.start_local(state, node_id, segment_ids, self.budget, () if needs_index else growing)

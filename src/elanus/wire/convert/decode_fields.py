@@ -167,14 +167,18 @@ def _column_of(values: list[Any], data_type: DataType) -> Column:
 
 
 def _few_lists(message: Any) -> tuple[DataType, Column | None]:
-    """Convert an `ArrayArray` of a few short rows. There is no column if its type is narrow or not stated, or if an
+    """Convert an `ArrayArray` of a few short rows. There is no column if its type is narrow or unclear, or if an
     element is null or of another type."""
-    known, rows = _PARSED_LISTS.get(message.element_type), message.data
-    if known is None or not 0 < len(rows) <= FEW_ROWS or any(map(_OWN_FLAGS, rows)):
+    rows = message.data
+    if not 0 < len(rows) <= FEW_ROWS or any(map(_OWN_FLAGS, rows)):
+        return DataType.NONE, None
+    members = set(map(_MEMBER, rows)) - {None}
+    known = _PARSED_LISTS.get(message.element_type or _MEMBER_ELEMENTS.get(min(members, default=""), 0))
+    if known is None:
         return DataType.NONE, None
     element_type, kind, member, values_of = known
     lists = list(map(values_of, rows))
-    if sum(map(len, lists)) > _FEW_ELEMENTS or not set(map(_MEMBER, rows)) <= {member, None}:
+    if sum(map(len, lists)) > _FEW_ELEMENTS or members - {member}:
         return DataType.NONE, None
     if element_type.is_string:
         return element_type, FewLists([list(map(str.encode, one)) for one in lists], kind)

@@ -1,8 +1,8 @@
 """The cost of importing Parquet files of two sizes: `make bench PART=imports`.
 
-Measures both a bulk import job and `elanus import`. Reports rows per second and the peak anonymous memory of the server
-and the command. `--index` adds the time until all rows are indexed, compared with a bare faiss build. From the first
-size to the last, time and memory may grow at most a tenth faster than the rows.
+Measures a bulk import job, one that replaces all rows, and `elanus import`. Reports rows per second and the peak
+anonymous memory of the server and the command. `--index` adds the time until all rows are indexed, compared with a bare
+faiss build. From the first size to the last, time and memory may grow at most a tenth faster than the rows.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ START_S_MAX = 180.0
 LOOK_S = 0.05
 GROUP_ROWS = 10_000
 EXCESS_MAX = 1.1
+REPLACING_RATIO_MAX = 1.5
 NAME = "imported"
 
 
@@ -67,7 +68,12 @@ def by_job(url: str, directory: Path, dimension: int) -> Callable[[], float | No
     schema.add_field("text", DataType.VARCHAR, max_length=200)
     schema.add_field("vector", DataType.FLOAT_VECTOR, dim=dimension)
     client.create_collection(NAME, schema=schema)
-    job = bulk_import(url=url, collection_name=NAME, files=[[f"import/{NAME}.parquet"]]).json()["data"]["jobId"]
+    return start_job(url, "append")
+
+
+def start_job(url: str, write_mode: str) -> Callable[[], float | None]:
+    files, options = [[f"import/{NAME}.parquet"]], {"write_mode": write_mode}
+    job = bulk_import(url=url, collection_name=NAME, files=files, options=options).json()["data"]["jobId"]
 
     def memory_mib() -> float | None:
         message = get_import_progress(url=url, job_id=job).json()["data"]
@@ -76,6 +82,11 @@ def by_job(url: str, directory: Path, dimension: int) -> Callable[[], float | No
         return None if message["state"] == "Completed" else 0.0
 
     return memory_mib
+
+
+def by_replacing_job(url: str, directory: Path, dimension: int) -> Callable[[], float | None]:
+    """Start a job that replaces every row of an earlier one."""
+    return start_job(url, "upsert")
 
 
 def by_command(url: str, directory: Path, dimension: int) -> Callable[[], float | None]:
@@ -92,7 +103,7 @@ def by_command(url: str, directory: Path, dimension: int) -> Callable[[], float 
     return memory_mib
 
 
-WAYS = {"job": by_job, "command": by_command}
+WAYS = {"job": by_job, "replacing": by_replacing_job, "command": by_command}
 """Each starts an import and returns a function that gives the importer's memory in MiB, or None once it is done."""
 
 
@@ -105,6 +116,10 @@ def measure(directory: Path, way: str, rows: int, dimension: int, *, index: bool
         file.parent.mkdir(exist_ok=True)
         write_file(file, rows, dimension)
         url = f"http://127.0.0.1:{launch.port}"
+        if way == "replacing":
+            first_job = by_job(url, directory, dimension)
+            while first_job() is not None:
+                time.sleep(LOOK_S)
         began_s, command_mib, server_mib = time.perf_counter(), 0.0, 0.0
         look = WAYS[way](url, directory, dimension)
         while (held_mib := look()) is not None:
@@ -145,6 +160,7 @@ def main() -> int:
     options = parser.parse_args()
     print_table(["Import", "Rows", "Rows/s", "Ready after, s", "Command, MiB", "Server, MiB"])
     is_bounded = True
+    last_import_s = {}
     for way in options.ways:
         costs = []
         for rows in options.rows:
@@ -153,9 +169,14 @@ def main() -> int:
             costs.append(cost)
             figures = (rows, rows / cost.import_s, cost.ready_s, cost.command_mib, cost.server_mib)
             print_row(way, *("" if np.isnan(one) else f"{one:,.0f}" for one in figures))
+        last_import_s[way] = costs[-1].import_s
         limit = EXCESS_MAX * options.rows[-1] / options.rows[0]
         longer, larger = (costs[-1][at] / costs[0][at] for at in (0, 3))
         is_bounded &= max(longer, larger) <= limit
+    if {"job", "replacing"} <= last_import_s.keys():
+        ratio = last_import_s["replacing"] / last_import_s["job"]
+        print(f"a replacing job takes {ratio:.2f} times as long as a plain one; the goal is {REPLACING_RATIO_MAX}")
+        is_bounded &= ratio <= REPLACING_RATIO_MAX
     if options.index:
         vectors = np.random.default_rng(7).standard_normal((options.rows[-1], options.dimension), np.float32)
         print(f"the bare graph of {options.rows[-1]:,} rows: {bare_graph(vectors)[1]:.1f} s")

@@ -63,6 +63,8 @@ def test_every_command_works_on_the_secured_server(
     run("import notes.csv --into notes --yes --to", root)
     run("export notes out.csv --from", app)
     run("explain notes --filter 'id > 0' --from", app)
+    run("query notes --filter 'id > 0' --from", app)
+    run("search notes --vector [1,9] --from", app)
     run("why-not notes 7 --vector [1,9] --from", app)
     for command in ("status", "check", "backup backups --from"):
         run(command, operator)

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import pickle
 import random
+import threading
+import time
 import uuid
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -18,7 +24,9 @@ from pymilvus import MilvusClient, MilvusException
 
 import elanus
 from elanus.exchange import Split, reading
-from tests.support.servers import LocalServer
+from tests.exchange.test_import_sources import run_job
+from tests.support.launcher import LocalCluster
+from tests.support.servers import FIRST_OF_EACH, ONE_OF_EACH, LocalServer
 from tests.support.servers import elanus as run_command
 
 pytestmark = pytest.mark.slow
@@ -88,3 +96,59 @@ def test_keep_for_lengthens_the_lease_and_an_export_reads_in_parallel(
     process = run_command("export", "split_kept", str(path), "--from", server.uri, "--jobs", "3")
     assert process.returncode == 0, process.stderr
     assert sorted(pq.read_table(path)["id"].to_pylist()) == list(range(2000))
+
+
+@pytest.mark.extended
+@pytest.mark.soak
+def test_eight_readers_outlast_ten_retention_periods_changes_and_a_failover(tmp_path: Path) -> None:
+    retention_s, rng = 3, random.Random(0)
+    keys = [str(uuid.UUID(int=rng.getrandbits(128))) for _ in range(40_000)]
+    flags = ("--coordinators", "2", *ONE_OF_EACH[2:], f"--set=compaction.retention_ms={1000 * retention_s}")
+    cluster = LocalCluster(tmp_path / "cluster", *flags)
+    try:
+        cluster.wait_for(*FIRST_OF_EACH, "coordinator 2")
+        with closing(MilvusClient(cluster.uri)) as client:
+            fill(client, "docs", keys)
+            splits = elanus.splits(client, "docs", 8)
+            has_ended = threading.Event()
+
+            def read_repeatedly(split: Split) -> list[str]:
+                first = read_keys(client, split, filter="even == true or even == false")
+                while not has_ended.wait(1):
+                    assert read_keys(client, split, filter="even == true or even == false") == first
+                return first
+
+            with ThreadPoolExecutor(len(splits)) as pool:
+                parts = pool.map(read_repeatedly, splits)
+                try:
+                    change_for(client, cluster, keys, 10 * retention_s)
+                finally:
+                    has_ended.set()
+                parts = list(parts)
+            assert max(map(len, parts)) <= 2 * len(keys) / 8
+            assert [key for part in parts for key in part] == sorted(keys)
+    finally:
+        cluster.kill()
+
+
+def change_for(client: MilvusClient, cluster: LocalCluster, keys: list[str], duration_s: float) -> None:
+    """Replace rows by ones without `even`, by upserts and by an import, and kill each coordinator in turn."""
+    rng, end_s = random.Random(1), time.monotonic() + duration_s
+
+    def draw_rows() -> list[dict[str, Any]]:
+        return [{"id": key, "vector": [0, 1]} for key in rng.sample(keys, 4000)]
+
+    path = cluster.folder / "objects/import/rows.json"
+    path.parent.mkdir()
+    path.write_text(json.dumps(draw_rows()))
+    with closing(elanus.connect(cluster.uri)) as own_client:
+        assert run_job(own_client, "docs", "import/rows.json", write_mode="upsert") == ""
+    coordinators = [
+        child for child in psutil.Process(cluster.process.pid).children() if "coordinator" in child.cmdline()
+    ]
+    while coordinators or time.monotonic() < end_s:
+        client.upsert("docs", draw_rows())
+        client.flush("docs")
+        client.compact("docs")
+        if coordinators:
+            coordinators.pop().kill()

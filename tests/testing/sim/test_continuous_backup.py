@@ -184,7 +184,7 @@ def test_a_manifest_before_its_files_is_detected(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize(
     ("name", "mutant", "symptom"),
     [
-        ("_last_removal", lambda entry: entry.collection.history_from, "wrong rows"),
+        ("restorable_from", lambda _, entry: entry.collection.history_from, "wrong rows"),
         ("_replaces", lambda *_: True, "pruning lost a time"),
     ],
     ids=["ignores_purges", "prunes_a_needed_point"],

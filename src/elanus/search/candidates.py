@@ -111,7 +111,7 @@ def choose_hits(
     readers: Sequence[SegmentReader], found: Sequence[Candidates], k: int, larger_is_better: bool
 ) -> tuple[Hits, list[int]]:
     """Return each query's top k with their locations, and the indexes of the candidates that must be deeper for them
-    to be final. Runs on any thread."""
+    to be final. They are in the order of their segments, with the rescored ones last. Runs on any thread."""
     scores, locations, elements = found[0].scores, found[0].locations, found[0].elements
     if len(found) > 1:
         scores = np.concatenate(list(map(_SCORES, found)), axis=1)
@@ -125,10 +125,10 @@ def choose_hits(
         ordered = costs.copy()
         ordered.partition(k - 1, axis=1)
         is_near = is_row & ~(costs > ordered[:, k - 1 : k])  # Ties stay, since their keys decide.
-    key_ids = (readers[0].primary_id,)
+    key_ids, is_grouped = (readers[0].primary_id,), len(costs) == 1 and not found[-1].are_rescored
     while True:
         near = locations[is_near]
-        (keys,) = LocatedRows(readers, near).take(key_ids).values()
+        (keys,) = LocatedRows(readers, near, is_grouped=is_grouped).take(key_ids).values()
         ranks = rank_keys(keys) if elements is None else hit_ranks(rank_keys(keys), elements[is_near])
         if len(costs) == 1:
             chosen = best_of_one(costs[is_near], ranks, k)

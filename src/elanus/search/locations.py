@@ -49,17 +49,19 @@ class LocatedRows:
 
     __slots__ = ("_order", "count", "groups")
 
-    def __init__(self, readers: Sequence[SegmentReader], locations: Rows) -> None:
+    def __init__(self, readers: Sequence[SegmentReader], locations: Rows, *, is_grouped: bool = False) -> None:
+        """`is_grouped` says that the positions of the segments ascend."""
         self.count = len(locations)
         self._order: Rows | None = None
-        """Where each location is among the rows of all groups."""
+        """Where each location is among the rows of all groups; None if in its own place."""
         counts = np.bincount(locations >> ROW_BITS, minlength=1)
         if counts.item(-1) == self.count:
             self.groups = [(readers[len(counts) - 1], locations & ROW_MASK)]
             return
-        order = locations.argsort()
-        rows, self._order = locations[order] & ROW_MASK, order.argsort()
-        self.groups, start = [], 0
+        if not is_grouped:
+            order = locations.argsort()
+            locations, self._order = locations[order], order.argsort()
+        rows, self.groups, start = locations & ROW_MASK, [], 0
         for position in counts.nonzero()[0].tolist():
             stop = start + counts.item(position)
             self.groups.append((readers[position], rows[start:stop]))
@@ -76,13 +78,14 @@ class LocatedRows:
         """Return these fields, in the order of the locations. With `read`, check the size of its output first."""
         if read is not None and self.count > SMALL_ROWS:
             self.check_size(read)
-        if self._order is None:
+        if len(self.groups) == 1:
             reader, rows = self.groups[0]
             return take_fields(reader, field_ids, rows)
         parts = map_gathering_misses(lambda group: take_fields(group[0], field_ids, group[1]), self.groups)
         fields = {}
         for field_id in list(parts[0]):  # Each field's parts are freed before the next is copied.
-            fields[field_id] = take_across(list(map(methodcaller("pop", field_id), parts)), self._order)
+            columns = list(map(methodcaller("pop", field_id), parts))
+            fields[field_id] = concatenate(columns) if self._order is None else take_across(columns, self._order)
         return fields
 
     def compute(self, function: Callable[[SegmentReader, Rows], Column]) -> Column:

@@ -11,7 +11,6 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import partial
-from operator import eq
 from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -89,8 +88,10 @@ def find_rows(sorted_keys: Values, probes: Values, *, is_distinct: bool = False)
         return _bisect_each(sorted_keys, probes)
     else:
         left = search_sorted(sorted_keys, probes)
-        if is_distinct and 0 < len(probes) <= _SHORT_ROWS:
-            return _find_equal_strings(sorted_keys, probes, left)
+        if is_distinct and len(sorted_keys) and len(probes):  # Comparing costs less than a second search.
+            candidates = sorted_keys.take(np.minimum(left, len(sorted_keys) - 1))
+            (probe_rows,) = pc.equal(candidates, probes).to_numpy(zero_copy_only=False).nonzero()
+            return probe_rows, left[probe_rows]
         right = search_sorted(sorted_keys, probes, "right")
     return pairs_between(left, right)
 
@@ -113,16 +114,6 @@ def _bisect_each(keys: pa.Array, probes: pa.Array) -> tuple[Rows, Rows]:
         return _NOTHING
     probe_rows, rows = np.array(pairs, np.int64).T.copy()
     return probe_rows, rows
-
-
-def _find_equal_strings(keys: pa.Array, probes: pa.Array, positions: Rows) -> tuple[Rows, Rows]:
-    """Return the pairs for a few strings, given where each would be inserted. A second search would cost more."""
-    if not len(keys):
-        return _NOTHING
-    candidates = copy_strings(*view_strings(keys), np.minimum(positions, len(keys) - 1).tolist())
-    needles = copy_strings(*view_strings(probes), range(len(probes)))
-    (probe_rows,) = np.array(list(map(eq, candidates, needles))).nonzero()
-    return probe_rows, positions[probe_rows]
 
 
 def pairs_between(left: Rows, right: Rows) -> tuple[Rows, Rows]:

@@ -9,7 +9,7 @@ from functools import cache
 
 import pytest
 
-from elanus.testing.sim.plan import plan_standalone
+from elanus.testing.sim.plan import OFFLOADED_EVERY, plan_of, plan_standalone
 from elanus.testing.sim.run import Outcome, play
 
 SEEDS = range(100, 108)
@@ -37,7 +37,7 @@ def test_nothing_is_lost(seed: int) -> None:
 
 @pytest.mark.slow
 def test_both_drivers_of_the_read_plan_are_simulated() -> None:
-    outcome = played(1)
+    outcome = play(plan_of(OFFLOADED_EVERY, "standalone"))  # With the default budget, such small reads never wait.
     assert outcome.inline_reads >= 0.4 * (outcome.inline_reads + outcome.awaited_reads) and outcome.awaited_reads > 10
 
 

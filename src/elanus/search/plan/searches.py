@@ -58,8 +58,6 @@ PARALLEL_QUERIES_MIN: Final = 16
 GROWTH: Final = 4
 """Factor by which k grows when the rows found so far do not determine the top k."""
 _FLOAT32: Final = np.dtype(np.float32)
-_METRICS: Final[dict[str, Metric]] = {metric.value: metric for metric in Metric}
-_LARGER_IS_BETTER: Final = frozenset(metric for metric in Metric if metric.larger_is_better)
 _UNSET: Final[Any] = None
 _NO_BUDGET: Final = LoopBudget(-1.0)
 
@@ -80,6 +78,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     are_vectors_on_disk: bool = False
     _selection: Selection = _UNSET
     _request: VectorSearch = _UNSET
+    _larger_is_better: bool = False
     _boosts: Sequence[Filter] = ()
     _candidates: dict[int, Candidates] = {}
     _estimates: dict[int, tuple[Source, BestRows]] = {}
@@ -100,7 +99,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if self.are_vectors_on_disk:
             self.are_vectors_on_disk = vector.is_plain and vector.radius is None and not params.get(EXACT)
         self.params, self.is_background, self.shape = params, BACKGROUND in params, f"{vector.metric}{params}"
-        self._request = VectorSearch(vector.queries, vector.k, _METRICS[vector.metric], params)
+        self._request = VectorSearch(vector.queries, vector.k, Metric(vector.metric), params)
+        self._larger_is_better = self._request.metric.larger_is_better
         self._selection = self.new_selection()
 
     def use_statistics(self, statistics: FilteredPlan[QueryResult], result: QueryResult) -> None:
@@ -147,7 +147,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def _is_within_cutoffs(self, nearest: BestRows, may_repeat_keys: bool) -> bool:
         """Return whether one of the rows may be a hit, given the k-th best score of each query in earlier segments."""
-        is_worse, better = (lt, max) if self._request.metric in _LARGER_IS_BETTER else (gt, min)
+        is_worse, better = (lt, max) if self._larger_is_better else (gt, min)
         cutoffs = self._cutoffs
         if cutoffs and all(map(is_worse, nearest.scores[:, 0].tolist(), cutoffs)):
             return False
@@ -262,7 +262,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def _rank(self, reader: SegmentReader, hits: Hits) -> Hits:
         """Apply the boosts and the segment chain. Runs on any thread."""
-        vector, larger = self.vector, self._request.metric in _LARGER_IS_BETTER
+        vector, larger = self.vector, self._larger_is_better
         if vector.boosting is not None:
             rows = hits.fields[LOCATIONS_ID].values & ROW_MASK
             scores = boost_scores(hits.scores, rows, reader, vector.boosting, self._boosts, self.masking.rng)
@@ -281,7 +281,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             request = VectorSearch(vector.queries[queries], k, metric, self.params)
             return self._find_nearest(replace(source, mask=mask), request, _NO_BUDGET)
 
-        reader, larger = self.readers[source.position], metric in _LARGER_IS_BETTER
+        reader, larger = self.readers[source.position], self._larger_is_better
         search = GroupedSearch(reader, vector, vector.grouping, source.mask, larger, find_nearest)
         return search.steps((), self.visibility.timestamp, source.position)
 
@@ -312,7 +312,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         """Group the nearest elements by row. Runs on any thread."""
         if found.frontier is not None:  # An unseen element with the same score may have a smaller key.
             found = replace(found, locations=np.where(found.scores == found.frontier[:, None], -1, found.locations))
-        hits, _ = choose_hits(self.readers, [found], found.depth, self._request.metric in _LARGER_IS_BETTER)
+        hits, _ = choose_hits(self.readers, [found], found.depth, self._larger_is_better)
         return merge_searched([replace(hits, groups=hits.keys)], vector)
 
     # --- the collector ----------------------------------------------------------------------------------------------
@@ -365,7 +365,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         """Return the top k of the candidates, after searching deeper where repeated or tied keys require it."""
         queries, k, metric = request.queries, request.k, request.metric
         while True:
-            choose = partial(choose_hits, self.readers, found, k, metric in _LARGER_IS_BETTER)
+            choose = partial(choose_hits, self.readers, found, k, self._larger_is_better)
             chosen: tuple[Hits, list[int]] = yield estimate_choice_us(self.readers, found, k), choose
             hits, open_ = chosen
             if not open_:

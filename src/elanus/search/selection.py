@@ -22,6 +22,7 @@ from elanus.expr import Filter, evaluate
 from elanus.expr.binding.bound_tree import And, Or, Tree
 from elanus.expr.column_source import PlannedLookups, Scope
 from elanus.expr.evaluate import LISTED_COST, LISTED_SHARE, Listing, plan_listing, sample_rows
+from elanus.expr.execution.index_lookup import lookup_of
 from elanus.index.contract import RowMask
 from elanus.model.columns import Mask, Rows
 from elanus.search.masks import (
@@ -47,6 +48,9 @@ from elanus.segment.sealed import SealedSegment
 CACHED_US_MIN: Final = 15.0
 CACHED_BYTE_US: Final = 0.01
 """A result that costs less, plus this for each of its bytes, is cached only once its filter has come again."""
+INLINE_PREDICATES_MAX: Final = 128
+"""The lookups of a longer filter are planned in a step, and it builds no access paths."""
+_PLANNED_PREDICATE_US: Final = 25.0
 _TTL_ROW_US: Final = 0.005
 
 
@@ -111,9 +115,17 @@ class Selection(msgspec.Struct):
             return RowMask.of(prefix.keep[:row_count]), 0.0
         else:
             scope, is_probed = Scope(reader, None, None, lookups), bool(lookups)
-            listing = None if prefix is not None else plan_listing(root, scope, thresholds.listed_rows_max)
-            if listing is None and prefix is None and not is_probed:
-                listing = yield from self.extend_paths(root, reader, scope, budget)
+            predicates = _list_predicates(root) if isinstance(root, And | Or) else [root]
+            listing: Listing | None
+            if prefix is not None:
+                listing = None
+            elif len(predicates) > INLINE_PREDICATES_MAX:
+                plan = partial(_plan_all, root, predicates, scope, thresholds.listed_rows_max)
+                listing = yield _PLANNED_PREDICATE_US * len(predicates), plan
+            else:
+                listing = plan_listing(root, scope, thresholds.listed_rows_max)
+                if listing is None and not is_probed:
+                    listing = yield from self.extend_paths(root, reader, scope, budget)
             if listing is None:
                 return (yield from self._scan(reader, filter_, prefix, budget, lookups))
             cost_us = SEGMENT_US + COMPARISON_US * LISTED_COST * listing.row_estimate
@@ -129,12 +141,9 @@ class Selection(msgspec.Struct):
         self, root: Tree, reader: SegmentReader, scope: Scope, budget: LoopBudget
     ) -> Steps[Listing | None]:
         """Build or extend the access paths that are due, and return the listing that they allow."""
-        thresholds, trees, has_changed = self.masking.thresholds, [root], False
-        while trees:
-            tree = trees.pop()
-            if isinstance(tree, And | Or):
-                trees += tree.children
-            elif scope.lookups.get(tree) is None and (step := plan_extension(reader, tree, thresholds)) is not None:
+        thresholds, has_changed = self.masking.thresholds, False
+        for tree in _list_predicates(root):
+            if scope.lookups.get(tree) is None and (step := plan_extension(reader, tree, thresholds)) is not None:
                 step[1]() if budget.covers(step[0]) else (yield step)
                 has_changed = True
         if not has_changed:
@@ -228,6 +237,24 @@ class Selection(msgspec.Struct):
             if is_cached:
                 cache.put(key, visible, version)
         return visible
+
+
+def _list_predicates(root: Tree) -> list[Tree]:
+    trees, predicates = [root], []
+    while trees:
+        tree = trees.pop()
+        if isinstance(tree, And | Or):
+            trees += tree.children
+        else:
+            predicates.append(tree)
+    return predicates
+
+
+def _plan_all(root: Tree, predicates: list[Tree], scope: Scope, few_rows: int) -> Listing | None:
+    """Plan the listing, and also the lookups that a scan would need. Runs on any thread."""
+    for predicate in predicates:
+        lookup_of(predicate, scope)
+    return plan_listing(root, scope, few_rows)
 
 
 def _look_up_keys(reader: SegmentReader, filter_: Filter) -> Rows:

@@ -9,9 +9,11 @@ import asyncio
 import random
 from collections.abc import Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 from unittest import mock
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -24,11 +26,13 @@ from elanus.objects.sparse_copy import SparseCopy
 from elanus.segment.cache.file_cache import CachedFile, FileCache
 from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.testing.fakes.small_cache import CachingRoles, OverwritingCache
+from elanus.testing.sim import scenario
 from elanus.testing.sim.hosts import SimCompute
+from elanus.testing.sim.plan import Plan
 from elanus.testing.sim.run import make_cluster, play
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 from tests.nodes.node_calls import ID, Client
-from tests.support.small_blocks import shrink_blocks
+from tests.support.small_blocks import by_block, shrink_blocks
 from tests.testing.sim.mutants import many, with_indexes
 
 
@@ -53,7 +57,8 @@ def test_nothing_is_lost_under_constant_eviction(monkeypatch: pytest.MonkeyPatch
 def test_nothing_is_lost_while_files_are_cached_by_block(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     shrink_blocks(monkeypatch, 64)
     cluster = many(CachingRoles, with_indexes("flush"))
-    assert play(cluster.plan(seed), cluster.make).failure == ""
+    plan = msgspec.structs.replace(cluster.plan(seed), thresholds=by_block(64))
+    assert play(plan, cluster.make).failure == ""
 
 
 VECTORS = np.random.default_rng(1).random((600, 32), np.float32)
@@ -155,6 +160,7 @@ def free_files_under_readers(monkeypatch: pytest.MonkeyPatch) -> None:
 )
 def test_missing_slow_damaged_and_evicted_blocks(mutate: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     shrink_blocks(monkeypatch, 256)
+    monkeypatch.setattr(scenario, "Plan", partial(Plan, thresholds=by_block(256)))
     if mutate is not None:
         mutate(monkeypatch)
     with nullcontext() if mutate is None else pytest.raises(AssertionError, match="wrong rows"):

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from elanus.base.thresholds import Thresholds
 from elanus.testing.sim.faults import Fault
 from elanus.testing.sim.plan import Plan
 from elanus.testing.sim.run import play
@@ -27,7 +28,7 @@ def test_failing_run_is_shrunk_into_a_test() -> None:
     print(f"\n{len(failed.plan.faults)} faults became {len(small.plan.faults)}, {failed.steps} steps {small.steps}")
 
     written = regression_test(small)
-    scope = {"Fault": Fault, "Load": Load, "Plan": Plan, "play": broken}
+    scope = {"Fault": Fault, "Load": Load, "Plan": Plan, "Thresholds": Thresholds, "play": broken}
     exec(written, scope)
     name = next(one for one in scope if one.startswith("test_"))
     with pytest.raises(AssertionError, match="T9"):

@@ -112,7 +112,7 @@ def test_proxy_paused_during_revocation_denies_access(guarded: Guarded) -> None:
         status, found = reader.answer()
         assert (status, [row["id"] for row in found]) == (200, [1])
 
-    open_proxy = guarded.start_proxy("--metrics-port", "-1")
+    open_proxy = guarded.start_proxy("--metrics-port", "-1", "--access", "false")
     sleeper = process_of(up, "proxy-2")
     sleeper.suspend()
     try:

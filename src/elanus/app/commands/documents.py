@@ -21,6 +21,7 @@ from elanus.app.commands.new_collection import create_collection
 from elanus.app.commands.terminal import confirm_import, count_of, escape_controls, print_note, progress_bar
 from elanus.app.embedded_link import store_directory
 from elanus.base.errors import ElanusError
+from elanus.base.platform import SYSTEM
 from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.delimited import UnreadableError
@@ -65,7 +66,7 @@ def note_documents_left_out(args: argparse.Namespace) -> None:
 
 
 def _local_store(args: argparse.Namespace) -> Path | None:
-    return None if Connection(args.to).is_server else Path(store_directory(args.to)).resolve()
+    return None if Connection(args.to).is_server else Path(SYSTEM.canonical_path(store_directory(args.to)))
 
 
 def import_documents(args: argparse.Namespace) -> None:

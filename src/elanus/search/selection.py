@@ -115,7 +115,7 @@ class Selection(msgspec.Struct):
             return RowMask.of(prefix.keep[:row_count]), 0.0
         else:
             scope, is_probed = Scope(reader, None, None, lookups), bool(lookups)
-            predicates = _list_predicates(root) if isinstance(root, And | Or) else [root]
+            predicates: list[Tree] = _list_predicates(root) if isinstance(root, And | Or) else [root]
             listing: Listing | None
             if prefix is not None:
                 listing = None
@@ -240,7 +240,7 @@ class Selection(msgspec.Struct):
 
 
 def _list_predicates(root: Tree) -> list[Tree]:
-    trees, predicates = [root], []
+    trees, predicates = [root], list[Tree]()
     while trees:
         tree = trees.pop()
         if isinstance(tree, And | Or):

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeat_in_chunks
-from elanus.base.sorted_search import search_sorted, view_strings
+from elanus.base.sorted_search import bisect_strings, search_sorted, view_strings
 from elanus.model.columns import STRING, FewStrings, Rows, Values, copy_strings
 
 _SHORT_ROWS: Final = 256
@@ -100,13 +100,7 @@ def _bisect_each(keys: pa.Array, probes: pa.Array) -> tuple[Rows, Rows]:
     """Return the pairs for so few strings that Arrow's kernel would take longer to start."""
     (offsets, text), count, pairs = view_strings(keys), len(keys), []
     for number, needle in enumerate(copy_strings(*view_strings(probes), range(len(probes)))):
-        start, stop = 0, count
-        while start < stop:
-            middle = (start + stop) >> 1
-            if text[offsets[middle] : offsets[middle + 1]].tobytes() < needle:
-                start = middle + 1
-            else:
-                stop = middle
+        start, _ = bisect_strings(offsets, text, needle, 0, count)
         while start < count and text[offsets[start] : offsets[start + 1]].tobytes() == needle:
             pairs.append((number, start))
             start += 1

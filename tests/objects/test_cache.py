@@ -284,7 +284,7 @@ def test_limit_follows_the_free_space(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("size_bytes", [10, 50_000, 4_000_000])
-def test_a_users_file_is_read_anew_each_time(tmp_path: Path, size_bytes: int) -> None:
+def test_a_users_file_is_fetched_for_each_read(tmp_path: Path, size_bytes: int) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote, key = MemoryObjectStore(), "import/daily.parquet"
         store = await open_cache(runtime, remote, str(tmp_path / "cache"), SMALL)

@@ -184,21 +184,21 @@ class Scorer:
             if index is None or request.params.get(EXACT):
                 cost_us = scored_cost_us(vectors, request.queries)
                 return VectorSearchPlan(cost_us, partial(_search_column, vectors, mask))
-            return self._plan_anew(request, mask)
+            return self._plan_uncached(request, mask)
         key = request.k, len(request.queries)
         if mask is not None:
             last = self._masked
             if last is None or last[0] is not mask or last[1] != key:
-                last = self._masked = mask, key, self._plan_anew(request, mask)
+                last = self._masked = mask, key, self._plan_uncached(request, mask)
             return last[2]
         plan = self._unmasked.get(key)
         if plan is None:
-            plan = self._plan_anew(request, None)
+            plan = self._plan_uncached(request, None)
             if len(self._unmasked) < MEMO_ENTRIES_MAX:
                 self._unmasked[key] = plan
         return plan
 
-    def _plan_anew(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+    def _plan_uncached(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         index, vectors = self.index, self.vectors
         best = None
         if request.params.get(EXACT):

@@ -85,7 +85,10 @@ def test_default_log_has_edits_by_filter_one_line_for_a_backup_and_reasons(log: 
 def test_monitor_sees_collections_on_which_it_has_no_grant(tmp_path: Path) -> None:
     with serve_books(tmp_path) as server:
         call(server, "collections/create", collectionName="other", dimension=2)
-        assert call(server, "/elanus/status", ADA)["totals"]["collections"] == 1
+        for page in ({}, {"collections": False}, {"descending": True, "limit": 1}):
+            status = call(server, "/elanus/status", ADA, **page)
+            assert len(status["collections"]) + sum(group["count"] for group in status["unlisted"]) == 1
+            assert status["totals"]["collections"] == 1
         grant = {"privilege": "MonitorServer", "collectionName": "*", "dbName": "*"}
         call(server, "roles/grant_privilege_v2", roleName="reader", **grant)
         status = call(server, "/elanus/status", ADA)

@@ -10,7 +10,6 @@ import random
 import re
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -23,9 +22,10 @@ from playwright.sync_api import Browser, expect
 import elanus
 from tests.cluster.local import Up
 from tests.cluster.test_proxies import process_of
-from tests.console.browser import WAIT_MS_MAX, Tab, chromium
+from tests.console.browser import Tab, chromium
 from tests.console.requests import READER, ROOT, console_command, rest
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.extended, pytest.mark.long]
 
@@ -327,11 +327,13 @@ def test_measured_recall_and_traffic_appear(uri: str, open_tab: OpenTab) -> None
     create(uri, "measured", {}, [{"id": key} for key in range(20)])
     tab = open_tab(uri)
     tab.open("/")
-    deadline_s = time.monotonic() + WAIT_MS_MAX / 1000
     target = {"collectionName": "measured"}
-    while sum(one["samples"] for one in rest(uri, "elanus/recall", target)["estimates"]) < 20:
-        assert time.monotonic() < deadline_s
+
+    def has_samples() -> bool:
         rest(uri, "entities/search", {**target, "data": [[1, 3]], "limit": 3})
+        return sum(estimate["samples"] for estimate in rest(uri, "elanus/recall", target)["estimates"]) >= 20
+
+    wait_until(has_samples, pause_s=0)
     expect(tab.page.get_by_role("img", name="Latency").locator(".line").first).to_have_attribute("d", re.compile("M"))
     tab.open("/recall")
     expect(tab.page.locator(".card", has_text="measured").locator(".recall strong")).to_have_text("100%")
@@ -470,6 +472,30 @@ def test_a_collection_is_created_changed_and_dropped(uri: str, open_tab: OpenTab
     tab.page.keyboard.type("e\n")
     tab.shows("Dropped made")
     assert "made" not in rest(uri, "collections/list")
+
+
+def test_server_pages_sorts_and_searches_the_list_of_collections(
+    serve: Callable[..., LocalServer], open_tab: OpenTab
+) -> None:
+    uri = serve().uri
+    key = {"fieldName": "id", "dataType": "Int64", "isPrimary": True}
+    vector = {"fieldName": "vector", "dataType": "FloatVector", "elementTypeParams": {"dim": 2}}
+    schema = {"fields": [key, vector]}
+    for number in range(105):
+        rest(uri, "collections/create", {"collectionName": f"Tenant_{number:03}", "schema": schema})
+    tab = open_tab(uri)
+    tab.open("/collections")
+    names = tab.page.get_by_role("table", name="Collections").get_by_role("link")
+    tab.shows("1–100 of 105")
+    tab.check_accessible()
+    tab.button("Next page").click()
+    expect(names).to_have_text([f"Tenant_{number}" for number in range(100, 105)])
+    tab.button("Name").click()
+    expect(names.first).to_have_text("Tenant_104")
+    tab.field("Find by name").fill("tenant_10")
+    expect(names).to_have_text([f"Tenant_{number}" for number in range(104, 99, -1)])
+    tab.field("Find by name").fill("absent")
+    tab.shows("No collection has that name")
 
 
 def test_the_end_of_a_load_closes_no_dialog(uri: str, open_tab: OpenTab) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from itertools import product
 from typing import Any, Final, cast
 
 import msgspec
@@ -15,9 +16,10 @@ from elanus.base.process.memory_budget import MemoryBudget
 from elanus.meta.backup_manifest import decode_backup_manifest
 from elanus.meta.records import IDLE
 from elanus.meta.store import Put
+from elanus.model.collection_pages import NO_COLLECTIONS, CollectionPage, Order, keep_page
 from elanus.model.erasure import ErasureStage
 from elanus.model.errors import CollectionNotLoadedError
-from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, PartitionsRequest
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, PartitionsRequest, RenameCollectionRequest
 from elanus.model.types import LoadStatus
 from elanus.nodes.coordinator.backup import capture
 from elanus.nodes.coordinator.balance import dormancy
@@ -302,6 +304,85 @@ def test_start_reads_no_manifest_of_an_idle_collection_and_reports_the_same() ->
         await clients[1].drop()
         await world.sleep(CLOSED_S)
         assert len(await world.meta.range(IDLE)) == 2
+
+    run(scenario, TWO_OPEN)
+
+
+async def _check_pages(world: World | ClusterWorld) -> None:
+    """Check that each page and its sums are what the whole report gives."""
+    whole = await world.proxy.status_report()
+    for order_by, descending, offset, limit in product(Order, (False, True), (0, 2), (0, 1, 3)):
+        page = CollectionPage(order_by=order_by, descending=descending, offset=offset, limit=limit)
+        report = await world.proxy.status_report(page)
+        paged, expected = keep_page(report, page), keep_page(whole, page)
+        assert (paged.collections, paged.unlisted) == (expected.collections, expected.unlisted)
+        assert report.totals == whole.totals == paged.summed().totals
+
+
+async def _report_beside_changes(world: World | ClusterWorld) -> None:
+    clients = await create_flushed(world, 7)
+    await clients[0].release()
+    await clients[1].drop()
+    await world.sleep(CLOSED_S)
+    report = await world.proxy.status_report(NO_COLLECTIONS)
+    assert [summary.name for summary in report.collections] == ["c5", "c6"]
+    assert [(group.sums.state, group.count) for group in report.unlisted] == [("loaded", 3), ("released", 1)]
+    assert (report.totals.collections, report.totals.rows) == (6, 12)
+    assert sum(channel.shards for channel in report.channels) == 6
+    await _check_pages(world)
+
+    await clients[0].load()
+    await clients[2].insert(rows([7, 8]))
+    await world.proxy.rename_collection(RenameCollectionRequest(collection="c3", new_name="renamed"))
+    await clients[4].release()
+    summaries = (await world.proxy.status_report()).collections
+    assert [(summary.name, summary.state, summary.rows) for summary in summaries] == [
+        ("c0", "loaded", 2),
+        ("c2", "loaded", 4),
+        ("c4", "released", 2),
+        ("c5", "loaded", 2),
+        ("c6", "loaded", 2),
+        ("renamed", "loaded", 2),
+    ]
+    await _check_pages(world)
+
+
+def test_status_sums_the_idle_collections_and_pages_through_them() -> None:
+    run(_report_beside_changes, TWO_OPEN)
+
+
+def test_status_of_a_cluster_sums_the_idle_collections() -> None:
+    options = ClusterOptions(streaming=1, open_shards_max=2)
+    play_cluster(_report_beside_changes, options)
+
+
+def test_dormant_collection_keeps_its_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        await create_flushed(world, 4)
+        misspelt = {"rls.enabeld": "true"}
+        await world.proxy.alter_collection(AlterPropertiesRequest(collection="c0", properties=misspelt))
+        await world.sleep(CLOSED_S)
+        (warning,) = (await world.proxy.status_report(NO_COLLECTIONS)).warnings
+        assert (warning.kind, warning.collection) == ("property_ineffective", "c0")
+
+    monkeypatch.setattr("elanus.model.protections.find_intended", lambda key: None)  # As earlier releases stored it.
+    run(scenario, TWO_OPEN)
+
+
+def test_start_skips_released_collections_which_then_take_writes_and_load() -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 4)
+        for client in clients:
+            await client.release()
+        await world.sleep(CLOSED_S)
+        await world.restart()
+        await world.sleep(CLOSED_S)
+        assert seen_names(world) == set()
+        await refused(clients[0].ids(), CollectionNotLoadedError)
+        await clients[1].insert(rows([7]))
+        await clients[1].load()
+        assert await clients[1].ids() == [1, 2, 7]
+        assert (await world.proxy.status_report(NO_COLLECTIONS)).totals.rows == 9
 
     run(scenario, TWO_OPEN)
 

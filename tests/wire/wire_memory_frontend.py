@@ -397,7 +397,7 @@ class MemoryFrontend:
         self.clock += 1
         return self.clock
 
-    async def status_report(self) -> StatusReport:
+    async def status_report(self, page: object = None) -> StatusReport:
         return StatusReport()
 
     async def stored_sizes(self) -> tuple[StoredSize, ...]:

@@ -547,10 +547,10 @@ class ReaderLeaseRecord(CatalogRecord, frozen=True, kw_only=True):
 
 
 class IdleRecord(CatalogRecord, frozen=True, kw_only=True):
-    """What the last check of a dormant collection found. Only a cache: without it, a start reads the manifests.
+    """What the last check of a closed collection found. Only a cache: without it, a start reads the manifests.
 
     While `fingerprint` matches, the collection needs no background work before `due_ms`. `summary` is its status,
-    without its names, and `partition_bytes` what disk quotas count.
+    and `partition_bytes` what disk quotas count.
     """
 
     collection_id: int

@@ -51,6 +51,10 @@ def pchannel_of(vchannel: str) -> str:
     return vchannel.rsplit("_", 1)[0]
 
 
+def collection_id_of(vchannel: str) -> int:
+    return int(vchannel.rpartition("_")[2].partition("v")[0])
+
+
 def hash_keys(keys: npt.NDArray[np.int64] | pa.Array) -> npt.NDArray[np.uint32]:
     """Return Milvus's routing hash of each key, as uint32 of shape (n,). Small inputs are hashed one by one.
 

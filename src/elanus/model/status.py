@@ -77,6 +77,13 @@ class CollectionSummary(StatusValue, frozen=True, kw_only=True):
     overdue_erasure: OverdueErasure | None = None
 
 
+class CollectionGroup(StatusValue, frozen=True, kw_only=True):
+    """`count` collections of one database and state. `sums` has their sizes added up, and no id or name."""
+
+    count: int
+    sums: CollectionSummary
+
+
 class Totals(StatusValue, frozen=True, kw_only=True):
     """Sums over the collections that the caller sees."""
 
@@ -186,6 +193,7 @@ class StatusReport(StatusValue, frozen=True, kw_only=True):
     """The state of a server or cluster. `health` is `ok`, `degraded` or `unavailable`.
 
     Unless the caller `monitors` (the privilege MonitorServer), nodes, channels and requests are empty.
+    `unlisted` has the collections that `collections` leaves out.
     """
 
     at_ms: int = 0
@@ -195,6 +203,7 @@ class StatusReport(StatusValue, frozen=True, kw_only=True):
     warnings: tuple[StatusWarning, ...] = ()
     totals: Totals = Totals()
     collections: tuple[CollectionSummary, ...] = ()
+    unlisted: tuple[CollectionGroup, ...] = ()
     jobs: tuple[JobSummary, ...] = ()
     monitors: bool = True
     nodes: tuple[NodeSummary, ...] = ()
@@ -202,15 +211,19 @@ class StatusReport(StatusValue, frozen=True, kw_only=True):
     requests: RequestCounts = RequestCounts()
     backup: BackupStatus | None = None
 
+    def list_groups(self) -> list[CollectionGroup]:
+        """Return all collections: each listed one as a group of its own, and the unlisted ones."""
+        return [*(CollectionGroup(count=1, sums=summary) for summary in self.collections), *self.unlisted]
+
     def summed(self) -> StatusReport:
         """Return the report with the totals of its collections."""
-        listed = self.collections
+        summaries = [*self.collections, *(group.sums for group in self.unlisted)]
         totals = Totals(
-            collections=len(listed),
-            rows=sum(one.rows for one in listed),
-            segments=sum(one.sealed_segments + one.growing_segments for one in listed),
-            disk_bytes=sum(one.data_bytes + one.index_bytes for one in listed),
-            growing_bytes=sum(one.growing_bytes for one in listed),
+            collections=len(self.collections) + sum(group.count for group in self.unlisted),
+            rows=sum(summary.rows for summary in summaries),
+            segments=sum(summary.sealed_segments + summary.growing_segments for summary in summaries),
+            disk_bytes=sum(summary.data_bytes + summary.index_bytes for summary in summaries),
+            growing_bytes=sum(summary.growing_bytes for summary in summaries),
         )
         return msgspec.structs.replace(self, totals=totals)
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from elanus.base.errors import ElanusError
+from elanus.model.collection_pages import NO_COLLECTIONS
 from elanus.model.errors import (
     CollectionNotFoundError,
     CollectionNotLoadedError,
@@ -81,7 +82,7 @@ async def health(frontend: Frontend, request: None) -> tuple[tuple[str, ...], tu
 
 async def metrics(frontend: Frontend, of_quotas: bool) -> tuple[StoredSize, ...] | StatusReport:
     """Return the stored sizes for quota metrics, or the status report for system info."""
-    return await frontend.stored_sizes() if of_quotas else await frontend.status_report()
+    return await frontend.stored_sizes() if of_quotas else await frontend.status_report(NO_COLLECTIONS)
 
 
 async def has_partition(frontend: Frontend, request: PartitionRequest) -> bool:

@@ -17,6 +17,7 @@ from elanus.app.server.roles import AllRoles
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.meta.records import SHARDS
+from elanus.model.collection_pages import NO_COLLECTIONS
 from elanus.model.status import JobSummary, StatusReport
 
 FLUSH_BYTES_MIN: Final = MIB
@@ -36,7 +37,7 @@ async def finish_jobs(roles: AllRoles) -> None:
     watch = ProgressWatch()
     while True:
         flushing = await _flushing_shards(roles)
-        report = await roles.known_coordinator.status_report()
+        report = await roles.known_coordinator.status_report(NO_COLLECTIONS)
         flushing += await _start_flushes(roles, report)
         if not flushing and not any(map(_is_awaited, report.jobs)) and await _finish_erasure(roles):
             return
@@ -64,9 +65,9 @@ def _is_awaited(job: JobSummary) -> bool:
 async def _flushing_shards(roles: AllRoles) -> int:
     """Count the shards that are being flushed, and bring the coordinator up to date with the others' manifests."""
     leader, count = roles.coordinator.leader, 0
-    records = [stored.record for stored in leader.catalog.collections.values()]
     vchannels = {shard.vchannel for shard in roles.streaming.shards()}
-    vchannels.update(*(record.vchannels for record in records if record.collection_id not in leader.idle.records))
+    for collection_id in leader.idle.active_ids:
+        vchannels.update(leader.catalog.collections[collection_id].record.vchannels)
     for vchannel in sorted(vchannels):
         with suppress(ElanusError):  # A quarantined or dropped shard has no work to finish.
             status, known = await roles.streaming.status(vchannel), leader.placement.shards.get(vchannel)

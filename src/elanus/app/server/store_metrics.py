@@ -6,10 +6,10 @@ cluster counts everything once.
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Final
 
 from elanus.base.telemetry.metrics import Registry
+from elanus.model.collection_pages import CollectionPage, Order, keep_page
 from elanus.model.recall import RecallReport
 from elanus.model.status import CRITICAL, WARNING, CollectionSummary, StatusReport
 from elanus.wire.telemetry.collection_counts import OTHER, Labels
@@ -19,21 +19,27 @@ JOB_KINDS: Final = ("index", "compaction", "backfill", "import", "load")
 ROLES: Final = ("proxy", "coordinator", "streaming", "query", "data")
 
 
+def choose_largest(collections_max: int) -> CollectionPage:
+    """Return the page of the collections that have labels."""
+    return CollectionPage(order_by=Order.SIZE, descending=True, limit=collections_max)
+
+
 def store_metrics(report: StatusReport, collections_max: int, *, shows_names: bool) -> str:
     """Return Prometheus text. The `collections_max` largest collections have labels: names, or else their ids."""
     registry = Registry()
-    by_size = sorted(report.collections, key=lambda one: -(one.data_bytes + one.growing_bytes))
-    for position, collection in enumerate(by_size):
-        labels = (collection.database, collection.name) if shows_names else ("", collection.id)
-        if position >= collections_max:
-            labels = ("", OTHER)
-        _add_collection(registry, labels, collection)
-        _add_milvus_collection(registry, labels, collection.id if position < collections_max else OTHER, collection)
-    _add_state(registry, report)
+    largest = keep_page(report, choose_largest(collections_max))
+    for summary in largest.collections:
+        labels = (summary.database, summary.name) if shows_names else ("", summary.id)
+        _add_collection(registry, labels, summary)
+        _add_milvus_collection(registry, labels, summary.id, summary)
+    for group in largest.unlisted:
+        _add_collection(registry, ("", OTHER), group.sums)
+        _add_milvus_collection(registry, ("", OTHER), OTHER, group.sums)
+    _add_state(registry, largest)
     _add_work(registry, report)
     _add_backup(registry, report)
     _add_retention(registry, report)
-    _add_milvus_state(registry, report, shows_names)
+    _add_milvus_state(registry, largest, shows_names)
     return registry.render()
 
 
@@ -92,9 +98,8 @@ def _add_collection(registry: Registry, labels: Labels, one: CollectionSummary) 
 
 def _add_state(registry: Registry, report: StatusReport) -> None:
     collections = registry.gauge("elanus_collections", "Loaded, loading, released and quarantined ones.", ("state",))
-    states = Counter(one.state for one in report.collections)
     for state in STATES:
-        collections.of(state).set(states[state])
+        collections.of(state).set(_collection_count(report, state))
     nodes = registry.gauge("elanus_nodes", "Registered nodes that answer, by role.", ("role",))
     for role in ROLES:
         nodes.of(role).set(_node_count(report, role))
@@ -162,19 +167,24 @@ def _add_milvus_collection(registry: Registry, labels: Labels, collection_id: st
 
 
 def _add_milvus_state(registry: Registry, report: StatusReport, shows_names: bool) -> None:
-    listed = report.collections
+    groups = report.list_groups()
     created = registry.gauge("milvus_rootcoord_collection_num", "Collections.", ("db_name",))
-    for one in listed:
-        created.of(one.database if shows_names else "").inc()
+    for group in groups:
+        created.of(group.sums.database if shows_names else "").inc(group.count)
     segments = registry.gauge("milvus_datacoord_segment_num", "Segments, Growing or Flushed.", ("segment_state",))
-    segments.of("Growing").set(sum(one.growing_segments for one in listed))
-    segments.of("Flushed").set(sum(one.sealed_segments for one in listed))
-    loaded_count = sum(one.state == "loaded" for one in listed)
-    registry.gauge("milvus_rootcoord_partition_num", "Partitions.").of().set(sum(one.partitions for one in listed))
+    segments.of("Growing").set(sum(group.sums.growing_segments for group in groups))
+    segments.of("Flushed").set(sum(group.sums.sealed_segments for group in groups))
+    loaded_count = _collection_count(report, "loaded")
+    partition_count = sum(group.sums.partitions for group in groups)
+    registry.gauge("milvus_rootcoord_partition_num", "Partitions.").of().set(partition_count)
     registry.gauge("milvus_querycoord_collection_num", "Loaded collections.").of().set(loaded_count)
     registry.gauge("milvus_rootcoord_proxy_num", "Proxies.").of().set(_node_count(report, "proxy"))
     registry.gauge("milvus_querycoord_querynode_num", "Query nodes.").of().set(_node_count(report, "query"))
     registry.gauge("milvus_datacoord_datanode_num", "Data nodes.").of().set(_node_count(report, "data"))
+
+
+def _collection_count(report: StatusReport, state: str) -> int:
+    return sum(group.count for group in report.list_groups() if group.sums.state == state)
 
 
 def _node_count(report: StatusReport, role: str) -> int:

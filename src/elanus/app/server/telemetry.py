@@ -13,7 +13,7 @@ from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.server.metrics import ServerMetrics, cpu_seconds, resident_bytes
 from elanus.app.server.process_report import disk_use, process_warnings, setting_values
 from elanus.app.server.request_metrics import RequestMetrics
-from elanus.app.server.store_metrics import recall_metrics, store_metrics
+from elanus.app.server.store_metrics import choose_largest, recall_metrics, store_metrics
 from elanus.base.errors import ElanusError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
@@ -52,8 +52,9 @@ class ProcessIdentity(NamedTuple):
     cache: CachedObjectStore | None = None
 
 
-async def _reports(coordinator: StoreMonitoring) -> tuple[StatusReport, RecallReport]:
-    return await asyncio.gather(coordinator.status_report(), coordinator.recall_report())
+async def _fetch_reports(coordinator: StoreMonitoring, collections_max: int) -> tuple[StatusReport, RecallReport]:
+    largest = choose_largest(collections_max)
+    return await asyncio.gather(coordinator.status_report(largest), coordinator.recall_report())
 
 
 def import_tracer() -> type[OtlpTracer]:
@@ -133,12 +134,13 @@ class Telemetry:
     # --- the metrics page -------------------------------------------------------------------------------------------
     async def collect_store(self, coordinator: StoreMonitoring) -> None:
         """Prepare the metrics of the whole store for the next `page`, which lacks them if the coordinator fails."""
+        collections_max = self._settings.monitoring.collections_max
         try:
-            report, recall = await self._runtime.tasks.timeout(STORE_REPORT_S_MAX, _reports(coordinator))
+            fetching = _fetch_reports(coordinator, collections_max)
+            report, recall = await self._runtime.tasks.timeout(STORE_REPORT_S_MAX, fetching)
         except (ElanusError, TimeoutError) as error:
             self._events.info("metrics.store_skipped", error=str(error))
             return
-        collections_max = self._settings.monitoring.collections_max
         self._store_page = store_metrics(report, collections_max, shows_names=self.shows_names)
         self._store_page += recall_metrics(recall, collections_max, shows_names=self.shows_names)
 

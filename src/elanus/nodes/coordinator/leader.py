@@ -131,7 +131,7 @@ class Leader:
         """Whether orphaned files are found shard by shard, rather than by one listing at the start."""
         self._limits = limits
         self.channels = ChannelAssigner(context, peers, self.term, (), self._adopts)
-        self.catalog = Catalog(context.meta)
+        self.catalog = Catalog(context.meta, self._note_catalog_change)
         self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard, context.events)
         self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
         self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)
@@ -139,7 +139,14 @@ class Leader:
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
         self.dormancy = Dormancy(context, self.catalog, self.placement, peers, limits.open_shards_max, self._mark_first)
-        self.idle = IdleCollections(context, self.catalog, self.placement.dormant, limits.background)
+        self.idle = IdleCollections(
+            context,
+            self.catalog,
+            self.placement.dormant,
+            limits.background,
+            open_max=limits.open_shards_max,
+            is_stored=not self._adopts,
+        )
         self._pointer_revisions: dict[str, int] = {}
         """By key, the revision of each shard pointer that has been acted on."""
         self.collector = Collector(context, self.guard, self.channels.open_term, limits.background.erasure_deadline_s)
@@ -204,8 +211,7 @@ class Leader:
         await self.oracle.start()
         await self.background.leases.load()
         await self.dormancy.prepare()
-        if not self._adopts:
-            await self._load_idle()
+        await self._load_idle()
 
     async def _load_idle(self) -> None:
         """Take from the idle collections' records what their first rounds would have found."""
@@ -299,8 +305,11 @@ class Leader:
         self.background.mark(collection_id)
         self.idle.note_change(collection_id)
 
+    def _note_catalog_change(self, collection_id: int) -> None:
+        self.idle.note_change(collection_id)
+
     def _mark_unless_idle(self, collection_id: int) -> None:
-        if collection_id not in self.idle.records:
+        if self._adopts or collection_id not in self.idle.records:
             self.mark(collection_id)
 
     def is_scheduled(self, collection_id: int) -> bool:

@@ -10,6 +10,7 @@ from typing import Protocol
 
 import msgspec
 
+from elanus.model.collection_pages import ALL_COLLECTIONS, CollectionPage
 from elanus.model.recall import IndexRecall, RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
@@ -96,7 +97,10 @@ class StoreMonitoring(Protocol):
     """The state of all processes. A process that does not answer in time is reported as silent."""
 
     @reads
-    async def status_report(self) -> StatusReport: ...
+    async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
+        """Return a report that lists at least the collections up to the end of `page`, and all that are not idle."""
+        ...
+
     @reads
     async def segment_list(self, request: CollectionRequest) -> SegmentList: ...
     @reads
@@ -119,8 +123,8 @@ class Monitoring(Protocol):
     """The monitoring calls of a proxy. `wire` removes what the caller may not see."""
 
     @reads
-    async def status_report(self) -> StatusReport:
-        """Return the report. Without an active coordinator, it describes this process alone."""
+    async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
+        """Return the coordinator's report. Without an active coordinator, it describes this process alone."""
         ...
 
     @reads

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET
+from elanus.model.collection_pages import ALL_COLLECTIONS, CollectionPage
 from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.resource_groups import ResourceGroupReply, ResourceGroupRequest
@@ -40,9 +41,9 @@ class MonitoringCalls:
         self._cache = cache
         self.process = process or ProcessMonitor(runtime.memory, QUIET)
 
-    async def status_report(self) -> StatusReport:
+    async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
         try:
-            report = await self._runtime.tasks.timeout(REPORT_S_MAX, self._coordinator.status_report())
+            report = await self._runtime.tasks.timeout(REPORT_S_MAX, self._coordinator.status_report(page))
         except (ElanusError, TimeoutError) as error:
             report = await self._own_report(str(error) or "it timed out")
         own = self.process.describe()

@@ -14,6 +14,7 @@ from msgspec.structs import asdict, replace
 from elanus.access.authorize import Authorizer
 from elanus.access.policy import ANY
 from elanus.base.telemetry.profile import Stage
+from elanus.model.collection_pages import ALL_COLLECTIONS, CollectionPage, Order, keep_page
 from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
@@ -40,11 +41,13 @@ _PUBLIC_WARNINGS: Final = ("coordinator_silent", "writes_refused")
 class StatusBody(b.Body, frozen=True, kw_only=True):
     """With `collections` false, the report has their totals but does not list them.
 
-    Otherwise it lists those whose name contains `name_contains`, by database and name: `limit` of them from `offset`.
+    Otherwise it lists those whose name contains `name_contains` in any case: `limit` of them from `offset`.
     """
 
     collections: bool = True
     name_contains: str = ""
+    order_by: Order = Order.DATABASE
+    descending: bool = False
     offset: Annotated[int, msgspec.Meta(ge=0)] = 0
     limit: Annotated[int, msgspec.Meta(ge=1)] | None = None
 
@@ -97,6 +100,7 @@ def visible_status(privileges: Authorizer, user: str, report: StatusReport) -> S
             if (sees(one.database, one.collection) if one.collection else one.kind in _PUBLIC_WARNINGS)
         ),
         collections=tuple(one for one in report.collections if sees(one.database, one.name)),
+        unlisted=(),
         jobs=tuple(one for one in report.jobs if sees(one.database, one.collection)),
         monitors=False,
         nodes=(),
@@ -127,7 +131,7 @@ def visible_recall(privileges: Authorizer, user: str, report: RecallReport) -> R
     return RecallReport(estimates=tuple(allowed))
 
 
-_STATUS: Final = internal_call("GetStatus", ANYBODY, lambda proxy, _: proxy.status_report(), seen=visible_status)
+_STATUS: Final = internal_call("GetStatus", ANYBODY, lambda proxy, page: proxy.status_report(page), seen=visible_status)
 _SEGMENTS: Final = internal_call(
     "ListSegments", needs("GetStatistics", "collection"), lambda proxy, request: proxy.segment_list(request)
 )
@@ -149,11 +153,17 @@ _SET_LEVEL: Final = internal_call("SetLogLevel", needs("ConfigureServer"), lambd
 
 
 async def _status(caller: RestCaller, body: StatusBody) -> StatusReport:
-    report: StatusReport = await caller.make(_STATUS, None)
-    if not body.collections:
-        return replace(report, collections=())
-    matching = [summary for summary in report.collections if body.name_contains in summary.name]
-    return replace(report, collections=tuple(matching[body.offset :][: body.limit]))
+    page = CollectionPage(
+        name_contains=body.name_contains,
+        order_by=body.order_by,
+        descending=body.descending,
+        offset=body.offset,
+        limit=body.limit if body.collections else 0,
+    )
+    report: StatusReport = await caller.make(_STATUS, page)
+    if not report.monitors and page != ALL_COLLECTIONS:  # Its page and totals are of the collections that it sees.
+        report = await caller.make(_STATUS, ALL_COLLECTIONS)
+    return keep_page(report, page)
 
 
 async def _segments(caller: RestCaller, body: b.CollectionBody) -> SegmentList:

@@ -25,11 +25,13 @@ import { sum } from "./format.js";
  * @property {number} rows
  * @property {number} sealedSegments
  * @property {number} growingSegments
+ * @property {number} growingBytes
  * @property {number} dataBytes
  * @property {number} indexBytes
  * @property {number} indexedRows
  * @property {number} unindexedRows
  */
+/** @typedef {{nameContains: string, orderBy: string, descending?: boolean, offset?: number, limit: number}} Page */
 /** @typedef {{count: number, errors: number, buckets: number[]}} Counter */
 /**
  * @typedef {object} Status
@@ -40,6 +42,7 @@ import { sum } from "./format.js";
  * @property {{severity: string, message: string, advice: string}[]} warnings
  * @property {{collections: number, rows: number, segments: number, diskBytes: number}} totals
  * @property {CollectionStatus[]} collections
+ * @property {{count: number, sums: CollectionStatus}[]} unlisted
  * @property {{kind: string, collection: string, waiting: number, progress: number | null, detail: string}[]} jobs
  * @property {Node[]} nodes
  * @property {{name: string, owner: number, term: number, shards: number, walBytes: number}[]} channels
@@ -61,12 +64,12 @@ let previous;
 
 /**
  * Fetch the status, and add a sample to `traffic`.
- * @param {boolean} withCollections
+ * @param {Page | null} page The collections to list, if any.
  * @param {AbortSignal} [signal]
  * @returns {Promise<Status>}
  */
-export async function fetchStatus(withCollections, signal) {
-  const status = await call("elanus/status", { collections: withCollections }, { signal });
+export async function fetchStatus(page, signal) {
+  const status = await call("elanus/status", page ?? { collections: false }, { signal });
   if (previous && status.atMs > previous.atMs) traffic.push(sampleBetween(previous, status));
   while (traffic.length && traffic[0].atMs < status.atMs - HISTORY_MS) traffic.shift();
   previous = status;

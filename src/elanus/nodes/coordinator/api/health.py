@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import bisect
 from collections.abc import Iterator
 from typing import Final
 
@@ -10,7 +11,7 @@ from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError
 from elanus.meta.integrity import FileDamage
-from elanus.meta.records import Collection, CollectionState
+from elanus.meta.records import Collection
 from elanus.model.health import Condition, ConditionKind
 from elanus.model.segment import FileRef
 from elanus.nodes.coordinator.api.base import Service
@@ -32,14 +33,12 @@ class Health(Service):
 
     async def check_collection(self, after_id: int) -> CollectionCheck | None:
         leader = self.leader
-        later = [
-            one.record
-            for collection_id, one in leader.catalog.collections.items()
-            if collection_id > after_id and one.record.state is CollectionState.CREATED
-        ]
-        if not later:
+        created_ids = leader.catalog.created_ids
+        position = bisect.bisect_right(created_ids, after_id)
+        remaining_count = len(created_ids) - position - 1
+        if remaining_count < 0:
             return None
-        collection = min(later, key=lambda one: one.collection_id)
+        collection = leader.catalog.collections[created_ids[position]].record
         sizes: list[int] = []
 
         def count(file: FileRef) -> bool:
@@ -55,7 +54,7 @@ class Health(Service):
             file_count=len(sizes),
             size_bytes=sum(sizes),
             damage=tuple(damage),
-            remaining_count=len(later) - 1,
+            remaining_count=remaining_count,
         )
 
     async def conditions(self) -> tuple[Condition, ...]:
@@ -68,10 +67,10 @@ class Health(Service):
         quarantined = leader.quarantine.reasons()
         for collection_id, reason in quarantined.items():
             yield Condition(ConditionKind.QUARANTINED, reason, collection_id)
-        for collection_id in sorted(leader.catalog.loads.keys() - leader.placement.dormant):
-            stored = leader.catalog.collections.get(collection_id)
-            if stored is not None and collection_id not in quarantined:
-                percentage, failure = leader.placement.percentage(stored.record), leader.load_failure(collection_id)
+        for collection_id in sorted(leader.idle.active_ids):
+            if collection_id in leader.catalog.loads and collection_id not in quarantined:
+                percentage = leader.placement.percentage(leader.catalog.collections[collection_id].record)
+                failure = leader.load_failure(collection_id)
                 if percentage < 100:
                     reason = f"{percentage} %; {failure}" if failure else f"{percentage} %"
                     yield Condition(ConditionKind.LOADING, reason, collection_id)

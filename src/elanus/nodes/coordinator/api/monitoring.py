@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
@@ -13,13 +12,15 @@ from msgspec.structs import replace
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.meta.catalog import fetch
 from elanus.meta.records import LAST_BACKUP, Collection, CollectionState, LastBackup
-from elanus.model.channel import pchannel_of
+from elanus.model.channel import collection_id_of, pchannel_of
+from elanus.model.collection_pages import ALL_COLLECTIONS, CollectionPage, CollectionSums
 from elanus.model.recall import IndexRecall, RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
     CRITICAL,
     BackupStatus,
     ChannelSummary,
+    CollectionGroup,
     CollectionSummary,
     JobSummary,
     MethodCounts,
@@ -28,14 +29,12 @@ from elanus.model.status import (
     SegmentList,
     SlowQuery,
     StatusReport,
-    StatusWarning,
 )
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
 from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
-from elanus.nodes.coordinator.status.plugins import plugin_warnings
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
@@ -53,7 +52,7 @@ SLOW_QUERIES_MAX: Final = 1000
 
 
 class StoreMonitor(Service):
-    """Implements `StoreMonitoring`. A report asks each node once, however many collections there are."""
+    """Implements `StoreMonitoring`. A report asks each node once, and describes only the active collections."""
 
     def __init__(self, ddl: DdlRunner, health: Health) -> None:
         super().__init__(ddl)
@@ -61,7 +60,7 @@ class StoreMonitor(Service):
         self._sums: dict[str, SealedSums] = {}
         self._last_backup: LastBackup | None = None
 
-    async def status_report(self) -> StatusReport:
+    async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
         leader = self.leader
         conditions, reports, (wals, loaded), backup = await asyncio.gather(
             self._health.conditions(),
@@ -71,18 +70,14 @@ class StoreMonitor(Service):
         )
         counts = await self._counts(wals, loaded)
         counts.built.update(summed_built_rows(reports.values()))
-        records = self._records()
-        await self._check_models(records)
-        collections, summaries = list[CollectionStatus](), list[CollectionSummary]()
-        idle_warnings: list[StatusWarning] = []
-        for record in records:
-            if (summary := self._idle_summary(record, counts.growing)) is None:
-                collections.append(CollectionStatus(leader, record, counts, self._sums))
-                summaries.append(collections[-1].summary)
-            else:
-                summaries.append(summary)
-                idle_warnings += plugin_warnings(record, summary.database)
-        for vchannel in self._sums.keys() - leader.placement.shards.keys():
+        await self._check_models(self._list_active(counts.growing))
+        records = self._list_active(counts.growing)
+        collections = [CollectionStatus(leader, record, counts, self._sums) for record in records]
+        idle_summaries, unlisted = self._select_idle(page, {record.collection_id for record in records})
+        summaries = [*(collection.summary for collection in collections), *idle_summaries]
+        is_misread = any(report.misread_models for report in reports.values())
+        model_users = self._find_records(leader.catalog.created_ids) if is_misread else records
+        for vchannel in self._sums.keys() - {vchannel for record in records for vchannel in record.vchannels}:
             del self._sums[vchannel]
         nodes = tuple(self._node(one, reports.get(one), loaded.get(one)) for one in sorted(leader.peers.monitors))
         channels = tuple(self._channels(records, wals, counts))
@@ -92,15 +87,15 @@ class StoreMonitor(Service):
             *warnings.of_processes(reports),
             *warnings.of_backup(backup),
             *warn_of_protections(leader, records),
-            *warn_of_pooling(records, reports.values(), leader.catalog.database_name),
+            *warn_of_pooling(model_users, reports.values(), leader.catalog.database_name),
             *(warning for one in collections for warning in one.warnings()),
-            *idle_warnings,
         ]
         return StatusReport(
             at_ms=leader.context.runtime.clock.now_ms(),
             health="degraded" if conditions or any(one.severity == CRITICAL for one in found) else "ok",
             warnings=tuple(sorted(found, key=lambda one: one.severity != CRITICAL)),
             collections=tuple(sorted(summaries, key=lambda one: (one.database, one.name))),
+            unlisted=unlisted,
             jobs=(*(job for one in collections for job in one.jobs()), *self._imports()),
             nodes=nodes,
             channels=channels,
@@ -126,7 +121,8 @@ class StoreMonitor(Service):
         none: tuple[IndexRecall, ...] = ()
         responses = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_recall(), none)
         measured = [one for response in responses.values() for one in response]
-        return recall_report(self._records() if measured else (), self.leader.catalog.database_name, measured)
+        records = self._find_records({recall.collection_id for recall in measured})
+        return recall_report(records, self.leader.catalog.database_name, measured)
 
     async def set_log_level(self, level: str) -> None:
         monitors = dict(self.leader.peers.monitors)
@@ -173,7 +169,7 @@ class StoreMonitor(Service):
     async def _counts(self, wals: Mapping[int, WalUsage], loaded: Mapping[int, NodeStatus]) -> NodeCounts:
         """Combine the nodes' counts, and bring the manifests up to them."""
         growing = {vchannel: usage for one in wals.values() for vchannel, usage in one.shards.items()}
-        records = [record for record in self._records() if not self._is_idle(record, growing)]
+        records = self._list_active(growing)
         with suppress(TimeoutError):
             await self.leader.tasks.timeout(MANIFESTS_S_MAX, self._read_manifests(records, growing))
         deleted: dict[int, int] = {}
@@ -191,21 +187,32 @@ class StoreMonitor(Service):
                     with suppress(ElanusError):  # Placement meets the same error, and reports it as a condition.
                         await placement.shard(vchannel)
 
-    def _is_idle(self, record: Collection, growing: Mapping[str, ShardUsage]) -> bool:
-        """Return whether the collection's stored summary is current."""
+    def _list_active(self, growing: Mapping[str, ShardUsage]) -> list[Collection]:
+        """Return the collections that have no current idle record. Writes and reader leases do not remove one."""
         leader = self.leader
-        is_unwritten = record.collection_id in leader.idle.records and growing.keys().isdisjoint(record.vchannels)
-        return is_unwritten and not leader.background.leases.active(record)
+        leased_ids = leader.background.leases.list_collection_ids()
+        return self._find_records(leader.idle.active_ids.union(map(collection_id_of, growing), leased_ids))
 
-    def _idle_summary(self, record: Collection, growing: Mapping[str, ShardUsage]) -> CollectionSummary | None:
-        if not self._is_idle(record, growing):
-            return None
-        summary = self.leader.idle.records[record.collection_id].summary
-        return replace(summary, database=self.leader.catalog.database_name(record.database_id), name=record.name)
+    def _find_records(self, collection_ids: Iterable[int]) -> list[Collection]:
+        """Return the records of those that have not been dropped, by id."""
+        catalog = self.leader.catalog
+        existing_ids = filter(catalog.database_of, sorted(collection_ids))
+        return [catalog.collections[collection_id].record for collection_id in existing_ids]
 
-    def _records(self) -> list[Collection]:
-        stored = self.leader.catalog.collections.values()
-        return [one.record for one in stored if one.record.state is CollectionState.CREATED]
+    def _select_idle(
+        self, page: CollectionPage, active_ids: Set[int]
+    ) -> tuple[list[CollectionSummary], tuple[CollectionGroup, ...]]:
+        """Return the idle collections that may be on the page or before it, and the sums of the others."""
+        idle = self.leader.idle
+        summaries = (record.summary for record in idle.records.values() if record.collection_id not in active_ids)
+        listed = page.select_through_end(summaries)
+        if page == ALL_COLLECTIONS:
+            return listed, ()
+        outdated = [idle.records[collection_id].summary for collection_id in idle.records.keys() & active_ids]
+        unlisted = CollectionSums(idle.sums.groups())
+        for summary in (*listed, *outdated):
+            unlisted.subtract(summary)
+        return listed, unlisted.groups()
 
     # --- parts of the report ----------------------------------------------------------------------------------------
     async def _backup_status(self) -> BackupStatus | None:
@@ -242,7 +249,6 @@ class StoreMonitor(Service):
     ) -> Iterator[ChannelSummary]:
         leader = self.leader
         collection_of = {vchannel: record for record in records for vchannel in record.vchannels}
-        shard_counts = Counter(map(pchannel_of, collection_of))
         pinning = sorted((usage.wal_bytes, one) for one, usage in counts.growing.items() if one in collection_of)
         pinned_by = {pchannel_of(vchannel): collection_of[vchannel] for size, vchannel in pinning if size}
         for name in leader.pchannels:
@@ -251,7 +257,7 @@ class StoreMonitor(Service):
                 name=name,
                 owner=owner,
                 term=leader.channels.open_term(name),
-                shards=shard_counts[name],
+                shards=leader.catalog.shard_counts[name],
                 wal_bytes=wals.get(owner, WalUsage()).wal_bytes.get(name, 0),
                 pinned_by=f"{leader.catalog.database_name(record.database_id)}.{record.name}" if record else "",
             )

@@ -1,11 +1,9 @@
-"""Stores an `IdleRecord` for each dormant collection whose background work has ended, and checks it again when due."""
+"""Makes an `IdleRecord` for each closed collection whose background work has ended, and checks it again when due."""
 
 from __future__ import annotations
 
 from itertools import islice
 from typing import Final
-
-from msgspec.structs import replace
 
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import run
@@ -14,6 +12,8 @@ from elanus.meta.store import Delete, Put, Transaction
 from elanus.model.segment import Manifest
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts
+from elanus.nodes.coordinator.status.models import has_doubtful_pooling
+from elanus.nodes.coordinator.status.protections import warn_of_collection
 
 ROUND_S: Final = 5.0
 RECORDS_AT_ONCE: Final = 64
@@ -50,32 +50,34 @@ class IdleRecorder:
         records: list[IdleRecord] = []
         dropped_ids: list[int] = []
         for collection_id in collection_ids:
-            known = leader.catalog.collections.get(collection_id)
-            if known is None or not leader.catalog.database_of(collection_id):
+            if not leader.catalog.database_of(collection_id):
                 dropped_ids.append(collection_id)
-            elif collection_id in leader.placement.dormant:
-                manifests = self._settled_manifests(known.record)
+            elif idle.is_closed(collection_id):
+                collection = leader.catalog.collections[collection_id].record
+                manifests = self._settled_manifests(collection)
                 if manifests is None:
                     continue
-                if (record := self._describe(known.record, manifests)) is not None:
+                if (record := self._describe(collection, manifests)) is not None:
                     records.append(record)
             del idle.changed_ids[collection_id]
         puts = [
-            Put(record.key, encode(record)) for record in records if record != idle.stored.get(record.collection_id)
+            Put(record.key, encode(record)) for record in records if record != idle.latest.get(record.collection_id)
         ]
-        deletes = [Delete(idle_key(collection_id)) for collection_id in dropped_ids if collection_id in idle.stored]
+        deletes = [Delete(idle_key(collection_id)) for collection_id in dropped_ids if collection_id in idle.latest]
         try:
-            if puts or deletes:
+            if idle.is_stored and (puts or deletes):
                 await run(leader.context.meta, Transaction((), (*puts, *deletes)), (leader.guard,))
         except BaseException:
             idle.changed_ids.update(dict.fromkeys(collection_ids))
             raise
         for collection_id in dropped_ids:
-            idle.stored.pop(collection_id, None)
+            idle.latest.pop(collection_id, None)
         for record in records:
-            idle.stored[record.collection_id] = record
-            if record.collection_id in leader.placement.dormant and record.collection_id not in idle.changed_ids:
+            idle.latest[record.collection_id] = record
+            if idle.is_closed(record.collection_id) and record.collection_id not in idle.changed_ids:
                 idle.add(record)
+            else:  # It changed or was dropped while its record was stored.
+                idle.note_change(record.collection_id)
 
     def _settled_manifests(self, collection: Collection) -> list[Manifest] | None:
         """Return the collection's manifests if placement, the scheduler and the collector are done with them."""
@@ -88,13 +90,15 @@ class IdleRecorder:
         return manifests if is_collected and leader.background.is_settled(collection, manifests) else None
 
     def _describe(self, collection: Collection, manifests: list[Manifest]) -> IdleRecord | None:
-        """Return the collection's record, or None if a start has to look at it in any case."""
+        """Return the collection's record, or None if a start or a status report has to look at it."""
         leader, collection_id = self._leader, collection.collection_id
         status = CollectionStatus(leader, collection, NodeCounts(), {})
         summary = status.summary
-        if summary.state != "loaded" or summary.oldest_lease or summary.unindexed_rows:
+        if summary.state not in ("loaded", "released") or summary.oldest_lease or summary.unindexed_rows:
             return None
         if any(status.jobs()) or any(status.warnings()) or len(collection.partitions) > PARTITIONS_MAX:
+            return None
+        if any(warn_of_collection(collection, summary.database)) or has_doubtful_pooling(collection):
             return None
         if any(manifest.imports or manifest.deletes for manifest in manifests):
             return None
@@ -105,10 +109,10 @@ class IdleRecorder:
             collection_id=collection_id,
             fingerprint=self._idle.fingerprint(collection, (manifest.token for manifest in manifests)),
             due_ms=int(min(recheck_ms, timer_ms)),
-            summary=replace(summary, database="", name=""),
+            summary=summary,
             partition_bytes=dict(leader.disk_quotas.measure(collection)),
         )
-        known = self._idle.stored.get(collection_id)
+        known = self._idle.latest.get(collection_id)
         if known is not None and known.fingerprint == record.fingerprint and now_ms < known.due_ms <= timer_ms + 1000:
             return known  # It was only read since.
         return record

@@ -44,6 +44,10 @@ class ReaderLeases:
         for stored in await fetch_all(self._meta, ReaderLeaseRecord, READER_LEASES):
             self._leases[stored.record.collection_id] = stored.record.leases
 
+    def list_collection_ids(self) -> list[int]:
+        """Return the collections that have leases, which may have ended."""
+        return list(self._leases)
+
     def active(self, collection: Collection) -> list[ReaderLease]:
         """Return the collection's leases that have not ended, oldest first."""
         leases = self._leases.get(collection.collection_id)

@@ -8,8 +8,9 @@ gone because the meta store is unreachable.
 
 from __future__ import annotations
 
+import bisect
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from elanus.meta.catalog import StoredRecord
@@ -49,15 +50,23 @@ _KINDS: Final[Mapping[str, type[CatalogRecord]]] = {
 
 
 class Catalog:
-    """Cached database, collection, alias and load records."""
+    """Cached database, collection, alias and load records.
 
-    def __init__(self, meta: MetaStore) -> None:
+    `changed` gets the id of each collection whose own record, load record or database has changed.
+    """
+
+    def __init__(self, meta: MetaStore, changed: Callable[[int], None] = lambda _: None) -> None:
         self._meta = meta
+        self._changed = changed
         self.databases: dict[str, StoredRecord[Database]] = {}
         self.collections: dict[int, StoredRecord[Collection]] = {}
         self.aliases: dict[tuple[int, str], StoredRecord[Alias]] = {}
         self.loads: dict[int, StoredRecord[LoadRecord]] = {}
         self.stored_configs: StoredRecord[GroupConfigs] | None = None
+        self.created_ids: list[int] = []
+        """Ascending, without the collections that are being dropped."""
+        self.shard_counts = Counter[str]()
+        """The shards of those collections, by pchannel."""
         self._records: dict[str, StoredRecord[Any]] = {}
         self._databases_by_id: dict[int, Database] = {}
         self._names: dict[int, dict[str, int]] = {}
@@ -88,12 +97,23 @@ class Catalog:
             if (known and known.mod_revision) != (item and item.mod_revision):
                 kind = next(kind for prefix, kind in _KINDS.items() if key.startswith(prefix))
                 changes[key] = None if item is None else decoded(kind, item)
-        for key in changes.keys() & self._records.keys():
-            self._remove(self._records.pop(key).record)
-        for key, new in changes.items():
-            if new is not None:
-                self._records[key] = new
-                self._add(new)
+        removed = [self._records.pop(key) for key in changes if key in self._records]
+        added = {key: new for key, new in changes.items() if new is not None}
+        for old in removed:
+            self._remove(old.record)
+        for key, new in added.items():
+            self._records[key] = new
+            self._add(new)
+        for stored in (*removed, *added.values()):
+            for collection_id in self._list_concerned(stored.record):
+                self._changed(collection_id)
+
+    def _list_concerned(self, record: CatalogRecord) -> Iterable[int]:
+        if isinstance(record, Collection | LoadRecord):
+            return (record.collection_id,)
+        if isinstance(record, Database):
+            return self._names.get(record.database_id, {}).values()
+        return ()
 
     def _add(self, stored: StoredRecord[Any]) -> None:
         match stored.record:
@@ -101,6 +121,8 @@ class Catalog:
                 self.collections[record.collection_id] = stored
                 if record.state is CollectionState.CREATED:
                     self._names.setdefault(record.database_id, {})[record.name] = record.collection_id
+                    bisect.insort(self.created_ids, record.collection_id)
+                    self.shard_counts.update(map(pchannel_of, record.vchannels))
                 self._count_replicas(record.collection_id)
             case LoadRecord() as load:
                 self.loads[load.collection_id] = stored
@@ -118,6 +140,9 @@ class Catalog:
         match record:
             case Collection():
                 del self.collections[record.collection_id]
+                if record.state is CollectionState.CREATED:
+                    del self.created_ids[bisect.bisect_left(self.created_ids, record.collection_id)]
+                    self.shard_counts.subtract(map(pchannel_of, record.vchannels))
                 names = self._names.get(record.database_id, {})
                 if names.get(record.name) == record.collection_id:
                     del names[record.name]

@@ -1,10 +1,10 @@
-"""The dormant collections that are known to need no background work, so that a start need not read their manifests.
+"""The closed collections that need no background work, so that neither a start nor a status report has to visit them.
 
-A collection is *idle* while its `IdleRecord` matches the settings, its catalog record and its manifests, and is not
-due. Any change or read ends that, and the collection is then checked like any other. `jobs.idle_recorder` writes the
-records.
+A collection is *closed* while it is dormant, or released in a store with more collections than may be open. It is
+*idle* while its `IdleRecord` matches the settings, its catalog record and its manifests, and is not due. Any change or
+read ends that, and the collection is then checked like any other. `jobs.idle_recorder` makes the records.
 
-Only a standalone server uses them. A cluster's new leader must visit every shard, since a delegator may still serve a
+Only a standalone server stores them. A cluster's new leader must visit every shard, since a delegator may still serve a
 view from an earlier one.
 """
 
@@ -20,8 +20,11 @@ import msgspec
 
 from elanus.meta.catalog import fetch_all, stored
 from elanus.meta.records import IDLE, SHARDS, Collection, IdleRecord, ShardPointer, shard_key
+from elanus.model.collection_pages import CollectionSums
+from elanus.nodes.cluster.protocol_version import DORMANT_SHARDS
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.nodes.coordinator.status.plugins import plugin_warnings
 
 FINGERPRINT_BYTES: Final = 16
 
@@ -30,60 +33,92 @@ class IdleCollections:
     """The idle collections of one leader. `settings` are those that decide about background work."""
 
     def __init__(
-        self, context: CoordinatorContext, catalog: Catalog, dormant_ids: Set[int], settings: msgspec.Struct
+        self,
+        context: CoordinatorContext,
+        catalog: Catalog,
+        dormant_ids: Set[int],
+        settings: msgspec.Struct,
+        *,
+        open_max: int,
+        is_stored: bool,
     ) -> None:
         self._context = context
         self._catalog = catalog
         self._dormant_ids = dormant_ids
         self._settings = msgspec.msgpack.encode((context.protocol.newest, settings))
-        self._is_enabled = False
+        self._open_max = open_max
+        self._is_loaded = False
+        self.is_stored = is_stored
         self.records: dict[int, IdleRecord] = {}
         """Those of the idle collections."""
-        self.stored: dict[int, IdleRecord] = {}
-        """Those in the meta store, matching or not."""
+        self.sums = CollectionSums()
+        """Of their summaries."""
+        self.active_ids: set[int] = set()
+        """The catalog's other collections."""
+        self.latest: dict[int, IdleRecord] = {}
+        """Each collection's last record, matching or not."""
         self.changed_ids: dict[int, None] = {}
         """The collections whose record may have to be written or removed."""
         self.is_used = asyncio.Event()
-        """Set once a collection is dormant, or has a record."""
+        """Set once a collection is closed, or has a record."""
         self._due: list[tuple[int, int]] = []
         """A heap of (due time, collection id), with outdated entries."""
 
     async def load(self) -> dict[str, int]:
         """Find the idle collections. Return the revisions of their shards' pointers, by key."""
         meta, now_ms = self._context.meta, self._context.runtime.clock.now_ms()
-        self._is_enabled = True
-        self.stored = {known.record.collection_id: known.record for known in await fetch_all(meta, IdleRecord, IDLE)}
-        items = {item.key: item for item in await meta.range(SHARDS)} if self.stored else {}
+        self._is_loaded = True
+        if self.is_stored:
+            records = (known.record for known in await fetch_all(meta, IdleRecord, IDLE))
+            self.latest = {record.collection_id: record for record in records}
+        items = {item.key: item for item in await meta.range(SHARDS)} if self.latest else {}
         revisions: dict[str, int] = {}
-        for collection_id, record in self.stored.items():
-            known = self._catalog.collections.get(collection_id)
-            if known is None:
+        for collection_id, record in self.latest.items():
+            if not self._catalog.database_of(collection_id):
                 self.note_change(collection_id)
-            elif collection_id in self._dormant_ids and record.due_ms > now_ms:
-                own_items = [items[key] for key in map(shard_key, known.record.vchannels) if key in items]
+            elif self.is_closed(collection_id) and record.due_ms > now_ms:
+                collection = self._catalog.collections[collection_id].record
+                own_items = [items[key] for key in map(shard_key, collection.vchannels) if key in items]
                 tokens = [stored(ShardPointer, item).record.token for item in own_items]
-                if record.fingerprint == self.fingerprint(known.record, tokens):
+                is_current = record.fingerprint == self.fingerprint(collection, tokens)
+                if is_current and not any(plugin_warnings(collection, record.summary.database)):
                     self.add(record)
                     revisions |= {item.key: item.mod_revision for item in own_items}
         return revisions
 
+    def is_closed(self, collection_id: int) -> bool:
+        if not self._catalog.database_of(collection_id):
+            return False
+        if collection_id in self._catalog.loads:
+            return collection_id in self._dormant_ids
+        return len(self._catalog.collections) > self._open_max and self._context.protocol.active >= DORMANT_SHARDS
+
     def fingerprint(self, collection: Collection, manifest_tokens: Iterable[str]) -> bytes:
-        """Return a hash of all that a collection's background work depends on, other than the time."""
-        inputs = collection, self._catalog.database_properties(collection.database_id), list(manifest_tokens)
+        """Return a hash of all that a collection's background work and summary depend on, other than the time."""
+        catalog = self._catalog
+        database = catalog.database_name(collection.database_id), catalog.database_properties(collection.database_id)
+        inputs = collection, database, collection.collection_id in catalog.loads, list(manifest_tokens)
         return hashlib.blake2b(self._settings + msgspec.msgpack.encode(inputs), digest_size=FINGERPRINT_BYTES).digest()
 
     def add(self, record: IdleRecord) -> None:
-        """Make a collection idle, whose record is stored and matches."""
+        """Make a collection idle, whose latest record matches."""
         self.records[record.collection_id] = record
+        self.sums.add(record.summary)
+        self.active_ids.remove(record.collection_id)
         heapq.heappush(self._due, (record.due_ms, record.collection_id))
-        if len(self._due) > 2 * len(self.stored):
+        if len(self._due) > 2 * len(self.latest):
             self._due = sorted((known.due_ms, collection_id) for collection_id, known in self.records.items())
         self.is_used.set()
 
     def note_change(self, collection_id: int) -> None:
         """End the collection's idleness, until it has been checked again."""
-        self.records.pop(collection_id, None)
-        if self._is_enabled and (collection_id in self._dormant_ids or collection_id in self.stored):
+        if (record := self.records.pop(collection_id, None)) is not None:
+            self.sums.subtract(record.summary)
+        if collection_id in self._catalog.collections:
+            self.active_ids.add(collection_id)
+        else:
+            self.active_ids.discard(collection_id)
+        if self._is_loaded and (collection_id in self.latest or self.is_closed(collection_id)):
             self.changed_ids[collection_id] = None
             self.is_used.set()
 

@@ -22,6 +22,12 @@ def list_unrecorded_models(records: Iterable[Collection]) -> tuple[tuple[str, st
     return tuple(sorted(models))
 
 
+def has_doubtful_pooling(record: Collection) -> bool:
+    """Return whether a function of the collection has to be checked, or assumes its pooling."""
+    sources = (lowercase_keys(function.params).get(pooling.SOURCE) for function in record.schema.functions)
+    return pooling.ASSUMED in sources or bool(list_unrecorded_models([record]))
+
+
 def warn_of_pooling(
     records: Iterable[Collection], reports: Iterable[ProcessReport], database_name: Callable[[int], str]
 ) -> Iterator[StatusWarning]:

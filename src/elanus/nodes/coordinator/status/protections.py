@@ -21,22 +21,26 @@ def warn_of_protections(leader: Leader, records: Iterable[Collection]) -> Iterat
             if is_enabled(stored.record.properties, key):
                 yield _ineffective(key, "Set it on each collection instead.", name, "")
     for record in records:
-        database = leader.catalog.database_name(record.database_id)
-        yield from _misspelt(record.properties, database, record.name)
-        if record.row_policies and not record.schema.is_protected:
-            yield StatusWarning(
-                kind="policies_not_enforced",
-                message=f"the row policies of {record.name} are not enforced: every principal sees all rows",
-                advice=f"Set the collection's property {ROW_SECURITY_PROPERTY} to true, or drop the policies.",
-                database=database,
-                collection=record.name,
-            )
+        yield from warn_of_collection(record, leader.catalog.database_name(record.database_id))
     gaps = leader.oracle.clock_gaps()
     if gaps and gaps[-1].end_ms > leader.context.runtime.clock.now_ms() + CLOCK_WAIT_MS_MAX:
         yield StatusWarning(
             kind="clock_behind",
             message=f"timestamps are ahead of the clock until {format_time(gaps[-1].end_ms)}",
             advice="Check the clock. A collection's TTL counts from that time, and no time until then can be restored.",
+        )
+
+
+def warn_of_collection(record: Collection, database: str) -> Iterator[StatusWarning]:
+    """Yield the warnings about one collection's protections."""
+    yield from _misspelt(record.properties, database, record.name)
+    if record.row_policies and not record.schema.is_protected:
+        yield StatusWarning(
+            kind="policies_not_enforced",
+            message=f"the row policies of {record.name} are not enforced: every principal sees all rows",
+            advice=f"Set the collection's property {ROW_SECURITY_PROPERTY} to true, or drop the policies.",
+            database=database,
+            collection=record.name,
         )
 
 

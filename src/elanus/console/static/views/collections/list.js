@@ -1,15 +1,17 @@
-/** The list of all collections. One request brings them all; they are filtered and sorted in the page. */
+/** The list of all collections. The server filters, sorts and pages it. */
 
 /** @import {Column} from "../../components/blocks.js" */
 /** @import {Context} from "../../lib/router.js" */
-/** @import {CollectionStatus} from "../../lib/status.js" */
-import { empty, pageHeader, stateBadge, table } from "../../components/blocks.js";
-import { button, input, menu } from "../../components/controls.js";
+/** @import {CollectionStatus, Status} from "../../lib/status.js" */
+import { empty, failure, pageHeader, stateBadge, table } from "../../components/blocks.js";
+import { button, iconButton, input, menu } from "../../components/controls.js";
 import { icon } from "../../components/icons.js";
+import { isAbort } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { bytes, count, counted, percent, sentenceCase } from "../../lib/format.js";
 import { collectionHref, navigate, remember } from "../../lib/router.js";
 import { fetchStatus } from "../../lib/status.js";
+import { latest } from "../../lib/tasks.js";
 import { openCreateCollection } from "./create.js";
 import { droppedCard } from "./history.js";
 import { loadDemo, welcome } from "./welcome.js";
@@ -17,84 +19,110 @@ import { loadDemo, welcome } from "./welcome.js";
 const PAGE_ROWS = 100;
 /** @type {Record<string, string>} */
 const TONES = { loaded: "good", loading: "warn", quarantined: "bad" };
-/** @type {Record<string, (one: CollectionStatus) => string | number>} */
-const KEYS = {
-  name: (one) => one.name.toLowerCase(),
-  database: (one) => one.database,
-  state: (one) => one.state,
-  rows: (one) => one.rows,
-  segments: (one) => one.sealedSegments + one.growingSegments,
-  indexed: (one) =>
-    one.indexedRows + one.unindexedRows ? one.indexedRows / (one.indexedRows + one.unindexedRows) : -1,
-  size: (one) => one.dataBytes + one.indexBytes,
-};
+const ORDERS = ["name", "database", "state", "rows", "segments", "indexed", "size"];
 
-/** @param {CollectionStatus} one */
-const linkTo = (one) => collectionHref({ dbName: one.database, collectionName: one.name });
+/** @param {CollectionStatus} collection */
+const linkTo = (collection) => collectionHref({ dbName: collection.database, collectionName: collection.name });
+
+/** @param {CollectionStatus} collection */
+function indexedShare({ indexedRows, unindexedRows }) {
+  const sealedRows = indexedRows + unindexedRows;
+  return sealedRows ? percent(indexedRows / sealedRows) : "–";
+}
 
 /** @param {Context} context */
 export async function render(context) {
-  const [{ collections, totals, health, warnings }, dropped] = await Promise.all([
-    fetchStatus(true, context.signal),
-    droppedCard(context),
-  ]);
-  if (health === "unavailable") throw new Error(`The collections cannot be listed: ${warnings[0]?.message}`);
-  if (!collections.length) return h("div", "page", pageHeader("Collections", null), dropped, welcome(context));
   const { query, can } = context;
-  const state = {
-    sort: Object.hasOwn(KEYS, query.get("sort") ?? "") ? `${query.get("sort")}` : "name",
-    desc: query.has("desc"),
-  };
+  const order = { sort: ORDERS.find((key) => key === query.get("sort")) ?? "name", desc: query.has("desc") };
+  let offset = 0;
   const box = input({
     value: query.get("q"),
     "aria-label": "Find by name",
     placeholder: "Find by name",
-    oninput: () => show(),
+    oninput: () => load(0),
   });
   const list = h("div");
+  const nextSignal = latest(context.signal);
+
+  /** Fetch one collection more than a page, if there is a next one. */
+  async function fetchPage() {
+    const nameContains = box.value.trim();
+    const page = { nameContains, orderBy: order.sort, descending: order.desc, offset, limit: PAGE_ROWS + 1 };
+    const status = await fetchStatus(page, nextSignal());
+    if (status.health === "unavailable") {
+      throw new Error(`The collections cannot be listed: ${status.warnings[0]?.message}`);
+    }
+    return status;
+  }
+
+  /**
+   * @param {number} newOffset
+   * @param {string} [focused] A selector for the control that keeps the focus.
+   */
+  async function load(newOffset, focused) {
+    offset = newOffset;
+    remember({ q: box.value, ...order }, "replaceState");
+    list.ariaBusy = "true";
+    try {
+      show(await fetchPage());
+      if (focused) /** @type {HTMLElement | null} */ (list.querySelector(focused))?.focus();
+    } catch (error) {
+      if (isAbort(error)) return;
+      fill(list, failure(error));
+    }
+    list.ariaBusy = null;
+  }
 
   /** @type {(key: string, cell: Column<CollectionStatus>["cell"], kind?: string) => Column<CollectionStatus>} */
   const column = (key, cell, kind) => {
     const toggle = () => {
-      Object.assign(state, { sort: key, desc: state.sort === key ? !state.desc : kind === "number" });
-      show();
-      /** @type {HTMLElement} */ (list.querySelector("[aria-sort] button")).focus();
+      Object.assign(order, { sort: key, desc: order.sort === key ? !order.desc : kind === "number" });
+      load(0, "[aria-sort] button");
     };
-    const order = state.sort !== key ? "" : state.desc ? "desc" : "asc";
-    return { title: sentenceCase(key), cell, kind, sort: { order, toggle } };
+    const direction = order.sort !== key ? "" : order.desc ? "desc" : "asc";
+    return { title: sentenceCase(key), cell, kind, sort: { order: direction, toggle } };
   };
 
-  function show(limit = PAGE_ROWS) {
-    const wanted = box.value.trim().toLowerCase();
-    const key = KEYS[state.sort];
-    const found = collections.filter((one) => one.name.toLowerCase().includes(wanted));
-    found.sort((a, b) => (Number(key(a) > key(b)) - Number(key(a) < key(b))) * (state.desc ? -1 : 1));
+  /** @type {(icon: "left" | "right", label: string, to: number, isPossible: boolean) => HTMLElement} */
+  const turn = (symbol, label, to, isPossible) =>
+    iconButton(symbol, label, () => load(to, `[title="${label}"]`), { disabled: !isPossible, kind: "small" });
+
+  /** @param {Status} status */
+  function show({ collections, unlisted, totals }) {
+    if (!collections.length && !offset) {
+      fill(list, empty("search", "No collection has that name", "Try a part of the name."));
+      return;
+    }
+    const databases = [...collections, ...unlisted.map((group) => group.sums)].map((one) => one.database);
     const columns = [
       column("name", (one) => h("a", { class: "strong", href: linkTo(one) }, one.name)),
-      collections.some((one) => one.database !== "default") && column("database", (one) => one.database),
+      databases.some((name) => name !== "default") && column("database", (one) => one.database),
       column("state", (one) => stateBadge(sentenceCase(one.state), TONES[one.state])),
       column("rows", (one) => count(one.rows), "number"),
-      column("segments", (one) => count(Number(KEYS.segments(one))), "number"),
-      column("indexed", (one) => (Number(KEYS.indexed(one)) < 0 ? "–" : percent(Number(KEYS.indexed(one)))), "number"),
-      column("size", (one) => bytes(Number(KEYS.size(one))), "number"),
+      column("segments", (one) => count(one.sealedSegments + one.growingSegments), "number"),
+      column("indexed", indexedShare, "number"),
+      column("size", (one) => bytes(one.dataBytes + one.indexBytes + one.growingBytes), "number"),
     ];
-    const more = found.length > limit && button("Show more", () => show(limit + 5 * PAGE_ROWS), { kind: "small" });
-    const rows = table("Collections", columns, found.slice(0, limit), (one) => navigate(linkTo(one)));
-    const footer = more && h("footer", "", `${count(limit)} of ${count(found.length)}`, more);
-    fill(
-      list,
-      found.length ? [rows, footer] : empty("search", "No collection has that name", "Try a part of the name."),
-    );
-    if (list.isConnected) remember({ q: box.value, sort: state.sort, desc: state.desc }, "replaceState");
+    const rows = collections.slice(0, PAGE_ROWS);
+    const hasNext = collections.length > PAGE_ROWS;
+    const ofAll = box.value.trim() ? "" : ` of ${count(totals.collections)}`;
+    const range = h("span", { role: "status" }, `${count(offset + 1)}–${count(offset + rows.length)}${ofAll}`);
+    const previous = turn("left", "Previous page", offset - PAGE_ROWS, offset > 0);
+    const next = turn("right", "Next page", offset + PAGE_ROWS, hasNext);
+    const footer = (offset > 0 || hasNext) && h("footer", "", range, h("div", "row", previous, next));
+    fill(list, [table("Collections", columns, rows, (one) => navigate(linkTo(one))), footer]);
   }
 
-  show();
+  const [first, dropped] = await Promise.all([fetchPage(), droppedCard(context)]);
+  const { totals } = first;
+  if (!totals.collections) return h("div", "page", pageHeader("Collections", null), dropped, welcome(context));
+  show(first);
   const actions = can("CreateCollection") && [
     menu("More", [button("Load the demo data", loadDemo, { icon: "play" })]),
     h("a", { class: "button", href: "#/import" }, icon("upload"), "Import a file"),
     button("New collection", openCreateCollection, { kind: "primary", icon: "plus" }),
   ];
-  const summary = `${counted(collections.length, "collection")} · ${counted(totals.rows, "row")} · ${bytes(totals.diskBytes)}`;
+  const summary = `${counted(totals.collections, "collection")} · ${counted(totals.rows, "row")} · ${bytes(totals.diskBytes)}`;
   const finder = h("div", "with-icon finder", icon("search"), box);
   return h("div", "page", pageHeader("Collections", summary, actions), finder, h("div", "card", list), dropped);
 }

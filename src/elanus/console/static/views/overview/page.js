@@ -24,7 +24,7 @@ const MODES = { embedded: "Embedded store", standalone: "Standalone server", clu
 
 /** @param {Context} context */
 export async function render(context) {
-  const first = await fetchStatus(false, context.signal);
+  const first = await fetchStatus(null, context.signal);
   const health = h("div", { role: "status" });
   const problem = h("div");
   const start = welcome(context);
@@ -43,7 +43,7 @@ export async function render(context) {
     fill(health, stateBadge("No connection", "bad"));
     fill(problem, notice("bad", h("strong", "", "These figures are out of date"), h("p", "", messageOf(error))));
   };
-  poll(context.signal, POLL_MS, async () => show(await fetchStatus(false, context.signal)), onError);
+  poll(context.signal, POLL_MS, async () => show(await fetchStatus(null, context.signal)), onError);
   const subtitle = `${MODES[first.mode]} · Elanus ${server.version}`;
   return h("div", "page", pageHeader("Overview", subtitle, health), problem, start, live);
 }

@@ -56,11 +56,16 @@ class RowMask:
     """The `count` rows of `row_count` that a search may return. It is immutable.
 
     It is made from a bool array or from a list of rows, and derives the other form on first use. Scans of a selective
-    mask read only the list, so they cost nothing for the rows that fail.
+    mask read only the list, so they cost nothing for the rows that fail. `nbytes` is the size of the forms that exist.
     """
 
+    nbytes = 0
+
     def __init__(self, keep: Bools, count: int) -> None:
-        self.keep, self.count, self.row_count = keep, count, len(keep)
+        self.keep = keep
+        self.count = count
+        self.row_count = len(keep)
+        self.nbytes = keep.nbytes
 
     @classmethod
     def of(cls, keep: Bools) -> RowMask:
@@ -73,18 +78,16 @@ class RowMask:
         if len(rows) and (rows[0] < 0 or rows[-1] >= row_count):
             raise InvariantError("a mask's rows are out of range")
         mask = cls.__new__(cls)
-        mask.rows, mask.count, mask.row_count = np.ascontiguousarray(rows, np.int64), len(rows), row_count
+        mask.rows = np.ascontiguousarray(rows, np.int64)
+        mask.count = len(rows)
+        mask.row_count = row_count
+        mask.nbytes = mask.rows.nbytes
         return mask
 
     @property
     def is_dense(self) -> bool:
         """Whether `keep` exists, so that reading it costs nothing."""
         return "keep" in vars(self)
-
-    @property
-    def nbytes(self) -> int:
-        """The size of the forms that exist so far."""
-        return sum([form.nbytes for form in list(vars(self).values()) if isinstance(form, np.ndarray)])
 
     def contains(self, rows: Rows) -> Bools:
         """Return whether each of these rows (any shape) passes. The padding -1 gives an arbitrary value."""
@@ -105,17 +108,22 @@ class RowMask:
         """The mask as bool (row_count,)."""
         keep = np.zeros(self.row_count, np.bool_)
         keep[self.rows] = True
+        self.nbytes += keep.nbytes
         return keep
 
     @cached_property
     def bits(self) -> Bytes:
         """The mask as a bitmap, least significant bit first: uint8 (ceil(n / 8),)."""
-        return np.packbits(self.keep, bitorder="little")
+        bits = np.packbits(self.keep, bitorder="little")
+        self.nbytes += bits.nbytes
+        return bits
 
     @cached_property
     def rows(self) -> Rows:
         """The selected rows in ascending order."""
-        return self.keep.nonzero()[0]
+        rows = self.keep.nonzero()[0]
+        self.nbytes += rows.nbytes
+        return rows
 
 
 class Effort(msgspec.Struct, frozen=True):

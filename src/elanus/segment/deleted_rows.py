@@ -104,4 +104,5 @@ class DeleteTracker:
         self._spare, self._current = current, _Buffer(memory, len(deleted), weakref.ref(array))
         mask = RowMask(keep, row_count - len(deleted))
         mask.bits = bits
+        mask.nbytes += bits.nbytes
         return mask

@@ -89,19 +89,40 @@ class Node:
 
     # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self) -> None:
-        host, settings, cluster = self._host, self._settings, self._settings.cluster
-        tls_of(cluster)
+        host, settings = self._host, self._settings
+        tls_of(settings.cluster)
         if self.role_name == "proxy":
             check_role_settings(settings)
             check_listener_settings(host.runtime, settings)
-        if cluster.cache:
-            use_cache(cluster.cache)
+        if settings.cluster.cache:
+            use_cache(settings.cluster.cache)
         host.prepare_libraries()
+        protocol = ClusterProtocol()
+        objects, cluster_id = await self._open_stores(protocol)
+        await self._join(objects, cluster_id, protocol)
+        if self.process.proxy is not None:
+            self._wire, self.address = await open_listener(
+                self.process.proxy,
+                host,
+                settings,
+                node_id=self._node_id,
+                shares_port=self._metrics_slot is not None,
+                run_step=partial(self._wait.until_available, "coordinator"),
+            )
+            await self._wait.until_available("object store", partial(record_secured, objects, settings))
+        if self._metrics_slot is not None:
+            publish = partial(self._publish_metrics, self._metrics_slot)
+            Loop(host.runtime, "metrics for other processes", publish, LoopSchedule(PUBLISH_INTERVAL_S)).start(
+                at_once=True
+            )
+
+    async def _open_stores(self, protocol: ClusterProtocol) -> tuple[ObjectStore, str]:
+        """Open both stores and check that they belong together. Return the object store and the cluster's id."""
+        host, settings, cluster = self._host, self._settings, self._settings.cluster
         wait = self._wait.until_available
         self._meta: MetaStore = await wait("etcd", partial(open_meta, host.runtime, cluster.meta, os.environ))
         if is_etcd(cluster.meta):
             await wait("etcd", self._check_etcd_version)
-        protocol = ClusterProtocol()
         open_store = partial(open_objects, may_prune=lambda: protocol.active >= PRUNES_DIRECTORIES)
         objects = await wait("object store", partial(open_store, host.runtime, cluster.store, os.environ))
         if self.role_name in ("proxy", "coordinator"):
@@ -112,6 +133,11 @@ class Node:
             partial(settle_cluster_id, host.runtime, self._meta, objects, meta_name=cluster.meta),
         )
         await wait("etcd", partial(settle_log, self._meta, cluster.wal))
+        return objects, cluster_id
+
+    async def _join(self, objects: ObjectStore, cluster_id: str, protocol: ClusterProtocol) -> None:
+        """Start the role, and register it with the cluster."""
+        host, settings, cluster = self._host, self._settings, self._settings.cluster
         context = ProcessContext(
             host.runtime,
             self._meta,
@@ -137,23 +163,8 @@ class Node:
             ends_at_ms = ends_ms(host.runtime.files.read(absolute(cluster.tls_certificate)))
             host.certificate_ends("cluster.tls_certificate", ends_at_ms)
         transport.offer(Process, self)
-        self.process = await ClusterProcess.start(Roles(context), transport, self.role_name)
+        self.process: ClusterProcess = await ClusterProcess.start(Roles(context), transport, self.role_name)
         self._node_id, self.address = self.process.node_id, self.process.address.partition("#")[0]
-        if self.process.proxy is not None:
-            self._wire, self.address = await open_listener(
-                self.process.proxy,
-                host,
-                settings,
-                node_id=self._node_id,
-                shares_port=self._metrics_slot is not None,
-                run_step=partial(wait, "coordinator"),
-            )
-            await wait("object store", partial(record_secured, objects, settings))
-        if self._metrics_slot is not None:
-            publish = partial(self._publish_metrics, self._metrics_slot)
-            Loop(host.runtime, "metrics for other processes", publish, LoopSchedule(PUBLISH_INTERVAL_S)).start(
-                at_once=True
-            )
 
     async def _check_etcd_version(self) -> None:
         """Warn if this etcd version can lose acknowledged writes.

@@ -38,33 +38,60 @@ class RequestMetrics:
             "Reads that took at least monitoring.slow_query_s.",
             ("database", "collection", "method"),
         )
-        self._milvus_count = registry.counter(
+        self._milvus = _MilvusRequestMetrics(registry)
+
+    def render(self, node_id: int, methods: Mapping[str, MethodCounts]) -> str:
+        """Return the families as Prometheus text. `methods` has the counts of all client requests."""
+        self._registry.clear()
+        node = str(node_id)
+        for method, counts in methods.items():
+            self._milvus.add_method(node, method, counts)
+        for labels, tallies in self._counts.tallies.items():
+            for method, tally in tallies.items():
+                self._fill(labels, method, tally)
+                self._milvus.add_tally(node, labels, method, tally)
+        return self._registry.render() if methods else ""
+
+    def _fill(self, labels: Labels, method: str, tally: MethodTally) -> None:
+        _add(self._seconds.of(*labels, method), tally.seconds.counts, tally.seconds.sum)
+        self._errors.of(*labels, method).inc(tally.errors.total())
+        if method != "Query":
+            self._rows.of(*labels, method).inc(tally.rows)
+        if method in _MILVUS_READS:
+            self._slow.of(*labels, method).inc(tally.slow)
+
+
+class _MilvusRequestMetrics:
+    """The same counts under the names of Milvus's proxy."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._requests = registry.counter(
             "milvus_proxy_req_count",
             "Client requests; status is total, success or fail.",
             ("node_id", "function_name", "status", "db_name", "collection_name"),
         )
-        self._milvus_latency = registry.histogram(
+        self._latency = registry.histogram(
             "milvus_proxy_req_latency",
             "Latency of client requests, in milliseconds.",
             ("node_id", "function_name"),
             MILLISECOND_BUCKETS,
         )
-        self._milvus_reads = registry.histogram(
+        self._reads = registry.histogram(
             "milvus_proxy_sq_latency",
             "Latency of searches and queries, in milliseconds.",
             ("node_id", "query_type", "db_name", "collection_name"),
             MILLISECOND_BUCKETS,
         )
-        self._milvus_writes = registry.histogram(
+        self._writes = registry.histogram(
             "milvus_proxy_mutation_latency",
             "Latency of inserts, upserts and deletes, in milliseconds.",
             ("node_id", "msg_type", "db_name", "collection_name"),
             MILLISECOND_BUCKETS,
         )
-        self._milvus_slow = registry.counter(
+        self._slow = registry.counter(
             "milvus_proxy_slow_query_count", "Slow searches and queries.", ("node_id", "msg_type")
         )
-        self._milvus_limited = registry.counter(
+        self._limited = registry.counter(
             "milvus_proxy_rate_limit_req_count",
             "Reads and writes that a rate limit rejected; status is fail.",
             ("node_id", "msg_type", "status"),
@@ -72,7 +99,7 @@ class RequestMetrics:
         searched = registry.counter(
             "milvus_proxy_search_vectors_count", "Query vectors searched.", ("node_id", "db_name", "collection_name")
         )
-        self._milvus_rows = {
+        self._rows = {
             "Search": searched,
             "HybridSearch": searched,
             "Insert": registry.counter(
@@ -86,42 +113,25 @@ class RequestMetrics:
             ),
         }
 
-    def render(self, node_id: int, methods: Mapping[str, MethodCounts]) -> str:
-        """Return the families as Prometheus text. `methods` has the counts of all client requests."""
-        self._registry.clear()
-        node = str(node_id)
-        for method, counts in methods.items():
-            _add(self._milvus_latency.of(node, method), counts.buckets, 1000 * counts.sum_s)
-            if method not in DATA_METHODS:
-                self._count(node, method, ("", ""), counts.count, counts.errors)
-        for labels, tallies in self._counts.tallies.items():
-            for method, tally in tallies.items():
-                self._fill(labels, method, tally)
-                self._fill_milvus(node, labels, method, tally)
-        return self._registry.render() if methods else ""
+    def add_method(self, node: str, method: str, counts: MethodCounts) -> None:
+        _add(self._latency.of(node, method), counts.buckets, 1000 * counts.sum_s)
+        if method not in DATA_METHODS:
+            self._count(node, method, ("", ""), counts.count, counts.errors)
 
-    def _fill(self, labels: Labels, method: str, tally: MethodTally) -> None:
-        _add(self._seconds.of(*labels, method), tally.seconds.counts, tally.seconds.sum)
-        self._errors.of(*labels, method).inc(tally.errors.total())
-        if method != "Query":
-            self._rows.of(*labels, method).inc(tally.rows)
-        if method in _MILVUS_READS:
-            self._slow.of(*labels, method).inc(tally.slow)
-
-    def _fill_milvus(self, node: str, labels: Labels, method: str, tally: MethodTally) -> None:
+    def add_tally(self, node: str, labels: Labels, method: str, tally: MethodTally) -> None:
         kind = _MILVUS_READS.get(method, method.lower())
-        latency = self._milvus_reads if method in _MILVUS_READS else self._milvus_writes
+        latency = self._reads if method in _MILVUS_READS else self._writes
         _add(latency.of(node, kind, *labels), tally.seconds.counts, 1000 * tally.seconds.sum)
         self._count(node, method, labels, tally.count, tally.errors.total())
-        self._milvus_limited.of(node, kind, "fail").inc(tally.errors[RateLimitError.code])
+        self._limited.of(node, kind, "fail").inc(tally.errors[RateLimitError.code])
         if method in _MILVUS_READS:
-            self._milvus_slow.of(node, kind).inc(tally.slow)
-        if method in self._milvus_rows:
-            self._milvus_rows[method].of(node, *labels).inc(tally.rows)
+            self._slow.of(node, kind).inc(tally.slow)
+        if method in self._rows:
+            self._rows[method].of(node, *labels).inc(tally.rows)
 
     def _count(self, node: str, method: str, labels: Labels, total: int, failed: int) -> None:
         for status, count in (("total", total), ("success", total - failed), ("fail", failed)):
-            self._milvus_count.of(node, method, status, *labels).inc(count)
+            self._requests.of(node, method, status, *labels).inc(count)
 
 
 def _add(histogram: Histogram, counts: Sequence[int], total: float) -> None:

@@ -216,6 +216,97 @@ def _defer_lightest(dense_numbers: Ints64, bounds: Floats64, is_deferred: Uints8
         total += bounds[lightest]
 
 
+class _Lists(NamedTuple):
+    """A query's postings. Term t has the packed postings `starts[t]:starts[t + 1]` of `rows` and `counts`.
+
+    The other arrays have one value for each term. `dense_numbers`: its row of `dense`, or -1. `bounds`: the most that
+    it adds to a score. `added`, `probed`: its cursors in the packed postings, for the sums and for the exact scores.
+    """
+
+    starts: Ints64
+    rows: Ints32
+    counts: Ints32
+    dense: Uints8
+    dense_numbers: Ints64
+    weights: Floats64
+    bounds: Floats64
+    is_deferred: Uints8
+    added: Ints64
+    probed: Ints64
+
+
+@part
+def _open_lists(words: Uints32, dense: Uints8, entries: TermEntries, weights: Floats64, gain: float) -> _Lists:
+    starts, rows, counts = unpack_lists(words, entries)
+    dense_numbers = np.empty(len(entries), np.int64)
+    bounds = np.empty(len(entries))
+    for term in range(len(entries)):
+        dense_numbers[term] = entries[term]["dense"]
+        bounds[term] = gain * weights[term]
+    is_deferred = np.zeros(len(entries), np.uint8)
+    return _Lists(
+        starts, rows, counts, dense, dense_numbers, weights, bounds, is_deferred, starts.copy(), starts.copy()
+    )
+
+
+@part
+def _accumulate(
+    lists: _Lists, lengths: Floats32, options: Bm25Options, window: int, threshold: float, sums: Floats32, flags: Uints8
+) -> bool:
+    """Sum a window's lists that are not deferred, and flag the sums above `threshold`. Return whether there is one."""
+    stop = window + WINDOW
+    base = np.float32(max(options.base, float(TINY)))  # `TINY` avoids 0 / 0.
+    any_flag = False
+    for term in range(len(lists.bounds)):
+        pass_ = _Pass(np.float32(lists.bounds[term]), base, np.float32(options.slope), np.float32(threshold))
+        begin = lists.added[term]
+        end = _seek(lists.rows, begin, lists.starts[term + 1], stop)
+        lists.probed[term] = begin
+        lists.added[term] = end
+        if begin < end:
+            any_flag |= _add_packed(lists.rows[begin:end], lists.counts[begin:end], lengths, pass_, sums, flags)
+        if lists.dense_numbers[term] >= 0 and not lists.is_deferred[term]:
+            counts = lists.dense[lists.dense_numbers[term]][window:stop]
+            any_flag |= _add_dense(counts, lengths[window:stop], pass_, sums, flags)
+    return any_flag
+
+
+@part
+def _select_candidates(listed: Ints64, window: int, any_flag: bool, flags: Uints8, flagged: Ints64) -> Ints64:
+    """Return a window's `listed` rows if there is a list, and else its flagged rows, in the buffer `flagged`."""
+    if len(listed):
+        return listed[np.searchsorted(listed, window) : np.searchsorted(listed, window + WINDOW)]
+    return flagged[: _collect_flagged(flags, window, flagged) if any_flag else 0]
+
+
+@part
+def _estimate_deferred(lists: _Lists, row: int, norm: float) -> float:
+    """Return what the deferred lists add to a row's sum."""
+    total = 0.0
+    for term in range(len(lists.bounds)):
+        if lists.is_deferred[term]:
+            count = np.float64(lists.dense[lists.dense_numbers[term], row])
+            total += lists.bounds[term] * count / max(count + norm, np.float64(1))
+    return total
+
+
+@part
+def _score_exactly(lists: _Lists, row: int, norm: float, gain: float) -> float:
+    """Return a row's reported score. The rows of one window must be asked for in ascending order."""
+    total = 0.0
+    for term in range(len(lists.bounds)):
+        cursor = _seek(lists.rows, lists.probed[term], lists.added[term], row)
+        lists.probed[term] = cursor
+        count = 0.0
+        if cursor < lists.added[term] and lists.rows[cursor] == row:
+            count = np.float64(lists.counts[cursor])
+        elif lists.dense_numbers[term] >= 0:
+            count = np.float64(lists.dense[lists.dense_numbers[term], row])
+        if count:
+            total += gain * count / (count + norm) * lists.weights[term]
+    return float(np.float32(total))
+
+
 @kernel(best_documents_numpy)
 def best_documents(
     words: Uints32,
@@ -232,60 +323,33 @@ def best_documents(
 
     Only the rows that are 1 in `keep`, or only the ascending `listed` ones, may be hits; an empty array allows all.
     """
-    starts, rows, counts = unpack_lists(words, entries)
-    added, probed = starts.copy(), starts.copy()  # Each list's cursors, for the sums and for the exact scores.
-    dense_numbers, bounds = np.empty(len(entries), np.int64), np.empty(len(entries))
-    for term in range(len(entries)):
-        dense_numbers[term], bounds[term] = entries[term]["dense"], options.gain * weights[term]
-    is_deferred, deferred_bound = np.zeros(len(entries), np.uint8), 0.0
-    sums, flags, candidates = np.zeros(WINDOW, np.float32), np.zeros(WINDOW, np.uint8), np.empty(WINDOW + 1, np.int64)
-    best_scores, best_rows, hit_count = np.empty(k, np.float32), np.empty(k, np.int32), 0
-    least, slack, next_listed = max(options.floor, 0.0), 1.0 + (len(entries) + 16) * ROUNDING, 0
-    base, slope = np.float32(max(options.base, float(TINY))), np.float32(options.slope)  # `TINY` avoids 0 / 0.
+    lists = _open_lists(words, dense, entries, weights, options.gain)
+    sums = np.zeros(WINDOW, np.float32)
+    flags = np.zeros(WINDOW, np.uint8)
+    flagged = np.empty(WINDOW + 1, np.int64)
+    best_scores = np.empty(k, np.float32)
+    best_rows = np.empty(k, np.int32)
+    hit_count = 0
+    cutoff = max(options.floor, 0.0)  # A hit must score more.
+    slack = 1.0 + (len(entries) + 16) * ROUNDING  # The most by which an exact score exceeds its float32 sum.
+    deferred_bound = 0.0
     for window in range(0, len(lengths), WINDOW):
-        stop, any_flag = window + WINDOW, False
-        allowance = _UNLIMITED if len(listed) else DEFERRED_SHARE * least - deferred_bound
-        deferred_bound += _defer_lightest(dense_numbers, bounds, is_deferred, allowance)
-        rest = deferred_bound * options.bound_ratio
-        for term in range(len(entries)):
-            pass_ = _Pass(np.float32(bounds[term]), base, slope, np.float32(least / slack - rest))
-            begin = probed[term] = added[term]
-            end = added[term] = _seek(rows, begin, starts[term + 1], stop)
-            if begin < end:
-                any_flag |= _add_packed(rows[begin:end], counts[begin:end], lengths, pass_, sums, flags)
-            if dense_numbers[term] >= 0 and not is_deferred[term]:
-                any_flag |= _add_dense(
-                    dense[dense_numbers[term]][window:stop], lengths[window:stop], pass_, sums, flags
-                )
-        size = _collect_flagged(flags, window, candidates) if any_flag and not len(listed) else 0
-        while next_listed < len(listed) and listed[next_listed] < stop:
-            candidates[size] = listed[next_listed]
-            size, next_listed = size + 1, next_listed + 1
-        for at in range(size):
-            row = candidates[at]
+        allowance = _UNLIMITED if len(listed) else DEFERRED_SHARE * cutoff - deferred_bound
+        deferred_bound += _defer_lightest(lists.dense_numbers, lists.bounds, lists.is_deferred, allowance)
+        deferred_max = deferred_bound * options.bound_ratio
+        any_flag = _accumulate(lists, lengths, options, window, cutoff / slack - deferred_max, sums, flags)
+        for row in _select_candidates(listed, window, any_flag, flags, flagged):
             estimate = np.float64(sums[row - window])
-            if (estimate + rest) * slack <= least or (len(keep) and not keep[row]):
+            if (estimate + deferred_max) * slack <= cutoff or (len(keep) and not keep[row]):
                 continue
             norm = options.base + options.slope * np.float64(lengths[row])
-            for term in range(len(entries)):
-                if is_deferred[term]:
-                    count = np.float64(dense[dense_numbers[term], row])
-                    estimate += bounds[term] * count / max(count + norm, np.float64(1))
-            if estimate * slack <= least:
+            if (estimate + _estimate_deferred(lists, row, norm)) * slack <= cutoff:
                 continue
-            total = 0.0
-            for term in range(len(entries)):
-                cursor = probed[term] = _seek(rows, probed[term], added[term], row)
-                count = np.float64(dense[dense_numbers[term], row] if dense_numbers[term] >= 0 else 0)
-                if cursor < added[term] and rows[cursor] == row:
-                    count = np.float64(counts[cursor])
-                if count:
-                    total += options.gain * count / (count + norm) * weights[term]
-            score = float(np.float32(total))
-            if least < score <= options.ceiling:  # Rows ascend, so a later one loses a tie.
+            score = _score_exactly(lists, row, norm, options.gain)
+            if cutoff < score <= options.ceiling:  # Rows ascend, so a later one loses a tie.
                 hit_count = push(best_scores, best_rows, hit_count, score, row)
                 if hit_count == k:
-                    least = np.float64(best_scores[0])
+                    cutoff = np.float64(best_scores[0])
         for offset in range(WINDOW):
             sums[offset] = 0
     order(best_scores, best_rows, hit_count)

@@ -101,14 +101,27 @@ class Proxy(Frontend, ProxyCache):
             row_security=self.row_security,
             protocol=protocol,
         )
-        ids, reader = IdSource(coordinator), Reader(runtime, routes, recall_sampling)
+        reader = Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall
-        flusher = Flusher(runtime.clock, coordinator, routes)
-        self._writer = Writer(runtime, routes, ids, reader)
         self.file_resources = FileResources(runtime, services.events, objects)
-        self._reads = reads = ReadDispatcher(runtime, reader, cache, routes)
         self.monitoring = MonitoringCalls(runtime, coordinator, cache, monitor)
         self.monitoring.process.recall = self.recall.measurements
+        self._bind_calls(coordinator, routes, reader, services, protocol)
+
+    def _bind_calls(
+        self,
+        coordinator: Coordinator,
+        routes: ShardRouter,
+        reader: Reader,
+        services: Services,
+        protocol: ClusterProtocol | None,
+    ) -> None:
+        """Create the services that define the calls of `Frontend`, and bind each call to its service."""
+        runtime, cache = self.runtime, self._cache
+        ids = IdSource(coordinator)
+        flusher = Flusher(runtime.clock, coordinator, routes)
+        self._writer = Writer(runtime, routes, ids, reader)
+        self._reads = reads = ReadDispatcher(runtime, reader, cache, routes)
         parts = (
             self.monitoring,
             self.file_resources,

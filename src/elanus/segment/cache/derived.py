@@ -51,7 +51,6 @@ class _Entry(msgspec.Struct):
     size_bytes: int
     shared_bytes: int = 0
     """The part of that size which the segment has anyway."""
-    form_count: int = 0
 
 
 class DerivedCache:
@@ -93,17 +92,17 @@ class DerivedCache:
         entry = self._entries.get(key)
         if entry is None or entry.version != version:
             return None
-        form_count = len(getattr(entry.value, "__dict__", ()))
-        if form_count != entry.form_count:  # A mask derives its other forms on first use.
-            entry.form_count, entry.size_bytes = form_count, entry.value.nbytes
-            self._entries.put(key, entry, entry.size_bytes - entry.shared_bytes)
+        size_bytes = entry.value.nbytes
+        if size_bytes != entry.size_bytes:  # A mask derives its other forms on first use.
+            entry.size_bytes = size_bytes
+            self._entries.put(key, entry, size_bytes - entry.shared_bytes)
         return entry.value
 
     def put(self, key: Key, mask: Any, version: object = None, *, is_shared: bool = False) -> None:
         """Cache a mask, or another value that has `nbytes`. With `is_shared`, only its later growth is charged."""
         size_bytes = mask.nbytes
         shared_bytes = size_bytes if is_shared else 0
-        entry = _Entry(mask, version, size_bytes, shared_bytes, len(getattr(mask, "__dict__", ())))
+        entry = _Entry(mask, version, size_bytes, shared_bytes)
         self._entries.put(key, entry, size_bytes - shared_bytes)
 
     def remove(self, key: Key) -> None:

@@ -68,6 +68,11 @@ class BlockColumn(Column):
         """The size that the column has once it is decoded."""
         return self.size_bytes
 
+    @property
+    def is_decoded(self) -> bool:
+        """Whether the whole column is cached."""
+        return self.cache.whole is not None
+
     def whole(self) -> Column:
         """Return the decoded column."""
         cache = self.cache

@@ -509,9 +509,9 @@ class ScalarFile:
                 included = self.included[field_id] = included.unverified
             return included
         column = self.block_column(field_id, size_bytes)
-        if column is None:
+        if column is None or column.is_decoded:
             return self.column(field_id)
-        return column if column.cache.whole is None else column.cache.whole
+        return column
 
     def block_column(self, field_id: int, size_bytes: int) -> BlockColumn | None:
         """Return the column of about `size_bytes` as blocks, or None if it is only decoded as a whole."""
@@ -535,7 +535,7 @@ class ScalarFile:
         if (included := self.included.get(field_id)) is not None:
             return not isinstance(included, MappedColumn) or included.is_verified or not included.verifier.is_complete
         column = self._by_block.get(field_id)
-        return field_id in self._scalars.columns or (column is not None and column.cache.whole is not None)
+        return field_id in self._scalars.columns or (column is not None and column.is_decoded)
 
     def decode_us(self, field_id: int, size_bytes: int, row_count: int) -> float:
         """Estimate the cost of decoding that taking this many rows of a column that is not decoded would cause."""

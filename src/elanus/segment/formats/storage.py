@@ -91,14 +91,9 @@ async def write_segment(
     ranges, regions = await runtime.compute.run_background(
         lambda: (value_ranges(data.batch, schema), vector_regions(data.batch, schema))
     )
-    keys, key = data.batch.columns[schema.primary.field_id], paths.scalars(directory)
-    if keys.nbytes < thresholds.key_index_bytes_min and not row_addressed:
-        scalars = await write_mappable(runtime, objects, key, memoryview(files.scalars))
-    else:
-        indexed = await runtime.compute.run_background(
-            _index_scalars, data, schema.primary.field_id, files.scalars, row_addressed, thresholds
-        )
-        scalars = await write_with_block_checksums(runtime, objects, key, indexed)
+    scalars = await _write_scalars(
+        runtime, objects, paths.scalars(directory), data, schema.primary.field_id, files.scalars, row_addressed
+    )
     vectors = {
         field_id: await write_mappable(runtime, objects, paths.vector(directory, field_id), parts)
         for field_id, parts in files.vectors.items()
@@ -137,6 +132,23 @@ async def write_segment(
             if field_id not in (*vectors, *texts, schema.primary.field_id) and column.nbytes > large_bytes
         ),
     )
+
+
+async def _write_scalars(
+    runtime: Runtime,
+    objects: ObjectStore,
+    key: str,
+    data: SegmentData,
+    primary_id: int,
+    parquet: pa.Buffer,
+    row_addressed: Mapping[int, Column],
+) -> FileRef:
+    """Store the scalar file: with a key index, unless its keys are few and no column is addressed by row."""
+    thresholds = runtime.thresholds
+    if data.batch.columns[primary_id].nbytes < thresholds.key_index_bytes_min and not row_addressed:
+        return await write_mappable(runtime, objects, key, memoryview(parquet))
+    indexed = await runtime.compute.run_background(_index_scalars, data, primary_id, parquet, row_addressed, thresholds)
+    return await write_with_block_checksums(runtime, objects, key, indexed)
 
 
 def _index_scalars(

@@ -160,6 +160,11 @@ class InUseError(ElanusError):
     action = Action.FIX_REQUEST
 
 
+def is_transient(error: ElanusError) -> bool:
+    """Return whether the call may succeed if it is repeated later."""
+    return error.action in TRANSIENT_ACTIONS
+
+
 @contextmanager
 def suppress_transient() -> Iterator[None]:
     """Run a best-effort block: a transient error ends the block silently, any other error propagates."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import grpc
@@ -19,6 +20,7 @@ from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.retry import retry
 from elanus.meta.etcd_errors import NO_AUTHENTICATION, RequestOutcome, classify_error
 from elanus.meta.etcd_wire import AUTHENTICATE, authenticate_request, decode_token
 
@@ -130,13 +132,12 @@ class Client:
     async def _retry(self, attempt: Callable[[float], Awaitable[bytes]], within_s: float) -> bytes:
         deadline_s = self._runtime.clock.monotonic_s() + within_s
         pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
-        while True:
-            try:
-                return await attempt(deadline_s)
-            except NoReply as silence:
-                if self._runtime.clock.monotonic_s() >= deadline_s:
-                    raise UnavailableError(f"etcd does not answer: {silence}") from None
-                await self._runtime.clock.sleep(pauses.next_s())
+        try:
+            return await retry(
+                self._runtime.clock, partial(attempt, deadline_s), pauses, on=NoReply, deadline_s=deadline_s
+            )
+        except NoReply as silence:
+            raise UnavailableError(f"etcd does not answer: {silence}") from None
 
     async def attempt(self, path: str, request: bytes, deadline_s: float) -> bytes:
         """Send the request to the first member that accepts it, and return the reply.
@@ -146,13 +147,11 @@ class Client:
         member accepted the request before the deadline.
         """
         pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
-        while True:
-            try:
-                return await self._send(path, request, deadline_s)
-            except NotExecuted as refusal:
-                if self._runtime.clock.monotonic_s() >= deadline_s:
-                    raise refusal.error from None
-            await self._runtime.clock.sleep(pauses.next_s())
+        send = partial(self._send, path, request, deadline_s)
+        try:
+            return await retry(self._runtime.clock, send, pauses, on=NotExecuted, deadline_s=deadline_s)
+        except NotExecuted as refusal:
+            raise refusal.error from None
 
     async def _send(self, path: str, request: bytes, deadline_s: float) -> bytes:
         channel = await self._ready_channel(deadline_s)

@@ -8,15 +8,17 @@ broken connections.
 from __future__ import annotations
 
 from base64 import b64encode
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 from urllib.parse import unquote, urlsplit
 
 import msgspec
 
 from elanus.app.embedded_link import is_closed_to_writers, keep_serving, link_to
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
+from elanus.base.errors import Action, ElanusError, is_transient
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.retry import retry
 from elanus.base.runtime.thread_pools import ThreadPool
 from elanus.client.endpoint import Endpoint, TlsSettings
 from elanus.client.route_client import RouteClient
@@ -158,18 +160,21 @@ class BackupClient:
     async def _call(self, name: str, argument: Any, kind: type[T]) -> T:
         """Make a call, retrying transient errors. Raises UnavailableError if no server responds for
         `RETRY_DEADLINE_S`."""
-        clock, body = self._runtime.clock, msgspec.msgpack.encode(argument)
-        pauses = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX)
-        end_s = clock.monotonic_s() + self._retry_deadline_s
-        while True:
-            try:
-                return msgspec.msgpack.decode(await self._threads.run(self._request, name, body), type=kind)
-            except ElanusError as error:
-                if isinstance(error, NotOfferedError) and name in _OPTIONAL_CALLS:
-                    raise
-                if error.action not in TRANSIENT_ACTIONS or clock.monotonic_s() > end_s:
-                    raise
-            await clock.sleep(pauses.next_s())
+
+        def is_retryable(error: ElanusError) -> bool:
+            is_missing = isinstance(error, NotOfferedError) and name in _OPTIONAL_CALLS
+            return is_transient(error) and not is_missing
+
+        clock = self._runtime.clock
+        reply = await retry(
+            clock,
+            partial(self._threads.run, self._request, name, msgspec.msgpack.encode(argument)),
+            Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX),
+            on=ElanusError,
+            only_if=is_retryable,
+            deadline_s=clock.monotonic_s() + self._retry_deadline_s,
+        )
+        return msgspec.msgpack.decode(reply, type=kind)
 
     def _request(self, name: str, body: bytes) -> bytes:
         """Make one blocking attempt."""

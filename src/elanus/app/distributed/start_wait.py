@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.retry import retry
 from elanus.base.telemetry.events import Events
 from elanus.objects.remote import StoreRefusesError
 
@@ -33,14 +34,17 @@ class StartWait:
 
         Raises the step's error if the time is up, or if a retry cannot help, as with wrong credentials.
         """
-        clock, pauses = self._runtime.clock, Backoff(self._runtime.random, PAUSE_S_MIN, PAUSE_S_MAX)
-        while True:
-            try:
-                return await step()
-            except ElanusError as error:
-                left_s = self._end_s - clock.monotonic_s()
-                is_transient = error.action in (Action.RETRY, Action.UNKNOWN)
-                if not is_transient or isinstance(error, StoreRefusesError) or left_s <= 0:
-                    raise
-                self._events.warning("start.waiting", service=service, error=error.message, left_s=round(left_s))
-            await clock.sleep(pauses.next_s())
+        clock = self._runtime.clock
+
+        def report(error: ElanusError) -> None:
+            left_s = round(self._end_s - clock.monotonic_s())
+            self._events.warning("start.waiting", service=service, error=error.message, left_s=left_s)
+
+        pauses = Backoff(self._runtime.random, PAUSE_S_MIN, PAUSE_S_MAX)
+        return await retry(
+            clock, step, pauses, on=ElanusError, only_if=_may_pass, deadline_s=self._end_s, report=report
+        )
+
+
+def _may_pass(error: ElanusError) -> bool:
+    return error.action in (Action.RETRY, Action.UNKNOWN) and not isinstance(error, StoreRefusesError)

@@ -30,9 +30,9 @@ import os
 import secrets
 import socket
 import sys
-import time
 import traceback
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import NoReturn
 
 from elanus.app.config import settings
@@ -66,6 +66,9 @@ from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import LOCK_FILE_NAME, DirectoryLock
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.retry import retry
+from elanus.base.runtime.system import SystemClock
 
 LOG_FILE = "log"
 SECRET_BYTES = 24
@@ -145,14 +148,10 @@ class Presence:
         return server
 
     async def _start_when_unlocked(self, chosen: Settings) -> Standalone:
-        deadline_s = time.monotonic() + LOCK_WAIT_S_MAX
-        while True:
-            try:
-                return await Standalone.start(chosen, token=self._token, mode="embedded", binding=self._binding)
-            except InUseError:
-                if time.monotonic() > deadline_s:
-                    raise
-            await asyncio.sleep(DIRECTORY_POLL_S)
+        clock = SystemClock()
+        start = partial(Standalone.start, chosen, token=self._token, mode="embedded", binding=self._binding)
+        deadline_s = clock.monotonic_s() + LOCK_WAIT_S_MAX
+        return await retry(clock, start, Backoff.fixed(DIRECTORY_POLL_S), on=InUseError, deadline_s=deadline_s)
 
     def announce(self, running: ServerAddresses) -> None:
         """Record a loopback endpoint. READY is reported only once clients can be counted."""

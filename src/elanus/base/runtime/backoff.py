@@ -23,6 +23,11 @@ class Backoff:
         self._most_s = most_s
         self._next_s = first_s
 
+    @classmethod
+    def fixed(cls, delay_s: float) -> Backoff:
+        """Return delays that neither grow nor have jitter."""
+        return cls(None, delay_s, delay_s)
+
     def next_s(self) -> float:
         """Return the next delay in seconds. Jitter shortens it by up to half."""
         due_s, self._next_s = self._next_s, min(2 * self._next_s, self._most_s)

@@ -27,6 +27,7 @@ from elanus.base.errors import ElanusError, FencedError, OutcomeUnknownError, Re
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Clock, Tasks
 from elanus.base.runtime.race import hedge
+from elanus.base.runtime.retry import retry
 from elanus.meta.catalog import fetch
 from elanus.meta.records import ELECTION, Election
 from elanus.meta.store import MetaStore
@@ -132,14 +133,9 @@ class _SoleCoordinatorClient:
         clock, request = self._clock, getattr(self._coordinator, name)
 
         async def call(*positional: Any, **named: Any) -> Any:
-            end_s = clock.monotonic_s() + RETRY_DEADLINE_S
-            while True:
-                try:
-                    return await request(*positional, **named)
-                except NotLeadingError:
-                    if clock.monotonic_s() >= end_s:
-                        raise
-                await clock.sleep(PAUSE_S)
+            attempt = partial(request, *positional, **named)
+            deadline_s = clock.monotonic_s() + RETRY_DEADLINE_S
+            return await retry(clock, attempt, Backoff.fixed(PAUSE_S), on=NotLeadingError, deadline_s=deadline_s)
 
         setattr(self, name, call)
         return call

@@ -48,7 +48,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.errors import (
-    TRANSIENT_ACTIONS,
     DiskFullError,
     ElanusError,
     FencedError,
@@ -58,6 +57,7 @@ from elanus.base.errors import (
     UnavailableError,
     UnforeseenError,
     check,
+    is_transient,
 )
 from elanus.base.limits import (
     LOG_BATCH_BYTES_MAX,
@@ -66,9 +66,11 @@ from elanus.base.limits import (
     PENDING_WRITE_BYTES_MAX,
     PENDING_WRITES_MAX,
 )
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_or_offload
+from elanus.base.runtime.retry import retry
 from elanus.base.runtime.tasks import settle
 from elanus.model.channel import ORIGIN, Position, control_channel
 from elanus.model.columns import FEW_ROWS
@@ -316,14 +318,12 @@ class Channel:
 
     async def _report(self, term: int) -> None:
         """Ask the coordinator for a new term, retrying until the call succeeds."""
-        while self.term == term and self._writer is None and not self.is_closed:
-            try:
+
+        async def attempt() -> None:
+            if self.term == term and self._writer is None and not self.is_closed:
                 await self._coordinator.report_failed(self.pchannel, term)
-                return
-            except ElanusError as error:
-                if error.action not in TRANSIENT_ACTIONS:
-                    raise
-            await self._runtime.clock.sleep(REPORT_RETRY_S)
+
+        await retry(self._runtime.clock, attempt, Backoff.fixed(REPORT_RETRY_S), on=ElanusError, only_if=is_transient)
 
     def add(self, shard: Shard) -> Shard:
         """Carry a shard that has no growing rows yet, and return it."""

@@ -13,9 +13,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, OverloadedError, UnavailableError
+from elanus.base.errors import ElanusError, OverloadedError, UnavailableError, is_transient
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
+from elanus.base.runtime.retry import retry
 from elanus.model.channel import Position
 from elanus.model.wal_records import Record, WriteRecord
 from elanus.nodes.streaming.channel import Channel
@@ -55,18 +57,17 @@ class ChannelFollower:
         self._job = self._runtime.tasks.spawn(self._read(), name=f"follow {self._channel.pchannel}")
 
     async def _read(self) -> None:
+        def is_retryable(error: ElanusError) -> bool:
+            return is_transient(error) and not isinstance(error, TruncatedError)
+
+        clock, pauses = self._runtime.clock, Backoff.fixed(AGAIN_S)
         while True:
             try:
-                found = await self._follower.next()
+                entries = await retry(clock, self._follower.next, pauses, on=ElanusError, only_if=is_retryable)
             except TruncatedError:
                 self._lost()
                 return
-            except ElanusError as error:
-                if error.action not in TRANSIENT_ACTIONS:
-                    raise
-                await self._runtime.clock.sleep(AGAIN_S)
-                continue
-            for position, data in found:
+            for position, data in entries:
                 record = self._decode(data)
                 await self._stage(record, data.nbytes)
                 self._channel.apply(record, position, data.nbytes)

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -30,6 +31,7 @@ from elanus.base.errors import (
 )
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.retry import retry
 from elanus.objects.remote import MissingLibraryError, StoreRefusesError
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import FirstMessage, Offset, UnsafeTopicError
@@ -138,7 +140,7 @@ POLL_S: Final = 0.001
 POLL_MAX_S: Final = 0.02
 _POLLING_S: Final = 0.1
 _MISSING: Final = "UNKNOWN_TOPIC_OR_PART"
-_VISIBLE_TRIES: Final = 20
+_VISIBLE_WITHIN_S: Final = 10.0
 _VISIBLE_PAUSE_S: Final = 0.1
 
 
@@ -221,14 +223,15 @@ class KafkaBroker:
 
     async def _new_partitions(self, name: str) -> Any:
         """Wait for a new topic to become visible to the brokers, and return its partitions."""
-        for _ in range(_VISIBLE_TRIES):
-            try:
-                return await self._partitions(name)
-            except KafkaError as error:
-                if error.name != _MISSING:
-                    raise
-            await self.runtime.clock.sleep(_VISIBLE_PAUSE_S)
-        raise StorageError(f"{name}: the topic was created but is not visible yet")
+        clock = self.runtime.clock
+        return await retry(
+            clock,
+            partial(self._partitions, name),
+            Backoff.fixed(_VISIBLE_PAUSE_S),
+            on=KafkaError,
+            only_if=lambda error: error.name == _MISSING,
+            deadline_s=clock.monotonic_s() + _VISIBLE_WITHIN_S,
+        )
 
     # --- admin responses --------------------------------------------------------------------------------------------
     async def await_result(self, future: Any) -> Any:

@@ -23,12 +23,14 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, UnavailableError, suppress_transient
 from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.retry import retry
 from elanus.objects.remote import MissingLibraryError
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import FirstMessage, Offset
@@ -341,13 +343,8 @@ class _Client:
     async def _create(self, topic: str, create: Callable[[], T]) -> T:
         deadline_s = self._runtime.clock.monotonic_s() + CREATE_WITHIN_S
         backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
-        while True:
-            try:
-                return await self.run(create, topic)
-            except StorageError:
-                if self._runtime.clock.monotonic_s() >= deadline_s:
-                    raise
-            await self._runtime.clock.sleep(backoff.next_s())
+        attempt = partial(self.run, create, topic)
+        return await retry(self._runtime.clock, attempt, backoff, on=StorageError, deadline_s=deadline_s)
 
 
 def _authentication(pulsar: Any, runtime: Runtime, location: PulsarLocation) -> Any:

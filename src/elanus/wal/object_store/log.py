@@ -38,6 +38,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -46,9 +47,10 @@ from elanus.base.errors import CorruptedError, FencedError, OutcomeUnknownError,
 from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.retry import retry
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects import paths
-from elanus.objects.store import ObjectExistsError, ObjectStore, delete_all
+from elanus.objects.store import Content, ObjectExistsError, ObjectStore, delete_all
 from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.pipelined import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX, AppendWindow
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError, TruncationNote
@@ -150,18 +152,20 @@ class ObjectWriter:
             parts = encode_data(*arguments)
         else:
             parts = await self._runtime.compute.run_io(encode_data, *arguments)
-        name, backoff = self._slots.name(key), Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
-        deadline_s = self._runtime.clock.monotonic_s() + (self._put_within_s or PUT_WITHIN_S)
-        while True:
-            try:
-                await self._store.put(name, parts)
-                return
-            except ObjectExistsError:
-                raise FencedError(f"{self._slots.pchannel}: term {self.term} was fenced at {name}") from None
-            except StorageError as error:
-                if self._runtime.clock.monotonic_s() >= deadline_s:
-                    raise OutcomeUnknownError(f"{name} may or may not be stored: {error.message}") from None
-            await self._runtime.clock.sleep(backoff.next_s())
+        name = self._slots.name(key)
+        try:
+            await _put_with_retries(self._runtime, self._store, name, parts, self._put_within_s or PUT_WITHIN_S)
+        except ObjectExistsError:
+            raise FencedError(f"{self._slots.pchannel}: term {self.term} was fenced at {name}") from None
+        except StorageError as error:
+            raise OutcomeUnknownError(f"{name} may or may not be stored: {error.message}") from None
+
+
+async def _put_with_retries(runtime: Runtime, store: ObjectStore, name: str, data: Content, within_s: float) -> None:
+    """Fill a slot. Raises ObjectExistsError if another writer has, and StorageError after `within_s`."""
+    pauses = Backoff(runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
+    deadline_s = runtime.clock.monotonic_s() + within_s
+    await retry(runtime.clock, partial(store.put, name, data), pauses, on=StorageError, deadline_s=deadline_s)
 
 
 @dataclass
@@ -344,18 +348,11 @@ class ObjectLog:
     async def _claim(self, slots: Slots, key: Key, opened: _OpenState) -> bool:
         """Put our fence at `key` and return whether it won. Raises StorageError at the retry deadline."""
         fence = encode_fence(slots.pchannel, key, opened.writer, opened.term)
-        deadline_s = self._runtime.clock.monotonic_s() + CLAIM_WITHIN_S
-        backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
-        while True:
-            try:
-                await self._store.put(slots.name(key), fence)
-                return True
-            except ObjectExistsError:
-                return False
-            except StorageError:
-                if self._runtime.clock.monotonic_s() >= deadline_s:
-                    raise
-            await self._runtime.clock.sleep(backoff.next_s())
+        try:
+            await _put_with_retries(self._runtime, self._store, slots.name(key), fence, CLAIM_WITHIN_S)
+        except ObjectExistsError:
+            return False
+        return True
 
     async def extent(self, pchannel: str) -> Extent:
         names = await self._store.list(paths.log_prefix(pchannel))

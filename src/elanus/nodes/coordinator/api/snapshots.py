@@ -17,8 +17,10 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, suppress_transient
+from elanus.base.errors import Action, ElanusError, is_transient, suppress_transient
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.retry import retry
 from elanus.meta.backup_manifest import (
     BackupManifest,
     CollectionBackupManifest,
@@ -335,20 +337,30 @@ class Snapshots(Service):
         """Run `step` in the background, retrying transient errors. On final failure, call `give_up` with the reason."""
         tasks, clock, events = self.leader.tasks, self.leader.context.runtime.clock, self.leader.context.events
 
+        async def attempt(step: Callable[[], Awaitable[None]]) -> None:
+            with isolate_errors(tasks, f"job {job_id} of a snapshot"):
+                await step()
+
+        def report(error: ElanusError) -> None:
+            events.info("snapshot.job_failed", job=job_id, error=error.message)
+
         async def fault_of(step: Callable[[], Awaitable[None]]) -> str | None:
-            until_s = clock.monotonic_s() + FAILING_S_MAX
-            while True:
-                try:
-                    with isolate_errors(tasks, f"job {job_id} of a snapshot"):
-                        await step()
-                    return None
-                except ElanusError as error:
-                    if error.action is Action.FENCED:
-                        raise
-                    events.info("snapshot.job_failed", job=job_id, error=error.message)
-                    if error.action not in TRANSIENT_ACTIONS or clock.monotonic_s() > until_s:
-                        return error.message
-                await clock.sleep(RETRY_S)
+            try:
+                await retry(
+                    clock,
+                    partial(attempt, step),
+                    Backoff.fixed(RETRY_S),
+                    on=ElanusError,
+                    only_if=is_transient,
+                    deadline_s=clock.monotonic_s() + FAILING_S_MAX,
+                    report=report,
+                )
+            except ElanusError as error:
+                if error.action is Action.FENCED:
+                    raise
+                report(error)
+                return error.message
+            return None
 
         async def run() -> None:
             fault = await fault_of(step)

@@ -27,15 +27,17 @@ import msgspec
 
 from elanus.access.grants import without_collection
 from elanus.base.errors import (
-    TRANSIENT_ACTIONS,
     Action,
     ElanusError,
     FencedError,
     OutcomeUnknownError,
     UnavailableError,
+    is_transient,
 )
 from elanus.base.limits import KIB, META_VALUE_BYTES_MAX
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.retry import retry
 from elanus.meta.access import fetch_policy
 from elanus.meta.backup_manifest import CollectionBackupManifest, decode_backup_manifest
 from elanus.meta.catalog import (
@@ -178,19 +180,21 @@ class ShardDdl:
 
     async def _run_to_completion(self, intent: Intent) -> None:
         """Run an intent to completion, retrying after transient errors."""
-        is_first = True
-        while True:
-            try:
-                if not is_first:
-                    await self._catalog.refresh_collection(intent.collection_id)
-                with isolate_errors(self._context.runtime.tasks, f"{intent.kind} {intent.intent_id}"):
-                    return await self.finish(intent)
-            except ElanusError as error:
-                if error.action not in TRANSIENT_ACTIONS:
-                    raise
-                self._context.events.warning("ddl.step_failed", intent=intent.kind, error=error.message)
-            is_first = False
-            await self._context.runtime.clock.sleep(RETRY_S)
+        runtime = self._context.runtime
+        has_failed = False
+
+        async def attempt() -> None:
+            if has_failed:
+                await self._catalog.refresh_collection(intent.collection_id)
+            with isolate_errors(runtime.tasks, f"{intent.kind} {intent.intent_id}"):
+                await self.finish(intent)
+
+        def report(error: ElanusError) -> None:
+            nonlocal has_failed
+            has_failed = True
+            self._context.events.warning("ddl.step_failed", intent=intent.kind, error=error.message)
+
+        await retry(runtime.clock, attempt, Backoff.fixed(RETRY_S), on=ElanusError, only_if=is_transient, report=report)
 
     async def finish(self, intent: Intent) -> None:
         """Run an intent's remaining steps."""

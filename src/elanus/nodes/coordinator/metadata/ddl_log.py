@@ -15,7 +15,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, UnavailableError
+from elanus.base.errors import ElanusError, UnavailableError, is_transient
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.retry import retry
 from elanus.meta.catalog import fetch
 from elanus.meta.records import DDL_PREFIXES, INTENTS, LAST_DEFINITION, LastDefinition, encode
 from elanus.meta.store import Put, Transaction, validate
@@ -87,18 +89,21 @@ class DdlLog:
         return marked
 
     async def _append(self, definition: DdlOperation) -> None:
+        async def attempt() -> None:
+            pchannel = pchannel_of(definition.vchannel)
+            await self._owners.call_owner(pchannel, lambda owner: owner.log_definition(definition, self._term))
+
         clock = self._context.runtime.clock
-        end_s = clock.monotonic_s() + LOGGED_S_MAX
-        while True:
-            try:
-                return await self._owners.call_owner(
-                    pchannel_of(definition.vchannel), lambda owner: owner.log_definition(definition, self._term)
-                )
-            except NotOfferedError:
+        deadline_s = clock.monotonic_s() + LOGGED_S_MAX
+        try:
+            await retry(
+                clock, attempt, Backoff.fixed(RETRY_S), on=ElanusError, only_if=_may_pass, deadline_s=deadline_s
+            )
+        except ElanusError as error:
+            if not _may_pass(error):
                 raise
-            except ElanusError as error:
-                if error.action not in TRANSIENT_ACTIONS:
-                    raise
-                if clock.monotonic_s() >= end_s:
-                    raise UnavailableError(f"the WAL cannot accept DDL now: {error.message}") from error
-            await clock.sleep(RETRY_S)
+            raise UnavailableError(f"the WAL cannot accept DDL now: {error.message}") from error
+
+
+def _may_pass(error: ElanusError) -> bool:
+    return is_transient(error) and not isinstance(error, NotOfferedError)

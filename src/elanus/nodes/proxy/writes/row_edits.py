@@ -27,7 +27,9 @@ from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.base.limits import MIB
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.retry import retry
 from elanus.expr.binding.bound_tree import is_exact
 from elanus.expr.parsing.lexer import tokenize
 from elanus.model.columns import Batch, Column, Rows
@@ -382,14 +384,9 @@ class RowEditor:
 
     async def _admit(self, edit: _Edit, quota: Quota, request: EditRequest | InsertRequest) -> None:
         """Wait for the quota. A refusal would not do, since a repeat would spend it on the same pages again."""
-        clock = self._runtime.clock
-        while True:
-            try:
-                return await self._admission.admit(quota, request)
-            except RateLimitError:
-                if clock.monotonic_s() > edit.deadline_s:
-                    raise
-            await clock.sleep(QUOTA_PAUSE_S)
+        admit = partial(self._admission.admit, quota, request)
+        pauses = Backoff.fixed(QUOTA_PAUSE_S)
+        await retry(self._runtime.clock, admit, pauses, on=RateLimitError, deadline_s=edit.deadline_s)
 
 
 def _validate_values(entry: AdmittedEntry, request: EditRequest) -> dict[str, Column]:

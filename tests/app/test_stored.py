@@ -9,7 +9,6 @@ The release 3d98ea92 was the second to write version 2, so its examples are name
 from __future__ import annotations
 
 import shutil
-import time
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,7 @@ import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 
 from tests.support.servers import LocalServer, elanus
+from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
 
 STORED = Path(__file__).parent / "stored"
@@ -181,8 +181,8 @@ def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, examp
         if not example.startswith("backup"):  # A backup does not include snapshots.
             names = {"sourceCollectionName": "texts", "targetCollectionName": "restored"}
             job = rest.data("snapshots/restore", snapshotName="two_rows", **names)
-            while rest.data("jobs/snapshot/describe", jobId=job["jobId"])["state"] == "RestoreSnapshotExecuting":
-                time.sleep(0.05)
+            describe = partial(rest.data, "jobs/snapshot/describe", jobId=job["jobId"])
+            wait_until(lambda: describe()["state"] != "RestoreSnapshotExecuting")
             assert rows_of("restored") == [text_row(0), text_row(1)]
     finally:
         server.kill()

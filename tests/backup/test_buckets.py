@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import shutil
-import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +18,10 @@ import elanus as embedded
 from elanus.app.cli import main
 from tests.support.servers import LocalServer, elanus
 from tests.support.services import BUCKET, s3_environment, start_minio
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 Serve = Callable[..., LocalServer]
-JOB_S_MAX = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -44,14 +44,11 @@ def _posted(uri: str, path: str, **body: Any) -> Any:
 
 
 def _ended(uri: str, path: str, job_id: int) -> Any:
-    deadline_s = time.monotonic() + JOB_S_MAX
-    while time.monotonic() < deadline_s:
-        job = _posted(uri, path, jobId=job_id)
-        if "Completed" in job["state"]:
-            return job
-        assert "Failed" not in job["state"], job
-        time.sleep(0.1)
-    raise AssertionError(f"{path}: job {job_id} takes too long")
+    describe = partial(_posted, uri, path, jobId=job_id)
+    wait_until(lambda: describe()["state"].endswith(("Completed", "Failed")), describe)
+    job = describe()
+    assert "Completed" in job["state"], job
+    return job
 
 
 def test_snapshots_and_backups_round_trip_through_bucket(bucket: str, serve: Serve, tmp_path: Path) -> None:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
 
 ROWS = 3000
@@ -40,9 +42,13 @@ def test_files_of_the_bulk_writer(serve: Callable[..., LocalServer], tmp_path: P
         server = serve()
         client = MilvusClient(server.uri)
         job_id = reply["data"]["jobId"]
-        while (job := get_import_progress(url=server.uri, job_id=job_id).json()["data"])["state"] != "Completed":
-            assert job["state"] in ("Pending", "Importing"), job
-            time.sleep(0.1)
+
+        def describe() -> Any:
+            return get_import_progress(url=server.uri, job_id=job_id).json()["data"]
+
+        wait_until(lambda: describe()["state"] not in ("Pending", "Importing"))
+        job = describe()
+        assert job["state"] == "Completed", job
     assert job["importedRows"] == ROWS
     counted = client.query("films", output_fields=["count(*)"], consistency_level="Strong")
     assert counted == [{"count(*)": ROWS}]
@@ -64,8 +70,9 @@ def test_paths_as_spark_and_hive_write_them(serve: Callable[..., LocalServer], t
 
     def outcome(*paths: str) -> tuple[str, object]:
         job_id = rest.data("jobs/import/create", collectionName="c", files=[[path] for path in paths])["jobId"]
-        while (job := rest.data("jobs/import/describe", jobId=job_id))["state"] not in ("Completed", "Failed"):
-            time.sleep(0.05)
+        describe = partial(rest.data, "jobs/import/describe", jobId=job_id)
+        wait_until(lambda: describe()["state"] in ("Completed", "Failed"))
+        job = describe()
         return job["state"], job.get("reason") or job["importedRows"]
 
     assert outcome(*names) == ("Completed", len(names))

@@ -9,6 +9,7 @@ import pytest
 from pymilvus import MilvusClient, MilvusException
 
 import elanus
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.slow
@@ -28,8 +29,8 @@ def test_a_snapshot_is_made_restored_and_dropped(tmp_path: Path) -> None:
         client.drop_snapshot("first", "films")
     client.unpin_snapshot_data(pin_id)
     job_id = client.restore_snapshot("first", target_collection_name="old_films", source_collection_name="films")
-    while (job := client.get_restore_snapshot_state(job_id)).state == "RestoreSnapshotExecuting":
-        time.sleep(0.05)
+    wait_until(lambda: client.get_restore_snapshot_state(job_id).state != "RestoreSnapshotExecuting")
+    job = client.get_restore_snapshot_state(job_id)
     assert (job.state, job.progress, job.collection_name) == ("RestoreSnapshotCompleted", 100, "old_films")
     assert [one.job_id for one in client.list_restore_snapshot_jobs()] == [job_id]
     assert client.query("old_films", "", output_fields=["count(*)"])[0]["count(*)"] == 10

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -22,9 +22,9 @@ from tests.cluster.logs import ClusterLog, cluster_log
 from tests.support.launcher import kill, launch, stop
 from tests.support.servers import elanus
 from tests.support.services import Radosgw, Service, s3_environment, start_etcd, start_minio, start_moto
+from tests.support.waiting import wait_until
 
 LEASE_S = 2.0
-READY_S_MAX = 60.0
 FAULT_MARKS = ("Traceback", "task.failed", "call.failed")
 STOP_S_MAX = 30.0
 CLIENT_PORT = 19530
@@ -239,19 +239,12 @@ def start_store(directory: Path) -> Service:
 
 def wait_serving(uri: str) -> None:
     """Wait until a DDL operation succeeds."""
-    end_s = time.monotonic() + READY_S_MAX
-    while True:
-        client = None
-        try:
-            client = MilvusClient(uri, timeout=5, dedicated=True)
+
+    def list_collections() -> None:
+        with closing(MilvusClient(uri, timeout=5, dedicated=True)) as client:
             client.list_collections(timeout=5)
-            return
-        except Exception:
-            assert time.monotonic() < end_s, "the cluster does not serve"
-            time.sleep(0.2)
-        finally:
-            if client is not None:
-                client.close()
+
+    wait_until(list_collections, "the cluster to serve", ignoring=Exception, pause_s=0.2)
 
 
 def stop_for(process: RoleProcess, seconds: float) -> None:

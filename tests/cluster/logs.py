@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -26,6 +27,7 @@ from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation
 from elanus.wal.mq.pulsar import PulsarBroker
 from elanus.wal.mq.pulsar_settings import pulsar_location
 from tests.support.services import Broker, free_port
+from tests.support.waiting import wait_until
 
 KAFKA_BROKERS = 3
 REPLACED_S = 6.0
@@ -63,14 +65,8 @@ class ClusterLog:
 
     def _wait_for_pulsar(self) -> None:
         """Wait until Pulsar stores messages. After a crash it opens its port long before its bookie has recovered."""
-        end_s = time.monotonic() + RECOVERED_S_MAX
-        while True:
-            try:
-                return self._call_pulsar("GET", "brokers/health")  # writes a message and reads it back
-            except OSError:
-                if time.monotonic() > end_s:
-                    raise
-                time.sleep(1.0)
+        check_health = partial(self._call_pulsar, "GET", "brokers/health")  # writes a message and reads it back
+        wait_until(check_health, "Pulsar", ignoring=OSError, within_s=RECOVERED_S_MAX, pause_s=1)
 
     def _call_pulsar(self, method: str, path: str) -> None:
         url = f"{self.environment['PULSAR_WEB_SERVICE_URL']}/admin/v2/{path}"

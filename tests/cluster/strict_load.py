@@ -18,6 +18,8 @@ from typing import Any
 import numpy as np
 from pymilvus import MilvusClient
 
+from tests.support.waiting import wait_until
+
 DIMENSION = 8
 BATCH_ROWS = 10
 FIRST_ROWS = 1200
@@ -101,8 +103,7 @@ class StrictLoad:
     def wait_turns(self, count: int = 2) -> None:
         """Wait until both clients have finished `count` more turns, and fail if any call has failed."""
         goals = {name: self.turns[name] + count for name in ("by_grpc", "by_rest")}
-        while any(self.turns[name] < goal for name, goal in goals.items()):
-            time.sleep(0.05)
+        wait_until(lambda: all(self.turns[name] >= goal for name, goal in goals.items()), lambda: self._failures[:20])
         assert not self._failures, "\n".join(self._failures[:20])
 
     @contextmanager

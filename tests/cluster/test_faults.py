@@ -24,6 +24,7 @@ from tests.cluster.hosts import need_hosts
 from tests.cluster.logs import see_late_write
 from tests.cluster.workload import KINDS, Load
 from tests.support.services import BUCKET
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
@@ -332,10 +333,9 @@ def test_channel_moves_from_an_owner_cut_from_the_coordinator_only(trial: Trial)
         victim = owner(cluster)
         for other in cluster.of("coordinator"):
             cluster.hosts.cut(victim.name, other.name)
-        end_s = time.monotonic() + MOVED_S_MAX
-        while victim in cluster.owners().values():
-            assert time.monotonic() < end_s, "its channels were left with an owner that the coordinator cannot reach"
-            time.sleep(0.5)
+        wait_until(
+            lambda: victim not in cluster.owners().values(), "its channels to move", within_s=MOVED_S_MAX, pause_s=0.5
+        )
         time.sleep(LEASE_S)
         cluster.hosts.mend(victim.name)
 

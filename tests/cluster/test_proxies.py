@@ -23,7 +23,8 @@ from pymilvus import MilvusClient
 
 from tests.cluster.local import Up
 from tests.support.certificates import Authority
-from tests.support.launcher import READY_S_MAX
+from tests.support.services import pause_process
+from tests.support.waiting import wait_until
 
 ROOT = "a-password-of-roots-own"
 ADA = "adas-own-password"
@@ -114,7 +115,7 @@ def test_proxy_paused_during_revocation_denies_access(guarded: Guarded) -> None:
 
     open_proxy = guarded.start_proxy("--metrics-port", "-1", "--access", "false")
     sleeper = process_of(up, "proxy-2")
-    sleeper.suspend()
+    pause_process(sleeper.pid)
     try:
         began_s = time.monotonic()
         root.revoke_role("ada", "reader")
@@ -165,11 +166,16 @@ def test_killing_processes_that_share_a_port_fails_no_call(guarded: Guarded) -> 
             metrics_port = another or metrics_port
 
         assert names_by_rest(address, guarded.context) >= {"shelves"}
-        page, end_s = "", time.monotonic() + READY_S_MAX
-        while not all(f"elanus_up{label} 1\n" in page for label in ("", '{process="2"}', '{process="3"}')):
-            assert time.monotonic() < end_s, page
+
+        def read_metrics() -> str:
             with urllib.request.urlopen(f"http://127.0.0.1:{metrics_port}/metrics") as response:
-                page = response.read().decode()
+                return str(response.read().decode())
+
+        def shows_all_processes() -> bool:
+            page = read_metrics()
+            return all(f"elanus_up{label} 1\n" in page for label in ("", '{process="2"}', '{process="3"}'))
+
+        wait_until(shows_all_processes, read_metrics)
         last = psutil.Process(proxy.pid).children()
         message = proxy.communicate(timeout=60)
         assert proxy.returncode == 0 and message[1].count("was ended by signal 9; starting it again") == 2, message

@@ -6,7 +6,6 @@ Each role's new process starts before its old one gets SIGTERM. No call fails an
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,10 +16,11 @@ from pymilvus import DataType, Function, FunctionType, MilvusClient
 from elanus.app.server.serve import EXIT_WRONG_SETTINGS
 from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
 from tests.cluster.balancers import TcpBalancer
-from tests.cluster.clusters import FAULT_MARKS, READY_S_MAX, RoleProcess, wait_serving
+from tests.cluster.clusters import FAULT_MARKS, RoleProcess, wait_serving
 from tests.cluster.strict_load import DIMENSION, StrictLoad, rows
 from tests.support.releases import PACKAGE, next_release, previous_release
 from tests.support.services import start_etcd
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
@@ -163,11 +163,8 @@ def test_roll_to_the_next_release_then_refuse_this_one(cluster: RollingCluster, 
         cluster.roll(load, CALLEES_FIRST[:-1], package, *flags)
         assert not any(raised in one.said() for one in cluster.started)
         cluster.roll(load, CALLEES_FIRST[-1:], package, *flags)
-    end_s = time.monotonic() + READY_S_MAX
-    while not any(raised in one.said() for one in cluster.current.values()):
-        assert time.monotonic() < end_s, "the protocol version has not risen"
-        time.sleep(0.1)
+    wait_until(lambda: any(raised in process.said() for process in cluster.current.values()), raised)
     late = cluster.start("data", PACKAGE)
-    assert late.process is not None and late.process.wait(READY_S_MAX) == EXIT_WRONG_SETTINGS
+    assert late.process is not None and late.process.wait(WAIT_S_MAX) == EXIT_WRONG_SETTINGS
     assert f"the cluster has moved to protocol version {NEWEST_VERSION + 1}" in late.said()
     assert not cluster.faults()

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,9 +16,9 @@ import pytest
 from pymilvus import MilvusClient, MilvusException
 
 from tests.cluster.local import Up
-from tests.support.launcher import READY_S_MAX
 from tests.support.servers import elanus
 from tests.support.services import find_etcd, start_etcd
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -155,12 +154,12 @@ def test_a_cluster_waits_for_its_etcd(tmp_path: Path) -> None:
 
 def wait_for_followers(up: Up) -> list[Any]:
     """Wait until all shards have followers and return their status."""
-    end_s = time.monotonic() + READY_S_MAX
-    while True:
+
+    def find_shards() -> list[Any]:
         shards: list[Any] = up.status()["shards"]
-        if all(shard["followers"] for shard in shards):
-            return shards
-        assert time.monotonic() < end_s, shards
+        return shards if all(shard["followers"] for shard in shards) else []
+
+    return wait_until(find_shards, up.status)
 
 
 def owner_and_follower(shard: Any) -> tuple[int, int]:
@@ -171,14 +170,7 @@ def owner_and_follower(shard: Any) -> tuple[int, int]:
 
 def upsert(client: MilvusClient, rows: list[dict[str, Any]]) -> None:
     """Upsert, retrying writes whose outcome the owner's crash left unknown."""
-    end_s = time.monotonic() + READY_S_MAX
-    while True:
-        try:
-            client.upsert("a", rows, timeout=10)
-            return
-        except MilvusException:
-            assert time.monotonic() < end_s
-            time.sleep(0.1)
+    wait_until(lambda: client.upsert("a", rows, timeout=10), "an upsert", ignoring=MilvusException)
 
 
 def count(client: MilvusClient) -> int:

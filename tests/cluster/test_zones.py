@@ -27,6 +27,7 @@ from tests.cluster.clusters import CLIENT_PORT, Cluster, real_cluster
 from tests.cluster.hosts import enter_namespace, need_hosts
 from tests.cluster.zones import Zone
 from tests.support.services import BUCKET, start_minio
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.extended, pytest.mark.soak, pytest.mark.alone]
 
@@ -86,11 +87,13 @@ class Clients:
 
     def wait_progress(self, zones: str) -> None:
         """Wait until every kind of call has succeeded many more times in each of these zones."""
-        before, end_s = self.succeeded.copy(), time.monotonic() + PROGRESS_S_MAX
+        before = self.succeeded.copy()
         awaited = list(itertools.product(zones, ("write", "Strong", "Bounded")))
-        while any(self.succeeded[one] < before[one] + PROGRESS_CALLS for one in awaited):
-            assert time.monotonic() < end_s, f"no progress: {self.succeeded - before}"
-            time.sleep(0.2)
+
+        def has_progressed() -> bool:
+            return all(self.succeeded[kind] >= before[kind] + PROGRESS_CALLS for kind in awaited)
+
+        wait_until(has_progressed, lambda: f"more than {self.succeeded - before}", within_s=PROGRESS_S_MAX)
 
 
 def post(address: str, route: str, **body: Any) -> Any:

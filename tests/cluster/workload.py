@@ -16,6 +16,7 @@ from typing import Any
 from pymilvus import MilvusClient
 
 from tests.endurance.writers import KINDS, Kind, Writer, create, rows, total
+from tests.support.waiting import wait_until
 
 PROBE_KEYS = 16
 PROBE_WRITER = 90
@@ -159,10 +160,8 @@ class Load:
 
     def wait_well(self, seconds: float) -> None:
         """Wait until every probe succeeds again."""
-        now, end_s = time.monotonic(), time.monotonic() + seconds
-        while not all(probe.well_since(now) for probe in self.probes):
-            assert time.monotonic() < end_s, f"not well after {seconds} s: {self.troubles()}"
-            time.sleep(0.05)
+        now = time.monotonic()
+        wait_until(lambda: all(probe.well_since(now) for probe in self.probes), self.troubles, within_s=seconds)
 
     def troubles(self) -> dict[str, dict[str, int]]:
         """Return the errors that the probes saw."""

@@ -17,10 +17,10 @@ from pymilvus import MilvusClient
 
 from tests.support.directories import find_files
 from tests.support.servers import BUSY, LocalServer
+from tests.support.waiting import wait_until
 
 CLIENTS = 5
 DIM, ROWS = 8, 700
-EMPTY_S_MAX = 20.0
 STAYS = "stays"
 
 
@@ -94,10 +94,11 @@ def wait_empty(server: LocalServer) -> None:
     stays = str(client.describe_collection(STAYS)["collection_id"])
     client.close()
     directory = server.folder / "objects" / "collection"
-    until = time.monotonic() + EMPTY_S_MAX
-    while left := [path for path in find_files(directory) if path.relative_to(directory).parts[0] != stays]:
-        assert time.monotonic() < until, f"{len(left)} files are left: {left[:3]}"
-        time.sleep(0.2)
+
+    def find_left() -> list[Path]:
+        return [path for path in find_files(directory) if path.relative_to(directory).parts[0] != stays]
+
+    wait_until(lambda: not find_left(), lambda: f"the removal of {find_left()[:3]}", pause_s=0.2)
 
 
 @pytest.mark.extended

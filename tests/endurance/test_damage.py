@@ -25,6 +25,7 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.servers import LocalServer, StartRefusedError
+from tests.support.waiting import wait_until
 
 SEED = 20261123
 DIM = 8
@@ -61,8 +62,7 @@ def make(directory: Path) -> Store:
     data = [{"pk": at, "text": f"row {at}", "vector": row} for at, row in enumerate(vectors())]
     client.insert("kept", data[:SEALED])
     client.flush("kept")
-    while client.describe_index("kept", "vector")["pending_index_rows"]:
-        time.sleep(0.1)
+    wait_until(lambda: not client.describe_index("kept", "vector")["pending_index_rows"])
     client.delete("kept", ids=list(range(100)))
     client.flush("kept")
     client.insert("kept", data[SEALED:])

@@ -20,6 +20,7 @@ import pytest
 from pymilvus import DataType, MilvusClient, MilvusException
 
 from tests.support.servers import LocalServer, StartRefusedError
+from tests.support.waiting import wait_until
 
 DISK_BYTES = 28 << 20
 WEIGHT_BYTES, SPARE_BYTES = 6 << 20, 6 << 20
@@ -132,9 +133,9 @@ class Play:
 
     def wait_writable(self) -> float:
         began = time.monotonic()
-        while not self.insert():
-            assert time.monotonic() - began < RECOVERY_S_MAX, f"{self.codes} {self.server.errors()[-1500:]}"
-            time.sleep(0.1)
+        wait_until(
+            self.insert, lambda: f"a write: {self.codes} {self.server.errors()[-1500:]}", within_s=RECOVERY_S_MAX
+        )
         return time.monotonic() - began
 
     def restart(self) -> None:

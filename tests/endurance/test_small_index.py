@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import psutil
@@ -45,8 +44,7 @@ def build_and_drop_scalar_index(client: MilvusClient) -> None:
     indexes = client.prepare_index_params()
     indexes.add_index("price", index_name="price", index_type="STL_SORT")
     client.create_index("rows", indexes, sync=False)
-    while pending_rows(client, "price"):
-        time.sleep(0.005)
+    wait_until(lambda: not pending_rows(client, "price"), pause_s=0.005)
     client.drop_index("rows", "price")
 
 

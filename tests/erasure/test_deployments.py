@@ -31,8 +31,8 @@ from tests.access.served import ADA, call, post, serve_books
 from tests.app import test_stored
 from tests.erasure.markers import MARKED_NUMBERS, MARKER, decode_file, holds_marker
 from tests.support import servers, services
+from tests.support.waiting import wait_until
 
-WAIT_S_MAX = 150.0
 DEADLINE_S = 4
 SHORT = ("--set", "compaction.retention_ms=0", "--set", f"erasure.deadline_s={DEADLINE_S}")
 DENSE = (
@@ -58,10 +58,7 @@ def files_in(directory: Path) -> Iterator[tuple[str, bytes]]:
 
 
 def wait_until_empty(poll: Callable[[], object]) -> None:
-    until_s = time.monotonic() + WAIT_S_MAX
-    while left := poll():
-        assert time.monotonic() < until_s, left
-        time.sleep(0.5)
+    wait_until(lambda: not poll(), poll, pause_s=0.5)
 
 
 def plant(client: Any, dense: tuple[str, ...]) -> None:

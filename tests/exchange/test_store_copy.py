@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -18,6 +17,7 @@ from pymilvus import DataType, MilvusClient, MilvusException
 import elanus
 from tests.support import servers
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.slow,
@@ -25,7 +25,6 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:this server returned no read timestamp"),
 ]
 
-START_ATTEMPTS_MAX = 120
 KILLED_HALFWAY = """
 import os, sys
 from elanus.app.cli import main
@@ -131,13 +130,12 @@ def milvus(tmp_path: Path) -> Iterator[str]:
     launch = MILVUS.launch(tmp_path)
     uri = f"http://127.0.0.1:{launch.port}"
     with launch.start() as server:
-        for _ in range(START_ATTEMPTS_MAX):
+
+        def list_databases() -> None:
             server.check_alive()
-            try:
-                MilvusClient(uri, timeout=1).list_databases()
-                break
-            except MilvusException:
-                time.sleep(1)
+            MilvusClient(uri, timeout=1).list_databases()
+
+        wait_until(list_databases, "Milvus", ignoring=MilvusException, pause_s=1)
         yield uri
 
 

@@ -19,6 +19,7 @@ from elanus.functions.encoders.model_files import fetch_model
 from elanus.functions.providers import local
 from elanus.functions.providers.models import Embedder, Models
 from tests.functions.model_worlds import VECTOR, with_models
+from tests.support.services import pause_process
 
 POOLINGS = {
     "cls": lambda rows: rows[0],
@@ -162,7 +163,7 @@ def test_query_is_embedded_while_ingestion_is_stuck(tmp_path: Path) -> None:
         stored = await model.embed(pa.array(["owl"]))
         (ingestion,) = processes_of(tmp_path)
         assert ingestion.nice() == min(19, psutil.Process().nice() + local.INGESTION_NICENESS)
-        ingestion.suspend()
+        pause_process(ingestion.pid)
         insert = asyncio.ensure_future(model.embed(pa.array(TEXTS)))
         np.testing.assert_array_equal(await model.embed_queries(pa.array(["owl"])), stored)
         assert not insert.done()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import threading
-import time
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -25,6 +24,7 @@ from elanus.functions.providers.worker import ModelWorker
 from tests.access.served import call
 from tests.functions.test_encoders import load, token_rows
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 FIRST, SECOND = "1" * 40, "2" * 40
 Serve = Callable[..., LocalServer]
@@ -173,10 +173,7 @@ def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> N
     assert "pooling" not in check(export, rows.mean(axis=0), "not the model's own", revision=recorded["revision"])
     server.kill()
     server = serve()
-    deadline_s = time.monotonic() + 60
-    while "model_pooling" not in str(call(server, "/elanus/status")["warnings"]):
-        assert time.monotonic() < deadline_s
-        time.sleep(0.1)
+    wait_until(lambda: "model_pooling" in str(call(server, "/elanus/status")["warnings"]))
 
 
 def test_decoder_runs_without_earlier_tokens(tmp_path: Path) -> None:

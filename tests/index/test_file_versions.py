@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import msgspec
@@ -24,6 +23,7 @@ from tests.support.directories import find_files
 from tests.support.filled import create, create_index, fill, normal_vectors
 from tests.support.packages import example, install, python_path
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 FIELD = FieldSchema(101, "v", FieldType.FLOAT_VECTOR, type_params={"dim": "8"})
 SCHEMA = CollectionSchema("c", (FieldSchema(100, "id", FieldType.INT64, is_primary=True), FIELD))
@@ -106,11 +106,12 @@ def test_other_release_rebuilds_index_file_and_rejects_a_damaged_one(
                 )
             client.load_collection("c")
             assert _nearest(client, values[7]) == 7
-            until = time.monotonic() + 60
-            while client.describe_index("c", "v")["state"] != "Finished":
-                assert time.monotonic() < until, client.describe_index("c", "v")
+
+            def is_rebuilt(client: MilvusClient = client) -> bool:
                 assert _nearest(client, values[7]) == 7
-                time.sleep(0.05)
+                return bool(client.describe_index("c", "v")["state"] == "Finished")
+
+            wait_until(is_rebuilt)
             assert _nearest(client, values[7]) == 7
             assert server.is_alive
         finally:
@@ -127,10 +128,7 @@ def test_other_release_rebuilds_index_file_and_rejects_a_damaged_one(
     server = LocalServer(data)
     try:
         output = f"{keys[1].name.removesuffix('.object')} is damaged"
-        until = time.monotonic() + 60
-        while output not in server.errors():
-            assert time.monotonic() < until, server.errors()
-            time.sleep(0.05)
+        wait_until(lambda: output in server.errors(), server.errors)
     finally:
         server.kill()
 

@@ -12,13 +12,13 @@ from pymilvus import MilvusClient
 from tests.support.directories import find_files
 from tests.support.filled import create, create_index, fill, normal_vectors
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 ROWS, DIMENSION = 20_000, 64
 SLOW_TO_BUILD: Mapping[str, Mapping[str, int]] = {
     "HNSW": {"M": 32, "efConstruction": 400},
     "DISKANN": {"max_degree": 56, "search_list_size": 200},
 }
-WAIT_S_MAX = 120.0
 
 
 @pytest.mark.extended
@@ -44,10 +44,7 @@ def test_a_build_survives_a_kill(tmp_path: Path, index_type: str) -> None:
     server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri, dedicated=True)
     try:
-        until = time.monotonic() + WAIT_S_MAX
-        while client.describe_index("c", "v")["state"] != "Finished":
-            assert time.monotonic() < until
-            time.sleep(0.2)
+        wait_until(lambda: client.describe_index("c", "v")["state"] == "Finished")
         assert client.describe_index("c", "v")["indexed_rows"] == ROWS
         assert len(_index_files(tmp_path)) == 1
         client.load_collection("c")

@@ -6,7 +6,6 @@ import json
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -20,6 +19,7 @@ from elanus.testing.conformance.index import index_cases
 from tests.index.loaded_memory import KINDS
 from tests.support.filled import create, create_index, fill, normal_vectors
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 PROGRAM = Path(__file__).with_name("loaded_memory.py")
 FAST = ("IVF_FLAT",)
@@ -143,10 +143,7 @@ def test_an_index_is_mapped_unless_the_user_says_otherwise(tmp_path: Path) -> No
                 assert client.search("c", [values[3].tolist()], limit=1, anns_field=name)[0][0]["id"] == 3
             assert client.search("c", [bits[3].tobytes()], limit=1, anns_field="bits")[0][0]["distance"] == 0
             requested = {name: is_mapped and (name, value) != ("disk", "true") for name in KEPT_AS}
-            until = time.monotonic() + 60
-            while _mapped(server.process.pid) != requested:
-                assert time.monotonic() < until, (value, _mapped(server.process.pid))
-                time.sleep(0.1)
+            wait_until(lambda requested=requested: _mapped(server.process.pid) == requested, f"the mappings of {value}")
             client.release_collection("c")
     finally:
         client.close()

@@ -16,13 +16,13 @@ import secrets
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tests.support import waiting
 from tests.support.services import free_port, start_etcd, start_minio
 
 HOME = Path(os.environ.get("KUBERNETES_GUEST", Path(__file__).resolve().parents[2] / ".services/kubernetes"))
@@ -88,15 +88,7 @@ def run(*command: object, provided: str | bytes = "") -> str:
 
 def wait_until(holds: Callable[[], object], what: str) -> None:
     """Wait until `holds` returns a true value. A failed command or connection counts as false."""
-    end_s, last = time.monotonic() + WAIT_S_MAX, None
-    while True:
-        try:
-            if holds():
-                return
-        except (CommandError, OSError) as error:
-            last = error
-        assert time.monotonic() < end_s, f"timed out waiting until {what}: {last}"
-        time.sleep(5)
+    waiting.wait_until(lambda: bool(holds()), what, ignoring=(CommandError, OSError), within_s=WAIT_S_MAX, pause_s=5)
 
 
 @dataclass(frozen=True)

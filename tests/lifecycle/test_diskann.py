@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -11,11 +11,11 @@ from pymilvus import MilvusClient
 
 from tests.support.filled import create, fill
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 ROWS, DIMENSION, K = 3000, 32, 10
-WAIT_S_MAX = 60.0
 BACKGROUND = ("--set", "segment.flush_idle_s=0.5")
 
 
@@ -25,10 +25,8 @@ def vectors(count: int, seed: int) -> np.ndarray:
 
 
 def wait_indexed(client: MilvusClient) -> None:
-    deadline_s = time.monotonic() + WAIT_S_MAX
-    while client.describe_index("disk", "v")["indexed_rows"] < ROWS:
-        assert time.monotonic() < deadline_s, client.describe_index("disk", "v")
-        time.sleep(0.1)
+    describe = partial(client.describe_index, "disk", "v")
+    wait_until(lambda: describe()["indexed_rows"] >= ROWS, describe)
 
 
 def asked(client: MilvusClient, queries: np.ndarray, filter: str = "") -> list[list[tuple[int, float]]]:

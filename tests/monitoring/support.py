@@ -4,22 +4,17 @@ from __future__ import annotations
 
 import json
 import os
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support import forked
 from tests.support.services import start_etcd
-
-T = TypeVar("T")
-
-WAIT_S_MAX = 90.0
 
 
 def post(uri: str, route: str, token: str = "", **body: Any) -> Any:
@@ -54,18 +49,6 @@ class Scrape:
         found = [one.value for one in named if labels.items() <= one.labels.items()]
         assert found, f"no sample of {name} has {labels}"
         return sum(found)
-
-
-def eventually(attempt: Callable[[], T]) -> T:
-    """Return the result of the first attempt that raises no AssertionError."""
-    end_s = time.monotonic() + WAIT_S_MAX
-    while True:
-        try:
-            return attempt()
-        except AssertionError:
-            if time.monotonic() > end_s:
-                raise
-        time.sleep(0.3)
 
 
 @contextmanager

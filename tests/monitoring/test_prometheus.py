@@ -18,9 +18,10 @@ import pytest
 import yaml
 from pymilvus import MilvusClient
 
-from tests.monitoring.support import Scrape, eventually, metrics_port, post, run_cluster
+from tests.monitoring.support import Scrape, metrics_port, post, run_cluster
 from tests.support.servers import LocalServer
 from tests.support.services import Service, free_port
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 FILES = ROOT / "deploy/helm/elanus/files"
@@ -127,11 +128,11 @@ def test_every_dashboard_query_returns_data(kind: str, tmp_path: Path) -> None:
             assert prometheus.values("elanus_collection_rows") == [len(vectors)]
             assert prometheus.values("min(up)") == [1]
 
-        eventually(check_panels)
+        wait_until(check_panels, ignoring=AssertionError, pause_s=0.3)
         for _ in range(20):
             search()
         client.query("books", "id == 0", consistency_level="Strong")
-        eventually(check_sums)
+        wait_until(check_sums, ignoring=AssertionError, pause_s=0.3)
         status: Any = post(uri, "status")
         assert (status["health"], status["requests"]["methods"]["Search"]["count"]) == ("ok", searches)
         assert post(uri, "log_level", level="error") == {"level": "error"}

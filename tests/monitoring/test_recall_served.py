@@ -10,8 +10,9 @@ import pytest
 from pymilvus import MilvusClient
 
 import elanus
-from tests.monitoring.support import Scrape, eventually, post
+from tests.monitoring.support import Scrape, post
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 ROOT, READER = "root:Milvus", "reader:password"
 QUERY = [1.0, 2.0]
@@ -49,7 +50,7 @@ def test_recall_reaches_clients_and_only_those_who_may_search(serve: Callable[..
         client.search("hidden", [QUERY])
         assert reported(ROOT) == ["hidden", "mine"]
 
-    eventually(check_both_are_sampled)
+    wait_until(check_both_are_sampled, ignoring=AssertionError, pause_s=0.3)
     assert reported(READER) == ["mine"]
     assert post(server.uri, "recall", READER, collectionName="hidden") == 403
     page = Scrape(server.announcement)

@@ -20,9 +20,10 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from pymilvus import MilvusClient
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 
-from tests.monitoring.support import eventually, post, run_cluster
+from tests.monitoring.support import post, run_cluster
 from tests.support.servers import LocalServer
 from tests.support.services import free_port
+from tests.support.waiting import wait_until
 
 CALLER_SPAN = "00f067aa0ba902b7"
 
@@ -94,7 +95,7 @@ def fill(uri: str) -> None:
         client.create_collection("books", 2, consistency_level="Strong")
         client.insert("books", [{"id": number, "vector": [number, 1], "owner": "ada"} for number in range(50)])
         client.flush("books")
-        eventually(lambda: is_served(uri))
+        wait_until(lambda: is_served(uri), ignoring=AssertionError, pause_s=0.3)
 
 
 def is_served(uri: str) -> None:
@@ -122,7 +123,7 @@ def test_search_in_a_cluster_is_one_trace_over_three_roles(receiver: Receiver, t
     numbers = iter(range(1, 10_000))
     with run_cluster(tmp_path, *receiver.flags) as (uri, _):
         fill(uri)
-        trace_id = eventually(lambda: check(uri, next(numbers)))
+        trace_id = wait_until(lambda: check(uri, next(numbers)), ignoring=AssertionError, pause_s=0.3)
     trace = {span.span_id: (service, span) for service, span in receiver.spans() if span.trace_id == trace_id}
     assert {service for service, _ in trace.values()} == {"elanus-proxy", "elanus-streaming", "elanus-query"}
     roots = [span for _, span in trace.values() if span.parent_span_id not in trace]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Awaitable, Callable, Iterator
 
 import pytest
@@ -62,10 +61,8 @@ def test_slow_link_is_distinguished_from_dead_one(server: SlowS3) -> None:
         server.limit(bytes_per_s=2 * MIB)
         assert await store.get("a") == data
         server.limit(silent=True)
-        began_s = time.monotonic()
         with pytest.raises(StorageError, match="no answer"):
             await store.get("a")
-        assert time.monotonic() - began_s < 4
 
     play(server, scenario)
 

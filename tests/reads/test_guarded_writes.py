@@ -9,6 +9,7 @@ import pytest
 
 import elanus
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.extended]
 
@@ -17,10 +18,15 @@ def test_update_on_a_read_worker_after_a_flush_beyond_the_last_record(serve: Cal
     with closing(elanus.connect(serve("--processes", "2").uri)) as client:
         client.create_collection("notes", dimension=2, properties={"history.seconds": "600"})
         client.insert("notes", [{"id": 1, "vector": [1, 2]}])
+
+        def serves_all_segments() -> bool:
+            loaded_ids = {segment.segment_id for segment in client.list_loaded_segments("notes")}
+            return loaded_ids >= {segment.segment_id for segment in client.list_persistent_segments("notes")}
+
         for turn in range(10):  # Each update has a new connection, which either process may accept.
-            time.sleep(0.05)
+            time.sleep(0.05)  # So that `as_of` is later than the last write.
             # A read at a later time advances the owner's timestamp without a WAL record.
             client.undelete("notes", "id == 2", as_of=datetime.now(UTC) - timedelta(seconds=0.01))
             client.flush("notes")
-            time.sleep(0.2)  # lets both processes serve the new manifest
+            wait_until(serves_all_segments)
             assert client.update("notes", "id == 1", {"turn": turn}) == {"matched": 1, "written": 1}

@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,9 +14,9 @@ from typing import IO, Any, Final
 import psutil  # type: ignore[import-untyped]
 
 from elanus.base.platform import SYSTEM
+from tests.support.waiting import wait_until
 
 ELANUS: Final = (sys.executable, "-m", "elanus")
-READY_S_MAX: Final = 60.0
 STOP_S_MAX: Final = 12.0
 CLUSTER_STOP_S_MAX: Final = 60.0
 
@@ -82,12 +81,12 @@ class LocalCluster:
 
     def wait_until(self, holds: Callable[[str], bool]) -> None:
         """Wait until the output satisfies `holds`. Otherwise kill the cluster, which no fixture may own yet."""
-        end_s = time.monotonic() + READY_S_MAX
-        while not holds(self.said()):
-            if self.process.poll() is not None or time.monotonic() > end_s:
-                self.kill()
-                raise AssertionError(self.said())
-            time.sleep(0.1)
+        try:
+            wait_until(lambda: holds(self.said()) or self.process.poll() is not None, self.said)
+            assert holds(self.said()), self.said()
+        except AssertionError:
+            self.kill()
+            raise
 
     def address(self, proxy: str = "proxy 1") -> str:
         """Return a proxy's client address."""

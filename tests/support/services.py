@@ -16,16 +16,16 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
 from collections import deque
 from collections.abc import Sequence
 from email.utils import formatdate
 from pathlib import Path
 
+import psutil
 import pytest
 
-READY_S_MAX = 60.0
+from tests.support.waiting import wait_until
 
 PORTS = range(20_000, 32_000)
 """Below the ephemeral range, so that no outgoing connection takes a port before its server binds it."""
@@ -58,6 +58,18 @@ def free_port(count: int = 1) -> int:
             return first
 
 
+def pause_process(pid: int) -> None:
+    """Send SIGSTOP and wait until every thread has stopped. On a busy machine, some still serve for a while."""
+    os.kill(pid, signal.SIGSTOP)
+
+    def has_stopped() -> bool:
+        thread_ids = [thread.id for thread in psutil.Process(pid).threads()] if psutil.LINUX else [pid]
+        states = {psutil.Process(thread_id).status() for thread_id in thread_ids}
+        return states <= {psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE}
+
+    wait_until(has_stopped, f"process {pid} to stop", ignoring=psutil.NoSuchProcess, pause_s=0.001)
+
+
 def find_etcd() -> str:
     """Return the path of the etcd binary, or skip the test."""
     found = shutil.which("etcd")
@@ -82,21 +94,25 @@ class Service:
                 self._command, stdout=log, stderr=log, env=self._environment, start_new_session=True
             )
 
+    def _read_log(self) -> str:
+        return self._log.read_text(errors="replace")[-2000:]
+
     def wait_ready(self) -> None:
-        """Wait until the service accepts connections."""
-        end_s = time.monotonic() + READY_S_MAX
-        while time.monotonic() < end_s:
-            assert self.process.poll() is None, self._log.read_text(errors="replace")[-2000:]
-            try:
-                socket.create_connection(("127.0.0.1", self.port), 1).close()
-                return
-            except OSError:
-                time.sleep(0.05)
-        raise AssertionError(f"not ready: {self._log.read_text(errors='replace')[-2000:]}")
+        """Wait until the service listens and has answered a request."""
+
+        def connect() -> None:
+            assert self.process.poll() is None, self._read_log()
+            socket.create_connection(("127.0.0.1", self.port), 1).close()
+
+        wait_until(connect, self._read_log, ignoring=OSError)
+        self._wait_serving()
+
+    def _wait_serving(self) -> None:
+        """Wait until a request succeeds. An open port does not prove that."""
 
     def pause(self) -> None:
-        """Send SIGSTOP: the service keeps its connections but does not respond."""
-        self.process.send_signal(signal.SIGSTOP)
+        """Stop the service, which then keeps its connections but does not respond."""
+        pause_process(self.process.pid)
 
     def resume(self) -> None:
         """Resume a paused service."""
@@ -127,17 +143,10 @@ class Etcd(Service):
         command += ["--listen-metrics-urls", f"http://127.0.0.1:{self._health_port}", *flags]
         super().__init__(command, port, directory / f"{name}.log")
 
-    def wait_ready(self) -> None:
-        """Wait until the member accepts requests."""
-        super().wait_ready()
+    def _wait_serving(self) -> None:
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        end_s = time.monotonic() + READY_S_MAX
-        while time.monotonic() < end_s:
-            with contextlib.suppress(OSError):
-                direct.open(f"http://127.0.0.1:{self._health_port}/health", timeout=5).close()
-                return
-            time.sleep(0.05)
-        raise AssertionError("etcd has no leader")
+        url = f"http://127.0.0.1:{self._health_port}/health"
+        wait_until(lambda: direct.open(url, timeout=5).close(), "etcd to have a leader", ignoring=OSError)
 
 
 def start_etcd(directory: Path, *flags: str, scheme: str = "http") -> Service:
@@ -200,20 +209,19 @@ def make_bucket(port: int) -> None:
         region_name="us-east-1",
         config=boto3.session.Config(retries={"total_max_attempts": 1}),
     )
-    end_s = time.monotonic() + READY_S_MAX
-    while time.monotonic() < end_s:
+
+    def create() -> bool:
         try:
             client.create_bucket(Bucket=BUCKET)
-            return
         except client.exceptions.BucketAlreadyOwnedByYou:
-            return
+            pass
         except client.exceptions.ClientError as error:
             if error.response["ResponseMetadata"]["HTTPStatusCode"] < 500:
                 raise
-        except (botocore.HTTPClientError, botocore.ConnectionError):
-            pass
-        time.sleep(0.1)
-    raise AssertionError(f"nobody makes a bucket on port {port}")
+            return False
+        return True
+
+    wait_until(create, f"a bucket on port {port}", ignoring=(botocore.HTTPClientError, botocore.ConnectionError))
 
 
 def start_moto(directory: Path) -> Service:
@@ -222,9 +230,8 @@ def start_moto(directory: Path) -> Service:
     if not program.exists():
         pytest.skip("needs moto: pip install 'moto[server]'")
     port = free_port()
-    service = Service([str(program), "-H", "127.0.0.1", "-p", str(port)], port, directory / "moto.log")
+    service = S3Server([str(program), "-H", "127.0.0.1", "-p", str(port)], port, directory / "moto.log")
     service.wait_ready()
-    make_bucket(port)
     return service
 
 
@@ -261,12 +268,10 @@ def make_container(port: int) -> None:
     urllib.request.urlopen(request, timeout=10).close()
 
 
-class Minio(Service):
-    """MinIO, which also listens briefly before it serves."""
+class S3Server(Service):
+    """An S3 server, ready once it has the test bucket, which is created if it is missing."""
 
-    def wait_ready(self) -> None:
-        """Wait until it has the test bucket, which is created if it is missing."""
-        super().wait_ready()
+    def _wait_serving(self) -> None:
         make_bucket(self.port)
 
 
@@ -278,7 +283,7 @@ def start_minio(directory: Path) -> Service:
     port = free_port()
     command = [program, "server", "--quiet", "--address", f"127.0.0.1:{port}", str(directory / "minio")]
     keys = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_BROWSER": "off"}
-    service = Minio(command, port, directory / "minio.log", {**keys, "MINIO_UPDATE": "off"})
+    service = S3Server(command, port, directory / "minio.log", {**keys, "MINIO_UPDATE": "off"})
     service.wait_ready()
     return service
 
@@ -304,7 +309,7 @@ class Radosgw(Service):
         return int((self._directory / "rgw.pid").read_text())
 
     def pause(self) -> None:
-        os.kill(self._pid(), signal.SIGSTOP)
+        pause_process(self._pid())
 
     def resume(self) -> None:
         os.kill(self._pid(), signal.SIGCONT)
@@ -351,6 +356,8 @@ class Broker(Service):
     # The script and its children form their own process group.
     def pause(self) -> None:
         os.killpg(self.process.pid, signal.SIGSTOP)
+        for child in psutil.Process(self.process.pid).children(recursive=True):
+            pause_process(child.pid)
 
     def resume(self) -> None:
         os.killpg(self.process.pid, signal.SIGCONT)

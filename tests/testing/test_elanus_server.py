@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 import pytest
@@ -10,8 +9,7 @@ from pymilvus import MilvusClient, MilvusException
 from pymilvus.client.types import Status
 
 from elanus.testing.plugin import ElanusServer, ServerProcess
-
-RECONNECTED_S_MAX = 30.0
+from tests.support.waiting import wait_until
 
 
 def rows(count: int) -> list[dict[str, Any]]:
@@ -20,14 +18,17 @@ def rows(count: int) -> list[dict[str, Any]]:
 
 def queried_once_reconnected(client: MilvusClient) -> list[dict[str, Any]]:
     """Return all rows, retrying because gRPC fails calls for a few seconds after a broken handshake."""
-    given_up_s = time.monotonic() + RECONNECTED_S_MAX
-    while True:
+
+    def query() -> tuple[list[dict[str, Any]]] | None:
         try:
-            return list(client.query("c", filter="id >= 0", output_fields=["id"]))
+            return (list(client.query("c", filter="id >= 0", output_fields=["id"])),)
         except MilvusException as error:
-            if error.code != Status.CONNECT_FAILED or time.monotonic() > given_up_s:
+            if error.code != Status.CONNECT_FAILED:
                 raise
-            time.sleep(0.2)
+            return None
+
+    (all_rows,) = wait_until(query, "a connection")
+    return all_rows
 
 
 @pytest.mark.slow

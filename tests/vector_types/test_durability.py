@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +10,7 @@ import pytest
 from pymilvus import MilvusClient
 
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 from tests.vector_types.reference import KINDS, nearest
 from tests.vector_types.test_served import Compared, as_sent, created, rows_of
 
@@ -75,9 +75,7 @@ def test_indexes_of_every_type_have_high_recall(client: MilvusClient, name: str,
     world.rows = rows_of(kind, range(GRAPH_ROWS), 5)
     client.insert("near", as_sent(kind, world.rows))
     client.flush("near")
-    until = time.monotonic() + SHOWN_S_MAX
-    while client.describe_index("near", "vec")["pending_index_rows"] and time.monotonic() < until:
-        time.sleep(0.05)
+    wait_until(lambda: not client.describe_index("near", "vec")["pending_index_rows"])
     described = client.describe_index("near", "vec")
     assert described["index_type"] == index["index_type"]
     assert described["metric_type"] == metric

@@ -6,7 +6,6 @@ Covers growing, flushed and compacted rows, filters, range search and nulls.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -14,6 +13,7 @@ import numpy as np
 import pytest
 from pymilvus import DataType, MilvusClient
 
+from tests.support.waiting import wait_until
 from tests.vector_types.reference import CASES, KINDS, Plain, Scores, VectorKind, is_better_large, nearest
 
 LIMIT = 12
@@ -144,7 +144,4 @@ def test_vector_type_lifecycle(client: MilvusClient, name: str, metric: str) -> 
 
 def compacted(client: MilvusClient, collection: str) -> None:
     job = client.compact(collection)
-    until = time.monotonic() + 60
-    while client.get_compaction_state(job) != "Completed":
-        assert time.monotonic() < until
-        time.sleep(0.05)
+    wait_until(lambda: client.get_compaction_state(job) == "Completed")

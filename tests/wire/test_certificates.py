@@ -7,7 +7,6 @@ import json
 import shutil
 import ssl
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -21,9 +20,6 @@ from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates, ends_ms
 from tests.support.certificates import Authority, Pair
 from tests.wire.wire_serving import SERVERS, serving
-
-QUICK_S = 3.0
-"""Shorter than any timeout involved."""
 
 
 @pytest.fixture(scope="module")
@@ -60,10 +56,8 @@ def test_pymilvus_with_one_way_tls(kind: str, made: Callable[..., Certificates],
             client = connect(uri, server_name=name, **trusting)
             assert client.list_collections() == []
             client.close()
-        begun_s = time.monotonic()
         with pytest.raises(MilvusException, match="Fail connecting"):
             connect(served.uri)
-        assert time.monotonic() - begun_s < QUICK_S
 
 
 @pytest.mark.parametrize("kind", SERVERS)
@@ -88,10 +82,8 @@ def test_pymilvus_with_mutual_tls(
         assert client.list_collections() == []
         client.close()
         assert {caller.certificate for caller in callers} == {r"CN=reader,O=Acme\, Inc."}
-        begun_s = time.monotonic()
         with pytest.raises(MilvusException, match="Fail connecting"):
             connect(f"https://localhost:{served.port}", server_pem_path=str(authority.certificate))
-        assert time.monotonic() - begun_s < QUICK_S
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -65,6 +64,7 @@ from elanus.wal.records import encode_record
 from tests.support.filled import create, stored_words, word_rows
 from tests.support.servers import cluster, elanus
 from tests.support.services import start_etcd
+from tests.support.waiting import wait_until
 
 PCHANNEL = pchannel_name(0)
 SCHEMA = CollectionSchema("films", (FieldSchema(100, "id", DataType.INT64, is_primary=True),))
@@ -362,15 +362,15 @@ def served(folder: Path, urls: tuple[str, ...]) -> Iterator[MilvusClient]:
 
 def wait_for_snapshot(objects: Path, key: str) -> None:
     """Wait until the newest catalog checkpoint contains a key."""
-    end_s = time.monotonic() + 60
-    while True:
+
+    def has_key() -> bool:
         newest = max(objects.glob("catalog/*.snapshot*"), key=lambda path: path.name, default=None)
-        if newest is not None:
-            taken = decode(CatalogCheckpoint, newest.read_bytes(), newest.name)
-            if any(name.startswith(key) for name, _ in taken.values):
-                return
-        assert time.monotonic() < end_s, f"no snapshot has {key}"
-        time.sleep(0.1)
+        if newest is None:
+            return False
+        checkpoint = decode(CatalogCheckpoint, newest.read_bytes(), newest.name)
+        return any(name.startswith(key) for name, _ in checkpoint.values)
+
+    wait_until(has_key, f"a checkpoint with {key}", ignoring=FileNotFoundError)
 
 
 @pytest.mark.extended

@@ -10,7 +10,6 @@ import re
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -29,6 +28,7 @@ from elanus.objects import paths, remote
 from tests.objects import slow_s3
 from tests.support import certificates, services
 from tests.support.servers import LocalServer, StartRefusedError, cluster, elanus
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 
@@ -276,10 +276,7 @@ def test_readiness_follows_the_claim_but_no_supervisor_restarts(
     health_check = json.loads(re.search(r"HEALTHCHECK .* CMD (.*)", dockerfile)[1])[2]
 
     def wait_for_status(status: int) -> None:
-        deadline_s = time.monotonic() + WAIT_S_MAX
-        while urllib3.request("GET", f"http://{probes}/healthz", retries=False).status != status:
-            assert time.monotonic() < deadline_s
-            time.sleep(0.1)
+        wait_until(lambda: urllib3.request("GET", f"http://{probes}/healthz", retries=False).status == status)
 
     with slow_s3.slow_s3() as bucket:
         for name, value in services.s3_environment(bucket.server_port).items():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -19,8 +18,9 @@ from elanus.base.telemetry.events import Event, Events, Level
 from elanus.objects.remote import StoreRefusesError
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.virtual_time import InlineCompute, SeededRandom, VirtualClock, VirtualLoop
-from tests.cluster.clusters import READY_S_MAX, RoleProcess
+from tests.cluster.clusters import RoleProcess
 from tests.support.services import start_etcd
+from tests.support.waiting import wait_until
 
 WAIT_S = 100.0
 
@@ -76,10 +76,8 @@ def test_a_process_that_starts_before_etcd_joins_once_it_is_up(tmp_path: Path) -
         process = RoleProcess("data", command, {}, tmp_path / "data.log")
         stack.callback(process.kill)
         process.start()
-        end_s = time.monotonic() + READY_S_MAX
-        while "start.waiting service=etcd" not in process.said():
-            assert process.is_alive and time.monotonic() < end_s, process.said()
-            time.sleep(0.1)
+        wait_until(lambda: "start.waiting service=etcd" in process.said() or not process.is_alive, process.said)
+        assert process.is_alive, process.said()
         etcd.start_again()
         process.wait_ready()
         assert process.stop() == 0

@@ -26,6 +26,7 @@ from elanus.app.server.serve import (
 )
 from elanus.base.errors import InUseError, StorageError
 from tests.app.server.test_health import get
+from tests.support.services import free_port
 
 QUIET = Settings(server=ServerSettings(metrics_port=-1))
 
@@ -140,8 +141,7 @@ def test_metrics_port_is_released_on_shutdown() -> None:
 
 
 def test_server_is_live_but_not_ready_while_it_starts() -> None:
-    with bind("127.0.0.1", 0, "x") as free:
-        port = free.getsockname()[1]
+    port = free_port()
     settings = Settings(server=ServerSettings(host="127.0.0.1", metrics_port=port))
     seen: list[tuple[int, bytes]] = []
 

@@ -47,7 +47,8 @@ def with_runtime(work) -> list[tuple[str, BaseException]]:  # type: ignore[no-un
 
 def test_clock_and_random() -> None:
     async def work(runtime: RealRuntime) -> None:
-        assert abs(runtime.clock.now_ms() - time.time() * 1000) < 1000
+        before_ms, now_ms, after_ms = time.time() * 1000, runtime.clock.now_ms(), time.time() * 1000
+        assert before_ms - 20 <= now_ms <= after_ms + 20  # Windows's clock ticks every 16 ms.
         before = runtime.clock.monotonic_s()
         await runtime.clock.sleep(0)
         assert runtime.clock.monotonic_s() >= before

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import numpy as np
@@ -14,11 +13,11 @@ from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import Client, rows, run
 from tests.support.filled import create
 from tests.support.servers import LocalServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 ROWS, DIMENSION, K = 4800, 2048, 10
-BUILT_S_MAX = 60.0
 
 
 def vectors_of(count: int, seed: int) -> np.ndarray:
@@ -59,10 +58,8 @@ def test_interim_index_preserves_search_results(tmp_path: Path, enabled: str) ->
         insert(client, values[:ROWS], 0)
         alive = np.arange(len(values)) < ROWS
         assert recall(client, values, alive) >= 0.95
-        began_s = time.monotonic()
-        while enabled == "true" and "index.interim_built" not in server.errors():
-            assert time.monotonic() - began_s < BUILT_S_MAX, server.errors()
-            time.sleep(0.1)
+        if enabled == "true":
+            wait_until(lambda: "index.interim_built" in server.errors(), server.errors)
         assert recall(client, values, alive) >= 0.95
         # Inserts, deletes and upserts are each visible to the next search.
         insert(client, values[ROWS:], ROWS)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-import time
+from functools import partial
 from typing import Any
 
 import pytest
 
 from elanus.wire.rest.elanus_paths import ELANUS_PATHS
 from elanus.wire.rest.paths import PATHS
+from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
 
 pytestmark = pytest.mark.slow
@@ -85,8 +86,9 @@ def test_imports(rest: RestClient) -> None:
     refused = rest.ask("jobs/import/create", collectionName="filled", files=[["a.txt"]])
     assert refused == {"code": 2100, "message": "unexpected file type, files=[a.txt]: importing data failed"}
     job_id = rest.data("jobs/import/create", collectionName="filled", files=[["missing.parquet"]])["jobId"]
-    while (job := rest.data("jobs/import/describe", jobId=job_id))["state"] not in ("Completed", "Failed"):
-        time.sleep(0.05)
+    describe = partial(rest.data, "jobs/import/describe", jobId=job_id)
+    wait_until(lambda: describe()["state"] in ("Completed", "Failed"))
+    job = describe()
     assert (job["state"], job["importedRows"], "missing.parquet" in job["reason"]) == ("Failed", 0, True)
     (detail,) = job["details"]
     assert detail == {"fileName": "missing.parquet", **{name: job[name] for name in detail if name != "fileName"}}
@@ -152,10 +154,12 @@ def test_quota_metrics_and_segment_info(rest: RestClient) -> None:
     rest.data("entities/insert", collectionName="weighed", data=[{"id": 1, "vector": [1, 2]}])
     rest.data("collections/flush", collectionName="weighed")
     number = str(rest.data("collections/describe", collectionName="weighed")["collectionID"])
-    while not (stored := json.loads(rest.data("quotacenter/describe"))["DataCoordMetrics"])["CollectionBinlogSize"].get(
-        number
-    ):
-        time.sleep(0.1)
+
+    def describe() -> Any:
+        return json.loads(rest.data("quotacenter/describe"))["DataCoordMetrics"]
+
+    wait_until(lambda: describe()["CollectionBinlogSize"].get(number))
+    stored = describe()
     assert sum(stored["PartitionsBinlogSize"][number].values()) == stored["CollectionBinlogSize"][number]
     assert stored["TotalBinlogSize"] == sum(stored["CollectionBinlogSize"].values())
     (segment,) = rest.data("segments/describe", collectionID=int(number))["segmentInfos"]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
 
 pytestmark = pytest.mark.slow
@@ -27,9 +28,9 @@ def films(address: str) -> None:
 
 def ended(rest: RestClient, path: str, job_id: int) -> dict[str, Any]:
     """Wait for the job to finish and return it."""
-    while (job := rest.data(path, jobId=str(job_id)))["state"].endswith("Executing"):
-        time.sleep(0.05)
-    return job  # type: ignore[no-any-return]
+    describe = partial(rest.data, path, jobId=str(job_id))
+    wait_until(lambda: not describe()["state"].endswith("Executing"))
+    return describe()  # type: ignore[no-any-return]
 
 
 def count(rest: RestClient, name: str) -> int:

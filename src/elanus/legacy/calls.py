@@ -5,7 +5,7 @@ An adapter for a method or a constructor takes `self` first.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Coroutine, Mapping, Sequence
+from collections.abc import Container, Coroutine, Mapping, Sequence
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -34,7 +34,6 @@ from elanus.nodes.proxy.reads import outputs, search_by_ids
 from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.streaming.flush import Storage
 from elanus.rows import defaults
-from elanus.search.grouping.reduce import merge_searched
 from elanus.segment import merge
 from elanus.segment.formats import storage
 from elanus.segment.formats.files import SegmentData
@@ -134,13 +133,6 @@ def outgoing(fields: Sequence[FieldSchema], columns: dict[int, Column], row_coun
 
 def read_of_ids(entry: Any, ids: Column, plan: Any, fresh: Any) -> Any:
     return search_by_ids.read_of_ids(entry, ids, plan.field, plan, fresh)
-
-
-def all_hits(searches: Sequence[Callable[[], Any]], vector: Any) -> Any:
-    parts = [search() for search in searches]
-    if any(part is None for part in parts):
-        return None
-    return parts[0] if len(parts) == 1 else merge_searched(parts, vector)
 
 
 def cache_mask(segment: Any, filter_: Any, mask: Any, cache: Any) -> None:

@@ -79,6 +79,11 @@ class RemoteRows(msgspec.Struct, array_like=True, eq=False, dict=True):
         """Implement `SegmentReader.column`."""
         return self.fields[field_id]
 
+    @property
+    def prepared(self) -> dict[int, Column]:
+        """Implement `SegmentReader.prepared`, through which `take_fields` reads."""
+        return self.fields
+
 
 encode_message: Final = msgspec.msgpack.Encoder().encode
 decode_rows: Final = msgspec.msgpack.Decoder(RemoteRows).decode

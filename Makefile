@@ -11,6 +11,8 @@ READY_DEV := .venv/.ready-dev
 # The same environment once more, with pymilvus 2.6.
 READY_OLDER := .venv/.ready-older
 OLDER := .venv/older/bin/python
+# Bytecode and kernels for the tests. Without it, every worker of a first run would compile the same modules.
+READY_TESTS := .venv/.ready-tests
 # The npm packages that check the console. Elanus itself needs no Node.js.
 READY_NODE := tools/console/node_modules/.ready
 # Compiled modules are kept whatever the caller's habits: without them every start compiles everything again.
@@ -29,7 +31,7 @@ QUICK := tests/test_architecture.py tests/base tests/expr tests/quotas tests/row
 TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check check-console check-workflows test-console screenshots test properties ci test-long test-extended test-drills test-timed \
-	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
+	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest test-newest-python \
 	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench bench-docs sim sim-hunt clean
 
 help: ## Show this list
@@ -45,6 +47,10 @@ lock: $(READY_DEV) ## Pin the newest versions of the development environment in 
 
 .venv/.ready-%: pyproject.toml requirements-dev.lock tools/setup.sh
 	@PYTHON="$(PYTHON)" sh tools/setup.sh $*
+
+$(READY_TESTS): $(READY_DEV)
+	@$(PY) -m tests.support.kernels & $(PY) -m pytest --collect-only -m "not extended" >/dev/null; wait
+	@touch $@
 
 $(READY_OLDER): $(READY_DEV) tools/older_client.py
 	@$(PY) tools/older_client.py
@@ -76,7 +82,7 @@ check-console: $(READY_NODE) ## Types, lint and format of the console's scripts 
 check-workflows: ## Lint the GitHub workflows; needs actionlint
 	@PATH="$$PATH:.services/actionlint/bin" actionlint
 
-test: $(READY_DEV) ## The tests of a few minutes, which need neither root nor system packages
+test: $(READY_TESTS) ## The tests of a few minutes, which need neither root nor system packages
 	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended"
 
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
@@ -84,9 +90,9 @@ properties: $(READY_DEV) ## Search for new examples that break a property; other
 
 ci: lint types check-console docs test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
 
-test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, and an install on a bare system: hours
+test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, `make test` on the newest Python: hours
 	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
-	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
+	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare test-newest-python
 	@CI=1 $(PY) tools/test_brokers.py --clusters
 	@$(PY) tools/check_wheel.py --all
 	@$(PY) tools/check_environments.py pipelines
@@ -116,6 +122,9 @@ test-package: $(READY_DEV)
 
 test-bare:
 	@sh tools/check_bare_root.sh
+
+test-newest-python:
+	@sh tools/test_newest_python.sh
 
 # Former names.
 test-drills: test-extended

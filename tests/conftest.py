@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import sys
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -12,17 +13,13 @@ from pathlib import Path
 from types import ModuleType
 
 import hypothesis
-import numpy as np
 import pytest
 from threadpoolctl import threadpool_limits
 
 from elanus.app import embedded_link
 from elanus.base.runtime.system import available_cores
-from elanus.index import registry
-from elanus.index.native.graph import KERNEL
 from elanus.index.scan.faiss_kernels import initialize_thread
-from elanus.model.schema import FieldSchema
-from elanus.model.types import DataType
+from tests.support.kernels import compile_graph_kernels
 from tests.support.servers import LocalServer, start_helper
 
 # Test machines are shared, so examples have no deadline. Properties run the same examples each time; `make properties`
@@ -57,17 +54,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop(session: pytest.Session) -> None:
-    """Have the kernels of the graph indexes cached before a parallel run, while the workers collect the tests.
-
-    Then no server changes from faiss to a kernel within a test, and no DISKANN build waits for a compiler, whose low
-    priority leaves it almost no CPU time beside the tests.
-    """
+    """Have the kernels cached before a parallel run, while the workers collect the tests."""
     if getattr(session.config.option, "numprocesses", None):
-        KERNEL.request()
-        field = FieldSchema(100, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "8"})
-        diskann = registry.resolve({"index_type": "DISKANN", "metric_type": "L2"}, field)
-        registry.build(diskann, np.random.default_rng(0).random((300, 8), np.float32), 1)
-        KERNEL.wait()
+        compile_graph_kernels()
 
 
 @cache
@@ -76,12 +65,20 @@ def has_extended_tests(module: Path) -> bool:
     return "mark.extended" in module.read_text(encoding="utf-8")
 
 
+def has_only_extended_tests(module: Path) -> bool:
+    return bool(re.search(r"^pytestmark = .*mark\.extended", module.read_text(encoding="utf-8"), re.MULTILINE))
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip modules without extended tests when only those are selected."""
-    is_module = collection_path.name.startswith("test_") and collection_path.suffix == ".py"
+    """Do not import a module that has no test of the selected tier."""
     requested = config.option.markexpr
-    only_extended = requested.startswith("extended") and " or " not in requested
-    return True if is_module and only_extended and not has_extended_tests(collection_path) else None
+    if not collection_path.match("test_*.py") or " or " in requested:
+        return None
+    if requested.startswith("extended") and not has_extended_tests(collection_path):
+        return True
+    if requested.endswith("not extended") and has_only_extended_tests(collection_path):
+        return True
+    return None
 
 
 def mark_unsampled_cases(items: list[pytest.Item]) -> None:

@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 
 import pytest
@@ -165,7 +165,7 @@ FORBIDDEN_WORDS = re.compile(r"\b(TODO|FIXME|XXX|HACK|TBD)\b|\b[Pp]hase \d")
 FORBIDDEN_NAMES = re.compile(r"_v\d+$|[a-z]V\d$|(^|_)(temp|tmp|mgr|util|utils|misc)(_|$)")
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Module:
     """A parsed source file with a flat list of its AST nodes."""
 
@@ -174,7 +174,15 @@ class Module:
     tree: ast.Module
     nodes: tuple[ast.AST, ...]
 
-    @property
+    @cached_property
+    def imports(self) -> list[ast.Import | ast.ImportFrom]:
+        return [node for node in self.nodes if isinstance(node, (ast.Import, ast.ImportFrom))]
+
+    @cached_property
+    def functions(self) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
+        return [node for node in self.nodes if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))]
+
+    @cached_property
     def name(self) -> str:
         return self.path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
@@ -208,7 +216,7 @@ def modules() -> tuple[Module, ...]:
 
 def house_imports(module: Module) -> Iterator[tuple[int, str]]:
     """Yield (line, 'package.module') for every import of our own code, at any depth."""
-    for node in module.nodes:
+    for node in module.imports:
         if isinstance(node, ast.ImportFrom) and node.module and node.module.split(".")[0] == "elanus":
             inside = node.module.removeprefix("elanus").removeprefix(".")
             for alias in node.names:
@@ -231,13 +239,12 @@ def is_module(name: str) -> bool:
 
 def third_party_imports(module: Module) -> Iterator[tuple[int, str, bool]]:
     """Yield (line, dotted name, whether the import is inside a function)."""
-    bodies = [(function.lineno, function.end_lineno or 0) for function in functions(module)]
-    for node in module.nodes:
-        if isinstance(node, ast.Import | ast.ImportFrom):
-            inner = any(first <= node.lineno <= last for first, last in bodies)
-            names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else [node.module or ""]
-            if isinstance(node, ast.Import) or node.level == 0:
-                yield from ((node.lineno, name, inner) for name in names if name)
+    bodies = [(function.lineno, function.end_lineno or 0) for function in module.functions]
+    for node in module.imports:
+        inner = any(first <= node.lineno <= last for first, last in bodies)
+        names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else [node.module or ""]
+        if isinstance(node, ast.Import) or node.level == 0:
+            yield from ((node.lineno, name, inner) for name in names if name)
 
 
 def level(name: str) -> int:
@@ -384,12 +391,6 @@ def test_no_private_access_across_modules() -> None:
 
 def is_private(name: str) -> bool:
     return name.startswith("_") and not name.startswith("__") and name != "_"
-
-
-def functions(module: Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in module.nodes:
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node
 
 
 def test_every_module_has_a_docstring() -> None:

@@ -264,7 +264,7 @@ def test_json_edge_cases() -> None:
     assert shred.numbers[[0, 1, 4]].tolist() == [2.0**64, float("inf"), float("-inf")]
     assert [shred.strings[row].as_py() for row in (2, 5)] == ["?", "\ufffd\x01"]
     assert shred.integers.tolist()[3] == 5
-    deep = b"[" * 30000 + b"]" * 30000
+    deep = b"[" * 1_000_000 + b"]" * 1_000_000  # Python 3.14 parses as deeply as the C stack allows.
     assert shred_column(Column(pa.array([deep, b"5"], pa.large_binary())), ()).kinds.tolist() == [MISSING, INTEGER]
     with pytest.raises(CorruptedError):
         shred_column(Column(pa.array([b"{"], pa.large_binary())), ("a",))

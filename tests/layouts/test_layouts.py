@@ -173,6 +173,9 @@ def test_small_collections(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize(("seed", "kind"), [(1, "standalone"), (2, "standalone"), (3, "bucket")])
-def test_large_collections(tmp_path: Path, seed: int, kind: str) -> None:
-    run_layouts(tmp_path, seed, 10_000, 60, kind=kind, is_large=True)
+@pytest.mark.parametrize(
+    ("seed", "kind", "filter_count"), [(1, "standalone", 60), (2, "standalone", 60), (3, "bucket", 8)]
+)
+def test_large_collections(tmp_path: Path, seed: int, kind: str, filter_count: int) -> None:
+    """The bucket's cache is tiny, so most of its reads fetch their blocks again and are slow."""
+    run_layouts(tmp_path, seed, 10_000, filter_count, kind=kind, is_large=True)

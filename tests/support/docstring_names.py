@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parents[2]
 NAME = re.compile(r"`([A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*)(?:\([^`]*\))?`")
 PATH = re.compile(r"`([\w/]+\.py)`")
+NAME_FIELDS = {"id", "attr", "name", "arg", "asname", "module"}
 FILE_SUFFIXES = {"py", "txt", "json", "toml", "md", "so", "db", "yaml", "conf"}
 # Names of other systems, and placeholders, that look like ours.
 FOREIGN = {
@@ -66,7 +67,7 @@ class Names:
 
 
 def identifiers(node: ast.AST) -> list[str]:
-    names = (getattr(node, part, None) for part in ("id", "attr", "name", "arg", "asname", "module"))
+    names = [getattr(node, part) for part in node._fields if part in NAME_FIELDS]
     return [word for name in names if isinstance(name, str) for word in name.split(".")]
 
 
@@ -121,7 +122,7 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
             package = module.path.rpartition("/")[0].replace("/", ".")
             nearby = [
                 target.removeprefix("elanus.")
-                for node in module.nodes
+                for node in module.imports
                 if isinstance(node, ast.ImportFrom)
                 for target in (node.module or "", *(f"{node.module}.{alias.name}" for alias in node.names))
             ]

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sized
 from enum import Enum
+from functools import lru_cache
 from typing import Final
 
+CACHED_WORDS_MAX: Final = 1024
 NAME_CHARACTERS_MAX: Final = 64
 LONG_WORD_LETTERS_MIN: Final = 9
 """A word of this length may have two mistakes, and a shorter one only one."""
@@ -68,6 +70,11 @@ def find_limit(name: str) -> Limit | None:
     word = fold_name(name)
     if len(word) > NAME_CHARACTERS_MAX or _TEMPLATE_VALUES.fullmatch(word):
         return None
+    return _find_limit_of_word(word)
+
+
+@lru_cache(CACHED_WORDS_MAX)
+def _find_limit_of_word(word: str) -> Limit | None:
     if limit := _USUAL_WORDS.get(word) or _OTHER_WORDS.get(word):
         return limit
     for limit, pattern in _COMPOUNDS.items():

@@ -168,11 +168,12 @@ def visible(rows: Iterable[RowVersion], deletes: Iterable[Delete], at: int) -> C
         scope = delete.key, delete.partition_id
         if delete.timestamp <= at:
             newest[scope] = max(newest.get(scope, 0), delete.spares_from)
-    return Counter(
-        row
-        for row in rows
-        if max(newest.get((row.key, 0), 0), newest.get((row.key, row.partition_id), 0)) <= row.timestamp <= at
-    )
+    deleted_keys = {key for key, _ in newest}
+
+    def is_hidden(row: RowVersion) -> bool:
+        return row.timestamp < max(newest.get((row.key, 0), 0), newest.get((row.key, row.partition_id), 0))
+
+    return Counter([row for row in rows if row.timestamp <= at and not (row.key in deleted_keys and is_hidden(row))])
 
 
 def _values(column: Column) -> list[Any]:

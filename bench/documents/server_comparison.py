@@ -74,16 +74,21 @@ def measure_workload(elanus: Run, peers: Mapping[str, Peer], corpus: Corpus, nam
     return {label: Latency(median(times_ms[label]), measure_recall(corpus, calls, answers[label])) for label in runs}
 
 
+class RunningPeer(NamedTuple):
+    peer: Peer
+    port: int
+    directory: Path
+
+
 @contextmanager
-def serve_peer(kind: type[Peer], corpus: Corpus) -> Iterator[tuple[Peer, Path]]:
-    """Run a peer that holds the corpus, and yield it with its directory."""
+def serve_peer(kind: type[Peer]) -> Iterator[RunningPeer]:
+    """Run an empty peer."""
     with TemporaryDirectory(prefix="elanus-documents-") as directory:
         launch = kind.system.launch(Path(directory))
         with launch.start() as process:
             first_answer(kind.system.client(launch.port), START_S_MAX)
             with closing(kind(process, launch.port)) as peer:
-                peer.fill(corpus)
-                yield peer, Path(directory)
+                yield RunningPeer(peer, launch.port, Path(directory))
 
 
 def measure_servers(corpus: Corpus, names: Sequence[str]) -> dict[str, dict[str, Latency]]:
@@ -92,7 +97,9 @@ def measure_servers(corpus: Corpus, names: Sequence[str]) -> dict[str, dict[str,
         store = Path(stack.enter_context(TemporaryDirectory(prefix="elanus-documents-")), "store")
         peers, directories = {}, [store]
         for kind in PEERS:
-            peers[describe_peer(kind)], directory = stack.enter_context(serve_peer(kind, corpus))
+            peer, _, directory = stack.enter_context(serve_peer(kind))
+            peer.fill(corpus)
+            peers[describe_peer(kind)] = peer
             directories.append(directory)
         server = stack.enter_context(serve(store))
         server.fill_chunks(corpus)

@@ -15,7 +15,7 @@ import time
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import cycle
@@ -47,12 +47,11 @@ from bench.documents.corpus import Corpus
 from bench.documents.milvus_peer import MilvusPeer
 from bench.documents.postgres_peer import PostgresPeer
 from bench.documents.server import CHUNKS, serve
-from bench.documents.server_comparison import ELANUS, RECALL_MIN, START_S_MAX, WIDTHS, Peer, describe_peer
+from bench.documents.server_comparison import ELANUS, RECALL_MIN, WIDTHS, Peer, describe_peer, serve_peer
 from bench.support import watched_server
 from bench.support.environment import compile_kernel
 from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.watched_server import Hold, read_holds
-from bench.systems.client import first_answer
 
 DENSE_SEARCHES: Final = ("top 10", "tenant ==", "JSON document in 10 (Dify)", "groups any of 3")
 SEARCHES: Final = (*DENSE_SEARCHES, "BM25, 4 words")
@@ -232,21 +231,15 @@ def choose_width(peer: Peer, corpus: Corpus, name: str) -> int:
 
 
 @contextmanager
-def serve_peer(kind: type[Peer], corpus: Corpus) -> Iterator[Subject]:
+def serve_subject(kind: type[Peer], corpus: Corpus) -> Iterator[Subject]:
     """Run a peer that holds the chunks, and searches each kind as widely as its recall needs."""
     kind.system.setup()
-    with TemporaryDirectory(prefix="elanus-live-") as directory:
-        launch = kind.system.launch(Path(directory))
-        with launch.start() as process:
-            first_answer(kind.system.client(launch.port), START_S_MAX)
-            with closing(kind(process, launch.port)) as peer:
-                peer.fill_chunks(corpus)
-                widths = {name: choose_width(peer, corpus, name) for name in DENSE_SEARCHES}
-                writer = partial(PostgresPeer, None) if kind is PostgresPeer else MilvusWriter
-                connect = partial(writer, launch.port)
-                yield Subject(
-                    peer.run, peer.count_chunks, connect, DENSE_SEARCHES, lambda name: peer.set_width(widths[name])
-                )
+    with serve_peer(kind) as (peer, port, _):
+        peer.fill_chunks(corpus)
+        widths = {name: choose_width(peer, corpus, name) for name in DENSE_SEARCHES}
+        writer = partial(PostgresPeer, None) if kind is PostgresPeer else MilvusWriter
+        connect = partial(writer, port)
+        yield Subject(peer.run, peer.count_chunks, connect, DENSE_SEARCHES, lambda name: peer.set_width(widths[name]))
 
 
 def find_lost(outcomes: Mapping[str, Outcome]) -> list[str]:
@@ -313,7 +306,7 @@ def main() -> int:
         raise SystemExit(f"bench: Elanus's answers differ from the model: {'; '.join(outcome.faults)}")
     outcomes = {ELANUS: outcome}
     for kind in map(PEERS.__getitem__, options.peers):
-        with serve_peer(kind, corpus) as subject:
+        with serve_subject(kind, corpus) as subject:
             outcomes[describe_peer(kind)] = run_load(subject, corpus, load)
     return 0 if report(outcomes, ratios, holds, f"{options.rows:,} chunks for {load.seconds:g} s") else GOAL_MISSED
 

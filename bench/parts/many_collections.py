@@ -234,6 +234,7 @@ def main() -> int:
     arguments = parser.parse_args()
     with ExitStack() as stack:
         directory = arguments.folder or Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        directory.mkdir(parents=True, exist_ok=True)
         flags = [f"--set={setting}" for setting in arguments.set]
         if arguments.workers:
             return 0 if compare_workers(directory, flags) else GOAL_MISSED

@@ -2,13 +2,16 @@
 
 `stored/N.tar.*` is the data directory of a server of format version N that was killed after `fill`: some rows are
 flushed, indexed, deleted and replaced, and others are only in the WAL. `stored/backup-N.tar.*` holds a backup of such
-a store. From version 2, an example also has what the function for its version adds, such as `fill_version_2`.
+a store, and `stored/bucket-N.tar.*` the objects of such a server on a bucket. From version 2, an example also has what
+the function for its version adds, such as `fill_version_2`.
 The release 3d98ea92 was the second to write version 2, so its examples are named by its commit.
 """
 
 from __future__ import annotations
 
+import json
 import shutil
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,9 +19,12 @@ from typing import Any
 import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 
+from tests.support import services
 from tests.support.servers import LocalServer, elanus
 from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
+
+Start = Callable[[str], LocalServer]
 
 STORED = Path(__file__).parent / "stored"
 DELETED = {*range(0, 60, 6), 1, 2, 61}
@@ -135,12 +141,73 @@ def fill_version_4(client: MilvusClient) -> None:
     client.flush("chunks")
 
 
+def event_row(key: int) -> dict[str, Any]:
+    return {"id": key, "tags": [key, key % 3], "vector": [key, 0]}
+
+
+def fill_version_5(address: str, import_file: Callable[[bytes], str]) -> None:
+    """Add rows dated at their import's commit, deletes by a filter, a small write of arrays, and a recorded pooling.
+
+    `import_file` stores a JSON file where the server finds it, and returns its name.
+    """
+    client, rest = MilvusClient(f"http://{address}"), RestClient(address)
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("tags", DataType.ARRAY, element_type=DataType.INT64, max_capacity=2)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    index = client.prepare_index_params("vector", index_type="FLAT", metric_type="L2")
+    client.create_collection("events", schema=schema, index_params=index, consistency_level="Strong")
+    client.insert("events", list(map(event_row, range(10))))
+    files = [[import_file(json.dumps(list(map(event_row, range(10, 20)))).encode())]]
+    job = rest.data("jobs/import/create", collectionName="events", files=files, options={"auto_commit": "false"})
+    wait_until(lambda: rest.data("jobs/import/describe", **job)["state"] == "Uncommitted")
+    client.delete("events", filter="id % 5 == 0")  # It spares the rows of the import.
+    client.flush("events")
+    rest.data("jobs/import/commit", **job)
+    wait_until(lambda: rest.data("jobs/import/describe", **job)["state"] == "Completed")
+    client.insert("events", [event_row(20)])
+    client.delete("events", filter="id % 10 == 1")
+
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=20)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=384)
+    model = {"provider": "local", "model_name": "all-MiniLM-L6-v2", "pooling": "cls"}
+    schema.add_function(Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=model))
+    index = client.prepare_index_params("vector", index_type="FLAT", metric_type="COSINE")
+    client.create_collection("embedded", schema=schema, index_params=index)
+    client.insert("embedded", [{"id": 1, "text": "kite"}])
+
+
 def list_cases(*names: str) -> list[object]:
-    """Return the test cases of these examples: each store, and in the extended tier its backup."""
-    return [*names, *(pytest.param(f"backup-{name}", marks=pytest.mark.extended) for name in names)]
+    """Return the test cases of these examples: each store, and in the extended tier its backup and any bucket."""
+    others = [f"backup-{name}" for name in names] + [f"bucket-{name}" for name in names if name in ("4", "5")]
+    return [*names, *(pytest.param(name, marks=pytest.mark.extended) for name in others)]
 
 
-def start(directory: Path, example: str) -> LocalServer:
+@pytest.fixture
+def start(tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Start:
+    """Return a function that starts a server on an example, which it first puts into MinIO if it is a bucket."""
+    monkeypatch.setenv("HF_HUB_OFFLINE", "1")
+
+    def start_example(example: str) -> LocalServer:
+        if not example.startswith("bucket"):
+            return start_on_a_directory(tmp_path, example)
+        minio = services.start_minio(tmp_path)
+        request.addfinalizer(minio.kill)
+        for name, value in services.s3_environment(minio.port).items():
+            monkeypatch.setenv(name, value)
+        shutil.unpack_archive(STORED / f"{example}.tar.xz", objects := tmp_path / "objects")
+        client = pytest.importorskip("boto3").client("s3")
+        for path in filter(Path.is_file, objects.rglob("*")):
+            key = f"store/{path.relative_to(objects).as_posix()}"
+            client.put_object(Bucket=services.BUCKET, Key=key, Body=path.read_bytes())
+        return LocalServer(f"s3://{services.BUCKET}/store", "--cache", str(tmp_path / "cache")).wait_ready()
+
+    return start_example
+
+
+def start_on_a_directory(directory: Path, example: str) -> LocalServer:
     """Start a server on a stored example, or on a new store into which a stored backup is restored."""
     is_backup = example.startswith("backup")
     (archive,) = STORED.glob(f"{example}.tar.*")
@@ -166,8 +233,8 @@ def start_on_a_new_store(directory: Path) -> LocalServer:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("example", list_cases("2", "3d98ea92"))
-def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, example: str) -> None:
-    server = start(tmp_path, example)
+def test_text_fields_snapshots_and_users_of_version_2_open(start: Start, example: str) -> None:
+    server = start(example)
     try:
         rest = RestClient(server.address)
 
@@ -190,8 +257,8 @@ def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, examp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("example", list_cases("3"))
-def test_large_segments_and_row_policies_of_version_3_open(tmp_path: Path, example: str) -> None:
-    server = start(tmp_path, example)
+def test_large_segments_and_row_policies_of_version_3_open(start: Start, example: str) -> None:
+    server = start(example)
     try:
         query = partial(MilvusClient(server.uri).query, "large", rls_principal=large_row(1)["owner"])
         assert list(query(ids=[large_row(number)["id"] for number in range(6)])) == [large_row(1), large_row(5)]
@@ -202,8 +269,8 @@ def test_large_segments_and_row_policies_of_version_3_open(tmp_path: Path, examp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("example", list_cases("4"))
-def test_documents_of_version_4_open(tmp_path: Path, example: str) -> None:
-    server = start(tmp_path, example)
+def test_documents_of_version_4_open(start: Start, example: str) -> None:
+    server = start(example)
     try:
         client = MilvusClient(server.uri)
         query = partial(client.query, "chunks", output_fields=["text", "metadata", "vector"])
@@ -220,10 +287,26 @@ def test_documents_of_version_4_open(tmp_path: Path, example: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4"), "new"])
-def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, example: str) -> None:
+@pytest.mark.parametrize("example", list_cases("5"))
+def test_imports_deletes_by_a_filter_and_pooling_of_version_5_open(start: Start, example: str) -> None:
+    server = start(example)
+    try:
+        client = MilvusClient(server.uri)
+        events = client.query("events", "id >= 0", ["tags", "vector"])
+        expected = [event_row(key) for key in range(21) if key not in (0, 5, 1, 11)]
+        assert [{**event, "tags": list(event["tags"])} for event in events] == expected
+        (function,) = client.describe_collection("embedded")["functions"]
+        assert function["params"]["pooling"] == "cls"
+        assert list(client.query("embedded", "id >= 0", ["text"])) == [{"id": 1, "text": "kite"}]
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5"), "new"])
+def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, start: Start, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
-    server = start_on_a_new_store(tmp_path) if example == "new" else start(tmp_path, example)
+    server = start_on_a_new_store(tmp_path) if example == "new" else start(example)
     try:
         client = MilvusClient(server.uri)
         found = client.query("all", filter="", limit=100, output_fields=["*", "free"], consistency_level="Strong")

@@ -24,6 +24,7 @@ DIMENSION = 8
 BATCH_ROWS = 10
 FIRST_ROWS = 1200
 """Enough for a sealed segment with an index."""
+PAGE_ROWS = 50
 FLUSH_EVERY = 8
 CALL_S_MAX = 600.0
 """Only ends a run that hangs."""
@@ -105,6 +106,30 @@ class StrictLoad:
         goals = {name: self.turns[name] + count for name in ("by_grpc", "by_rest")}
         wait_until(lambda: all(self.turns[name] >= goal for name, goal in goals.items()), lambda: self._failures[:20])
         assert not self._failures, "\n".join(self._failures[:20])
+
+    @contextmanager
+    def iterating(self) -> Iterator[Callable[[], None]]:
+        """Keep an iterator open, and yield a function that deletes a row ahead of it and then reads a page.
+
+        The iterator must return the rows of its start, also those that were deleted since.
+        """
+        expected = sorted(self._living.intersection(range(FIRST_ROWS)))
+        options = {"consistency_level": "Strong", "timeout": CALL_S_MAX}
+        iterator = self.client.query_iterator(self.name, PAGE_ROWS, filter=f"id < {FIRST_ROWS}", **options)
+        keys: list[int] = []
+        victims = reversed(expected)
+
+        def read_page() -> None:
+            victim = next(victims)
+            self.client.delete(self.name, [victim], timeout=CALL_S_MAX)
+            self._living.remove(victim)
+            keys.extend(row["id"] for row in iterator.next())
+
+        read_page()
+        yield read_page
+        while page := iterator.next():
+            keys.extend(row["id"] for row in page)
+        assert keys == expected
 
     @contextmanager
     def running(self) -> Iterator[None]:

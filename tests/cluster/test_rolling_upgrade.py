@@ -108,19 +108,22 @@ class RollingCluster:
         return load
 
     def roll(self, load: StrictLoad, roles: Sequence[str], package: Path, *flags: str) -> None:
-        """Replace each role's process. The workload and DDL run on every mix of releases."""
-        for role in roles:
-            old = self.current[role]
-            self._adopt(self.start(role, package, *flags))
-            load.wait_turns()
-            assert old.stop() == 0, old.said()[-2000:]
-            assert "node.drain_cut" not in old.said(), "it handed over all its work"
-            load.wait_turns(4)
-            load.client.create_collection(role, DIMENSION)
-            load.client.insert(role, rows(range(3)))
-            assert len(load.client.get(role, [0, 1, 2], consistency_level="Strong")) == 3
-            load.client.drop_collection(role)
-            extend_texts(load.client)
+        """Replace each role's process. The workload, an open iterator and DDL run on every mix of releases."""
+        with load.iterating() as read_page:
+            for role in roles:
+                old = self.current[role]
+                self._adopt(self.start(role, package, *flags))
+                load.wait_turns()
+                read_page()
+                assert old.stop() == 0, old.said()[-2000:]
+                assert "node.drain_cut" not in old.said(), "it handed over all its work"
+                read_page()
+                load.wait_turns(4)
+                load.client.create_collection(role, DIMENSION)
+                load.client.insert(role, rows(range(3)))
+                assert len(load.client.get(role, [0, 1, 2], consistency_level="Strong")) == 3
+                load.client.drop_collection(role)
+                extend_texts(load.client)
 
     def faults(self) -> list[str]:
         """Return the unexpected failures that any process has logged."""

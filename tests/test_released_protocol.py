@@ -9,17 +9,15 @@ from typing import Any
 import pytest
 from tools.list_protocol import breaks, listing
 
-GATED: tuple[str, ...] = (
-    "Coordinator.change_policy.request",
-    "elanus.meta.records.ImportJob.state",
-    "elanus.model.imports.ImportJobReply.state",
-)
+RECORDS = sorted(Path(__file__).with_name("released_protocols").glob("*.json"))
+GATED: tuple[str, ...] = ()
 """Prefixes of the changes that occur only under a newer protocol version, such as a new member of an enum or union."""
 
 
 @pytest.mark.slow
-def test_protocol_is_compatible_with_the_previous_release() -> None:
-    released = json.loads(Path(__file__).with_name("released_protocol.json").read_text())
+@pytest.mark.parametrize("record", RECORDS, ids=lambda record: record.stem)
+def test_protocol_is_compatible_with_the_release(record: Path) -> None:
+    released = json.loads(record.read_text())
     found = [change for change in breaks(released, listing()) if not change.startswith(GATED)]
     assert not found, "\n".join(["these break a rolling upgrade; see Compatibility in CONTRIBUTING.md", *found])
 

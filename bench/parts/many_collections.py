@@ -16,12 +16,14 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 import psutil
+import urllib3
 from pymilvus import DataType, MilvusClient
 from tests.support.launcher import ELANUS, serve_words
 from tests.support.services import BUCKET, s3_environment, start_minio
@@ -32,6 +34,7 @@ from bench.support.server_process import Server, free_ports
 
 DIMENSION, ROW_COUNT = 8, 50
 SAMPLES = 15
+FILLING_THREADS = 8
 IDLE_SHARE = 0.03
 """The server counts as idle below this share of a core."""
 IDLE_S = 6.0
@@ -57,6 +60,7 @@ class Costs(NamedTuple):
     start_requests: float
     anonymous_kb: float
     idle_ms_per_s: float
+    status_ms: float
     dormant_search_ms: float
     dormant_search_round_trips: float
 
@@ -88,7 +92,8 @@ class Subject:
             if time.monotonic() > deadline_s:
                 raise TimeoutError(f"the server did not start: see {log}")
             time.sleep(0.01)
-        self.client = MilvusClient(f"http://127.0.0.1:{port}", dedicated=True)
+        self._uri = f"http://127.0.0.1:{port}"
+        self.client = MilvusClient(self._uri, dedicated=True)
 
     def cpu_ms(self) -> float:
         """Return the CPU time of all the server's processes, from their CPU clocks."""
@@ -106,9 +111,15 @@ class Subject:
         while self.measure_idle_ms(1) >= 1000 * IDLE_SHARE:
             pass
 
-    def create(self) -> None:
-        """Create, index, load and fill one more collection."""
-        name, client = f"c{self.count}", self.client
+    def fill(self, count: int) -> None:
+        """Create collections until there are this many, several at a time."""
+        with ThreadPoolExecutor(FILLING_THREADS) as pool:
+            list(pool.map(self._create, range(self.count, count)))
+        self.count = max(self.count, count)
+
+    def _create(self, number: int) -> None:
+        """Create, index, load and fill a collection."""
+        name, client = f"c{number}", self.client
         schema = client.create_schema().add_field("id", DataType.INT64, is_primary=True)
         client.create_collection(name, schema=schema.add_field("vector", DataType.FLOAT_VECTOR, dim=DIMENSION))
         indexes = client.prepare_index_params()
@@ -116,12 +127,16 @@ class Subject:
         client.create_index(name, indexes, sync=False)
         client.load_collection(name, _async=True)
         client.insert(name, self._rows)
-        self.count += 1
 
     def search(self, number: int) -> None:
         """Search one collection."""
         (hits,) = self.client.search(f"c{number}", [self._rows[7]["vector"]], limit=1, consistency_level="Strong")
         assert hits[0]["id"] == 7
+
+    def _fetch_status(self) -> None:
+        """Ask for the status as the console's overview does."""
+        response = urllib3.request("POST", f"{self._uri}/elanus/status", json={"collections": False})
+        assert response.json()["data"]["totals"]["collections"] == self.count
 
     def _flush(self, number: int) -> None:
         self.client.insert(f"c{number}", [{"id": -1, "vector": [9.0] * DIMENSION}])
@@ -143,7 +158,8 @@ class Subject:
 
     def measure(self, search_count: int) -> Costs:
         """Measure everything; this restarts the server."""
-        create_ms = self.mean_ms(lambda _: self.create(), 4 * SAMPLES)
+        create_ms = self.mean_ms(lambda number: self._create(self.count + number), 4 * SAMPLES)
+        self.count += 4 * SAMPLES
         flush_ms = self.mean_ms(lambda number: self._flush(self.count - 1 - number), SAMPLES)
         search_ms = self.mean_ms(lambda number: self.search(self.count - 1 - number % SAMPLES), 40 * SAMPLES)
         time.sleep(2 * IDLE_S)
@@ -156,6 +172,7 @@ class Subject:
             self.settle()
         start_ms, memory = self.cpu_ms(), psutil.Process(self.server.pid).memory_info()
         idle_ms = self.measure_idle_ms(IDLE_S)
+        status_ms = self.mean_ms(lambda _: self._fetch_status(), SAMPLES)
         self.client.describe_collection("c0")
         with self._record(3) as search_traffic:
             self.search(0)
@@ -163,7 +180,7 @@ class Subject:
         numbers = np.random.default_rng(1).permutation(self.count)[:search_count].tolist()
         dormant_ms = self.mean_ms(lambda number: self.search(numbers[number]), len(numbers))
         memory_kb = (memory.rss - memory.shared) / 1000
-        start_costs = first_s, start_ms, len(start_traffic), memory_kb, idle_ms
+        start_costs = first_s, start_ms, len(start_traffic), memory_kb, idle_ms, status_ms
         return Costs(create_ms, flush_ms, search_ms, *start_costs, dormant_ms, round_trips)
 
     def stop(self) -> None:
@@ -178,8 +195,7 @@ def compare_sizes(subject: Subject, arguments: argparse.Namespace) -> bool:
     empty_ms = subject.measure_idle_ms(IDLE_S)
     measured, counts = [], []
     for count in (arguments.few, arguments.many):
-        while subject.count < count:
-            subject.create()
+        subject.fill(count)
         measured.append(subject.measure(arguments.searches))
         counts.append(subject.count)
     few, many = measured

@@ -485,7 +485,7 @@ def test_server_pages_sorts_and_searches_the_list_of_collections(
         rest(uri, "collections/create", {"collectionName": f"Tenant_{number:03}", "schema": schema})
     tab = open_tab(uri)
     tab.open("/collections")
-    names = tab.page.get_by_role("table", name="Collections").get_by_role("link")
+    names = tab.page.get_by_role("row").get_by_role("link")
     tab.shows("1–100 of 105")
     tab.check_accessible()
     tab.button("Next page").click()

@@ -275,7 +275,7 @@ def test_rows_that_an_earlier_release_deleted_are_erased(tmp_path: Path, example
         parts = (part for _, content in files_in(tmp_path / "store") for part in decode_file(content))
         return {int(key) for part in parts for key in re.findall(rb'"free (\d+)"', part)}
 
-    server = test_stored.start(tmp_path, example)
+    server = test_stored.start_on_a_directory(tmp_path, example)
     try:
         assert servers.elanus("erase", "all", "--from", server.uri, "--yes").returncode == 0
         assert stored_keys() == set(range(90)) - test_stored.DELETED

@@ -303,7 +303,7 @@ def test_start_reads_no_manifest_of_an_idle_collection_and_reports_the_same() ->
         assert (await world.proxy.status_report()).collections[0].rows == 3
         await clients[1].drop()
         await world.sleep(CLOSED_S)
-        assert len(await world.meta.range(IDLE)) == 2
+        assert len(await world.meta.range(IDLE)) == 4
 
     run(scenario, TWO_OPEN)
 
@@ -367,6 +367,21 @@ def test_dormant_collection_keeps_its_warning(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr("elanus.model.protections.find_intended", lambda key: None)  # As earlier releases stored it.
     run(scenario, TWO_OPEN)
+
+
+def test_start_skips_the_collections_that_were_open_unless_it_opens_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 6)
+        assert open_names(world) == {"c3", "c4", "c5"}
+        await clients[4].insert(rows([7]))
+        await world.crash()
+        await world.sleep(1)
+        assert "c5" in seen_names(world) and seen_names(world) <= {"c4", "c5"}
+        assert (await world.proxy.status_report(NO_COLLECTIONS)).totals.rows == 13
+        assert await clients[4].ids() == [4, 5, 7]
+
+    monkeypatch.setattr(dormancy, "WARM_SHARDS_MAX", 1)
+    run(scenario, msgspec.structs.replace(TWO_OPEN, open_shards_max=3))
 
 
 def test_start_skips_released_collections_which_then_take_writes_and_load() -> None:

@@ -547,7 +547,7 @@ class ReaderLeaseRecord(CatalogRecord, frozen=True, kw_only=True):
 
 
 class IdleRecord(CatalogRecord, frozen=True, kw_only=True):
-    """What the last check of a closed collection found. Only a cache: without it, a start reads the manifests.
+    """What the last check of a collection found. Only a cache: without it, a start reads the manifests.
 
     While `fingerprint` matches, the collection needs no background work before `due_ms`. `summary` is its status,
     and `partition_bytes` what disk quotas count.

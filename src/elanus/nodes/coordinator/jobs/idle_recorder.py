@@ -1,4 +1,4 @@
-"""Makes an `IdleRecord` for each closed collection whose background work has ended, and checks it again when due."""
+"""Makes an `IdleRecord` for each collection whose background work has ended, and checks it again when due."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class IdleRecorder:
         for collection_id in collection_ids:
             if not leader.catalog.database_of(collection_id):
                 dropped_ids.append(collection_id)
-            elif idle.is_closed(collection_id):
+            elif idle.needs_record(collection_id):
                 collection = leader.catalog.collections[collection_id].record
                 manifests = self._settled_manifests(collection)
                 if manifests is None:
@@ -74,10 +74,10 @@ class IdleRecorder:
             idle.latest.pop(collection_id, None)
         for record in records:
             idle.latest[record.collection_id] = record
-            if idle.is_closed(record.collection_id) and record.collection_id not in idle.changed_ids:
-                idle.add(record)
-            else:  # It changed or was dropped while its record was stored.
+            if not leader.catalog.database_of(record.collection_id):  # It was dropped while its record was stored.
                 idle.note_change(record.collection_id)
+            elif idle.is_closed(record.collection_id) and record.collection_id not in idle.changed_ids:
+                idle.add(record)
 
     def _settled_manifests(self, collection: Collection) -> list[Manifest] | None:
         """Return the collection's manifests if placement, the scheduler and the collector are done with them."""

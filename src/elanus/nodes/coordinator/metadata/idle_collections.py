@@ -4,8 +4,8 @@ A collection is *closed* while it is dormant, or released in a store with more c
 *idle* while its `IdleRecord` matches the settings, its catalog record and its manifests, and is not due. Any change or
 read ends that, and the collection is then checked like any other. `jobs.idle_recorder` makes the records.
 
-Only a standalone server stores them. A cluster's new leader must visit every shard, since a delegator may still serve a
-view from an earlier one.
+Only a standalone server stores them, also for its open collections, most of which the next start leaves dormant. A
+cluster's new leader must visit every shard, since a delegator may still serve a view from an earlier one.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class IdleCollections:
         self.changed_ids: dict[int, None] = {}
         """The collections whose record may have to be written or removed."""
         self.is_used = asyncio.Event()
-        """Set once a collection is closed, or has a record."""
+        """Set once a collection needs a record, or has one."""
         self._due: list[tuple[int, int]] = []
         """A heap of (due time, collection id), with outdated entries."""
 
@@ -91,6 +91,16 @@ class IdleCollections:
             return False
         if collection_id in self._catalog.loads:
             return collection_id in self._dormant_ids
+        return self._is_store_large
+
+    def needs_record(self, collection_id: int) -> bool:
+        """Return whether the collection is closed, or may be at the next start."""
+        if self.is_stored and self._is_store_large:
+            return bool(self._catalog.database_of(collection_id))
+        return self.is_closed(collection_id)
+
+    @property
+    def _is_store_large(self) -> bool:
         return len(self._catalog.collections) > self._open_max and self._context.protocol.active >= DORMANT_SHARDS
 
     def fingerprint(self, collection: Collection, manifest_tokens: Iterable[str]) -> bytes:
@@ -118,7 +128,7 @@ class IdleCollections:
             self.active_ids.add(collection_id)
         else:
             self.active_ids.discard(collection_id)
-        if self._is_loaded and (collection_id in self.latest or self.is_closed(collection_id)):
+        if self._is_loaded and (collection_id in self.latest or self.needs_record(collection_id)):
             self.changed_ids[collection_id] = None
             self.is_used.set()
 

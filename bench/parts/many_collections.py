@@ -212,7 +212,7 @@ def compare_sizes(subject: Subject, arguments: argparse.Namespace) -> bool:
         "start, CPU ms for each added collection": ((many.start_ms - few.start_ms) / added, START_MS_MAX),
         "memory, kB for each added collection": ((many.anonymous_kb - few.anonymous_kb) / added, MEMORY_KB_MAX),
     }
-    print_table(["Goal", "Measured", "At most"])
+    print_table(["Growth", "Measured", "Goal"])
     for name, (value, bound) in goals.items():
         print_row(name, f"{value:.2f}", f"{bound:g}")
     return all(value <= bound for value, bound in goals.values())

@@ -384,6 +384,17 @@ def test_start_skips_the_collections_that_were_open_unless_it_opens_them(monkeyp
     run(scenario, msgspec.structs.replace(TWO_OPEN, open_shards_max=3))
 
 
+def test_store_that_becomes_large_records_its_unchanged_collections() -> None:
+    async def scenario(world: World) -> None:
+        await create_flushed(world, 2)
+        assert not await world.meta.range(IDLE)
+        await Client(world, "third").create(shard_count=1, load=False)
+        await world.sleep(CLOSED_S)
+        assert len(await world.meta.range(IDLE)) == 3
+
+    run(scenario, TWO_OPEN)
+
+
 def test_start_skips_released_collections_which_then_take_writes_and_load() -> None:
     async def scenario(world: World) -> None:
         clients = await create_flushed(world, 4)

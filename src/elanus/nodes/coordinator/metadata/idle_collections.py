@@ -48,6 +48,7 @@ class IdleCollections:
         self._settings = msgspec.msgpack.encode((context.protocol.newest, settings))
         self._open_max = open_max
         self._is_loaded = False
+        self._was_store_large = False
         self.is_stored = is_stored
         self.records: dict[int, IdleRecord] = {}
         """Those of the idle collections."""
@@ -128,9 +129,16 @@ class IdleCollections:
             self.active_ids.add(collection_id)
         else:
             self.active_ids.discard(collection_id)
-        if self._is_loaded and (collection_id in self.latest or self.needs_record(collection_id)):
-            self.changed_ids[collection_id] = None
-            self.is_used.set()
+        if not self._is_loaded:
+            return
+        affected_ids = {collection_id}
+        if self._is_store_large and not self._was_store_large:
+            affected_ids |= self.active_ids  # They needed no record while the store was small.
+        self._was_store_large = self._is_store_large
+        for changed_id in sorted(affected_ids):
+            if changed_id in self.latest or self.needs_record(changed_id):
+                self.changed_ids[changed_id] = None
+                self.is_used.set()
 
     def take_due(self) -> Iterator[int]:
         """Yield the idle collections whose time has come."""

@@ -171,7 +171,7 @@ def suppress_transient() -> Iterator[None]:
     try:
         yield
     except ElanusError as error:
-        if error.action not in TRANSIENT_ACTIONS:
+        if not is_transient(error):
             raise
 
 

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, UnforeseenError
+from elanus.base.errors import ElanusError, UnforeseenError, is_transient
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
@@ -88,7 +88,7 @@ class Loop:
                     with isolate_errors(self._runtime.tasks, self.name):
                         await self._step()
                 except ElanusError as error:
-                    if error.action not in TRANSIENT_ACTIONS and not isinstance(error, UnforeseenError):
+                    if not is_transient(error) and not isinstance(error, UnforeseenError):
                         raise
                     _FAILURES.of(self.name).inc()
                     if error.message != failure:

@@ -15,10 +15,10 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from elanus.base.errors import (
-    TRANSIENT_ACTIONS,
     Action,
     ElanusError,
     FencedError,
+    is_transient,
 )
 from elanus.base.limits import OPEN_SHARDS_MAX
 from elanus.base.lru import LruCache
@@ -454,7 +454,7 @@ class Leader:
                 if error.action is Action.FENCED:
                     raise
                 self.quarantine.suspect(collection_id, error)
-                settled, failure, pause_s = False, error.message, 0.0 if error.action in TRANSIENT_ACTIONS else FAULT_S
+                settled, failure, pause_s = False, error.message, 0.0 if is_transient(error) else FAULT_S
                 if stored_collection.record.state is CollectionState.CREATED and self.ddl.is_dropping(collection_id):
                     failure = ""  # The shards were dropped under this round; the next one cleans up.
         if collection_id not in self.catalog.collections:

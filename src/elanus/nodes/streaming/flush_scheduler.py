@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, CorruptedError, ElanusError, FencedError, QuarantinedError
+from elanus.base.errors import Action, CorruptedError, ElanusError, FencedError, QuarantinedError, is_transient
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
@@ -118,5 +118,5 @@ async def _may_succeed_later(channel: Channel, shard: Shard, error: ElanusError)
     try:
         await channel.report_damage(shard, error)
     except ElanusError as outcome:
-        return outcome.action in TRANSIENT_ACTIONS
+        return is_transient(outcome)
     return False

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, UnavailableError, check
+from elanus.base.errors import ElanusError, UnavailableError, check, is_transient
 from elanus.base.runtime.interfaces import Clock, Tasks
 from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting
 from elanus.model.timestamp import compose
@@ -97,7 +97,7 @@ class TimestampAllocator:
             except TimeoutError:
                 pass
             except ElanusError as error:
-                if error.action not in TRANSIENT_ACTIONS:
+                if not is_transient(error):
                     self._wait_until_s = None
                     raise
         return self._wait_until_s is None

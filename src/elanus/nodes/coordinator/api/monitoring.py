@@ -71,7 +71,7 @@ class StoreMonitor(Service):
         counts = await self._counts(wals, loaded)
         counts.built.update(summed_built_rows(reports.values()))
         await self._check_models(self._list_active(counts.growing))
-        records = self._list_active(counts.growing)
+        records = self._list_active(counts.growing)  # Listed again, since the catalog can change during any call.
         collections = [CollectionStatus(leader, record, counts, self._sums) for record in records]
         idle_summaries, unlisted = self._select_idle(page, {record.collection_id for record in records})
         summaries = [*(collection.summary for collection in collections), *idle_summaries]

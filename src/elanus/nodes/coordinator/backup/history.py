@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, DiskFullError, ElanusError, UnavailableError
+from elanus.base.errors import Action, DiskFullError, ElanusError, UnavailableError, is_transient
 from elanus.meta.backup_manifest import BackupManifest
 from elanus.meta.definitions import readable_from
 from elanus.meta.records import Collection
@@ -89,7 +89,7 @@ async def snapshot_before(leader: Leader, record: Collection, change: str) -> No
         if is_full or isinstance(error, DiskFullError):
             leader.context.events.warning("history.snapshot_skipped", collection=record.name, error=error.message)
             return
-        kind = UnavailableError if error.action in TRANSIENT_ACTIONS else RequestError
+        kind = UnavailableError if is_transient(error) else RequestError
         raise kind(
             f"nothing was changed, because the snapshot before {change} failed: {error.message}; to go on without "
             f"one, set the collection's property {HISTORY_PROPERTY} to 0"

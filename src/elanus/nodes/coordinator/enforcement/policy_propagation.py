@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from elanus.access.policy import Policy
-from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError
+from elanus.base.errors import ElanusError, is_transient
 from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.protocols.contracts import POLICY_TTL_S, ProxyCache
@@ -91,7 +91,7 @@ class PolicyPropagator:
         except TimeoutError:
             return
         except ElanusError as error:
-            if error.action not in TRANSIENT_ACTIONS:
+            if not is_transient(error):
                 raise
         else:
             self._has(node_id, version)

@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, TooLargeError
+from elanus.base.errors import ElanusError, TooLargeError, is_transient
 from elanus.base.limits import MIB
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
@@ -97,7 +97,7 @@ class Backfills:
             if earlier is not None and earlier.kind is task.kind:
                 self.forget(collection_id)
             return
-        is_lasting = error.action not in TRANSIENT_ACTIONS
+        is_lasting = not is_transient(error)
         pause_s = FAILED_RETRY_S if is_lasting else min(RETRY_S_MAX, 2 * earlier.pause_s if earlier else RETRY_S)
         resumes_s = self._clock.monotonic_s() + pause_s
         functions = collection.schema.functions

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
+from elanus.base.errors import Action, ElanusError, is_transient
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.meta.records import Collection
@@ -83,7 +83,7 @@ class ErasureJob(ABC):
                 with isolate_errors(self.leader.tasks, f"erasure of collection {self.collection_id}"):
                     waiting_for = await step()
             except ElanusError as error:
-                if error.action not in TRANSIENT_ACTIONS:
+                if not is_transient(error):
                     raise
                 waiting_for = f"a retry: {error.message}"
             if not waiting_for:

@@ -35,13 +35,13 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from elanus.base.errors import (
-    TRANSIENT_ACTIONS,
     Action,
     CorruptedError,
     ElanusError,
     OutcomeUnknownError,
     StorageError,
     TooLargeError,
+    is_transient,
 )
 from elanus.base.limits import GIB, REASON_LENGTH_MAX
 from elanus.base.runtime.error_isolation import isolate_errors
@@ -318,7 +318,7 @@ class ImportJobRunner:
             except ElanusError as error:
                 if error.action is Action.FENCED:
                     raise
-                if not reason and not _is_transient(error):
+                if not reason and not _is_retryable(error):
                     reason = error.message[:REASON_LENGTH_MAX]
                     continue
                 self._context.events.info("import.step_failed", job=job_id, error=error.message)
@@ -698,6 +698,5 @@ class ImportJobRunner:
         await self._refresh(job.job_id)
 
 
-def _is_transient(error: ElanusError) -> bool:
-    """Return whether the error is transient."""
-    return error.action in TRANSIENT_ACTIONS and not isinstance(error, TooLargeError)
+def _is_retryable(error: ElanusError) -> bool:
+    return is_transient(error) and not isinstance(error, TooLargeError)

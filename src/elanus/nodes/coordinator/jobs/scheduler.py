@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError
+from elanus.base.errors import ElanusError, is_transient
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job
 from elanus.base.runtime.periodic import Loop, LoopSchedule
@@ -211,7 +211,7 @@ class BackgroundScheduler:
             return False
         self._events.warning("background.task_failed", shard=vchannel, error=error.message)
         self._quarantine.suspect(collection_id, error)
-        return error.action in TRANSIENT_ACTIONS
+        return is_transient(error)
 
     def _task_ended(self, collection_id: int, task: BackgroundTask, error: ElanusError | None) -> None:
         """Check the collection again, unless the task failed for good."""

@@ -22,6 +22,7 @@ import elanus
 from elanus.app.cli import main, parser
 from elanus.app.commands.flags import FLAGS
 from tests.support import servers
+from tests.support.waiting import WAIT_S_MAX
 
 Serve = Callable[..., Any]
 
@@ -205,7 +206,7 @@ def test_probes_of_a_real_server(serve: Serve) -> None:
     assert port is not None
     pymilvus.MilvusClient(server.uri).list_collections()
     for path, expected in (("livez", b"OK"), ("healthz", b"OK"), ("metrics", b"# HELP")):
-        with urllib.request.urlopen(f"http://127.0.0.1:{port[1]}/{path}", timeout=10) as response:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port[1]}/{path}", timeout=WAIT_S_MAX) as response:
             assert expected in response.read(), path
     assert server.stop() == 0
 

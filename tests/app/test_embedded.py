@@ -37,7 +37,7 @@ from elanus.base.process.directory_lock import DirectoryLock
 from elanus.exchange import bulk_import, file_readers
 from tests.support.directories import find_files
 from tests.support.servers import LocalServer
-from tests.support.waiting import wait_until
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -503,7 +503,7 @@ def test_a_server_whose_store_is_replaced_acknowledges_no_write_and_ends(
         put_back(folder, saved)
         with pytest.raises(pymilvus.MilvusException):
             client.insert("notes", rows(20, 1), timeout=2)
-    assert server.process.wait(60) != 0 and "start again" in server.errors()
+    assert server.process.wait(WAIT_S_MAX) != 0 and "start again" in server.errors()
 
 
 @pytest.mark.extended

@@ -73,6 +73,7 @@ def test_a_standby_serves_two_million_rows_without_writing_them_again(tmp_path: 
         assert written_share < 0.05
 
 
+@pytest.mark.alone  # Compactions run at a low priority, so they keep up only where a core is free.
 @pytest.mark.parametrize("backs_up", [False, True])
 def test_segments_level_off_at_1000_rows_a_second(backs_up: bool, tmp_path: Path) -> None:
     with ExitStack() as stack:

@@ -16,6 +16,7 @@ from pymilvus import MilvusClient
 import elanus as embedded
 from tests.support.servers import LocalServer, elanus
 from tests.support.services import free_port
+from tests.support.waiting import WAIT_S_MAX
 
 Serve = Callable[..., LocalServer]
 
@@ -128,7 +129,7 @@ def test_failover_to_a_standby_that_holds_the_backups(tmp_path: Path) -> None:
                 break
         assert "last complete backup:" in elanus("status", primary.uri).stdout
         loop.terminate()
-        assert loop.wait(60) == 0
+        assert loop.wait(WAIT_S_MAX) == 0
         primary.kill()
         assert location.stat().st_mode & 0o077 == 0
         assert "restorable: " in elanus("backups", str(location), "--verify").stdout

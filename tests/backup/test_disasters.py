@@ -15,6 +15,7 @@ from pymilvus import MilvusClient
 from tests.docs.examples import commands_of, examples_of
 from tests.support.servers import LocalServer, cluster, elanus
 from tests.support.services import start_etcd
+from tests.support.waiting import WAIT_S_MAX
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/recovery.md"
 ROWS_PER_S = 1000
@@ -80,7 +81,7 @@ def test_etcd_and_then_the_site_are_lost(writing_s: int, tmp_path: Path) -> None
         etcd.kill()
         shutil.rmtree(east)
         backup.terminate()
-        assert backup.wait(60) == 0
+        assert backup.wait(WAIT_S_MAX) == 0
 
         assert "restorable: " in elanus(*guide_command("backups", places)).stdout
         restore = elanus(*guide_command("restore", places))

@@ -25,6 +25,7 @@ from tests.bad_input.bad_world import (
     status_of,
     upsert_request,
 )
+from tests.support.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.slow
 
@@ -202,7 +203,7 @@ def test_a_batch_that_is_too_large_for_pymilvus(world: World) -> None:
 def test_metadata_that_is_garbage(world: World) -> None:
     request = query_request("pk == 3")
     for key, value in (("dbname", "no such base"), ("dbname", "../../etc"), ("authorization", "nobody")):
-        response = world.stub.Query(request, timeout=10, metadata=((key, value),))
+        response = world.stub.Query(request, timeout=WAIT_S_MAX, metadata=((key, value),))
         assert response.status.code in (0, 800, 802), response.status
 
 

@@ -13,6 +13,7 @@ import pytest
 from elanus.base.errors import UnavailableError
 from elanus.client.endpoint import Endpoint
 from elanus.client.route_client import RouteClient
+from tests.support.waiting import WAIT_S_MAX
 
 CONNECTIONS = 4
 
@@ -27,7 +28,7 @@ def test_broken_idle_connections_cost_one_attempt() -> None:
         def do_POST(self) -> None:
             if self.path == "/together":
                 accepted.append(self.connection)
-                all_connected.wait(30)
+                all_connected.wait(WAIT_S_MAX)
             self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server, ThreadPoolExecutor(CONNECTIONS + 1) as threads:

@@ -17,6 +17,7 @@ from elanus.http.frames import frame
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 ECHO, HOLD, WRITE = "/test.Service/Echo", "/test.Service/Hold", "/test.Service/Write"
 TALK = "/test.Service/Talk"
@@ -53,19 +54,15 @@ class Served:
 
     def run(self, work: Coroutine[Any, Any, Any]) -> Any:
         """Run a coroutine on the server's loop."""
-        return asyncio.run_coroutine_threadsafe(work, self.loop).result(20)
+        return asyncio.run_coroutine_threadsafe(work, self.loop).result(WAIT_S_MAX)
 
     def until(self, holds: Callable[[], bool]) -> None:
-        """Wait up to ten seconds for `holds` to return True."""
+        """Wait until `holds` returns True on the server's loop."""
 
-        async def look() -> None:
-            for _ in range(1000):
-                if holds():
-                    return
-                await asyncio.sleep(0.01)
-            raise AssertionError("it did not come to pass")
+        async def check() -> bool:
+            return holds()
 
-        self.run(look())
+        wait_until(lambda: self.run(check()), pause_s=0.01)
 
     async def _echo(self, message: bytes, call: GrpcCall) -> bytes:
         return message
@@ -116,13 +113,13 @@ def serving(limits: HttpLimits | None = None, **listening: Any) -> Iterator[Serv
         served.port = await served.server.listen("127.0.0.1", 0, **listening)
         return served
 
-    served = asyncio.run_coroutine_threadsafe(make(), loop).result(10)
+    served = asyncio.run_coroutine_threadsafe(make(), loop).result(WAIT_S_MAX)
     try:
         yield served
         served.run(served.server.stop(5))
     finally:
         loop.call_soon_threadsafe(loop.stop)
-        thread.join(10)
+        thread.join(WAIT_S_MAX)
         loop.close()
 
 

@@ -11,6 +11,7 @@ import pytest
 from elanus.http import http1
 from elanus.http.limits import HttpLimits
 from tests.http.sites import serving
+from tests.support.waiting import WAIT_S_MAX
 
 
 def talk(port: int, *parts: bytes) -> bytes:
@@ -26,7 +27,7 @@ def talk(port: int, *parts: bytes) -> bytes:
 
 def test_one_connection_many_requests() -> None:
     with serving() as served:
-        client = http.client.HTTPConnection("127.0.0.1", served.port, timeout=10)
+        client = http.client.HTTPConnection("127.0.0.1", served.port, timeout=WAIT_S_MAX)
         for number, body in enumerate((b"", b"abc", bytes(3_000_000))):
             client.request("POST", f"/{number}", body)
             response = client.getresponse()

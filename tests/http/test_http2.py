@@ -18,6 +18,7 @@ from elanus.http.frames import frame
 from elanus.http.limits import HttpLimits
 from tests.http import sites
 from tests.http.sites import ECHO, HOLD, TALK, WRITE, RawClient, Served, delayed_link, packed
+from tests.support.waiting import WAIT_S_MAX
 
 Serving = Callable[..., AbstractContextManager[Served]]
 UNBOUNDED = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
@@ -64,7 +65,7 @@ def test_error_status_codes(serving: Serving) -> None:
         assert "secret" not in failure("Fail")[1]
         assert failure("Hold", timeout=0.1)[0] is grpc.StatusCode.DEADLINE_EXCEEDED
         served.until(lambda: served.ended == 1)
-        sizes = [len(one) for one in channel.unary_stream("/test.Service/Many")(b"9", timeout=5)]
+        sizes = [len(one) for one in channel.unary_stream("/test.Service/Many")(b"9", timeout=WAIT_S_MAX)]
         assert sizes == list(range(9))
         endless = channel.unary_stream("/test.Service/Endless")(b"", timeout=0.2)
         assert next(endless) == b"first"
@@ -78,9 +79,9 @@ def test_error_status_codes(serving: Serving) -> None:
 def test_compressed_messages(serving: Serving, compression: grpc.Compression) -> None:
     with serving(HttpLimits(request_bytes_max=100_000)) as served:
         echo = grpc.insecure_channel(f"127.0.0.1:{served.port}", compression=compression).unary_unary(ECHO)
-        assert echo(b"x" * 99_000, timeout=5) == b"x" * 99_000
+        assert echo(b"x" * 99_000, timeout=WAIT_S_MAX) == b"x" * 99_000
         with pytest.raises(grpc.RpcError) as raised:
-            echo(bytes(10_000_000), timeout=5)
+            echo(bytes(10_000_000), timeout=WAIT_S_MAX)
     assert raised.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
     assert "larger than max" in raised.value.details()
 
@@ -177,7 +178,7 @@ def test_fuzzed_frames_do_not_affect_server() -> None:
                 for _ in range(source.randint(1, 6)):
                     data[source.randrange(len(data))] = source.randrange(256)
                 client.send(bytes(data), source.randbytes(source.randint(0, 60)))
-        assert echo(b"alive", timeout=5) == b"alive"
+        assert echo(b"alive", timeout=WAIT_S_MAX) == b"alive"
         served.until(lambda: len(served.server._host.connections) == 1)
         assert served.usage.buffered_bytes == 0
     assert served.reports == []

@@ -16,6 +16,7 @@ import pytest
 from elanus.http.tls import serving_context
 from tests.http.sites import ECHO, serving
 from tests.support.certificates import Authority, Pair
+from tests.support.waiting import WAIT_S_MAX
 
 
 @pytest.fixture
@@ -59,7 +60,7 @@ def trusting(authority: Authority, own: Pair | None = None) -> ssl.SSLContext:
 
 def got(port: int, context: ssl.SSLContext, path: str = "/", body: bytes | None = None) -> bytes:
     """Return the response to an HTTP/1.1 request."""
-    client = http.client.HTTPSConnection("localhost", port, context=context, timeout=10)
+    client = http.client.HTTPSConnection("localhost", port, context=context, timeout=WAIT_S_MAX)
     try:
         client.request("GET" if body is None else "POST", path, body)
         return client.getresponse().read()
@@ -114,7 +115,7 @@ def test_client_certificate_subject_is_reported(authority: Authority, server: Pa
         # Formatted like `x509_subject` in the authentication context of gRPC's own server.
         assert got(served.port, trusting(authority, reader), "/who") == rb"CN=Zo\C3\AB,OU=b+OU=a,O=Acme\, Inc.,C=GR"
         with grpc.secure_channel(f"localhost:{served.port}", credentials(authority, reader)) as channel:
-            assert channel.unary_unary(ECHO)(b"1", timeout=10) == b"1"
+            assert channel.unary_unary(ECHO)(b"1", timeout=WAIT_S_MAX) == b"1"
     with serving(tls=one_way(server)) as served:
         assert got(served.port, trusting(authority, reader), "/who") == b""
 
@@ -141,7 +142,7 @@ def test_missing_or_untrusted_client_certificate_fails_fast(
 @pytest.mark.usefixtures("patient_server")
 def test_plaintext_tls_mismatch_fails_fast(authority: Authority, server: Pair) -> None:
     with serving(tls=one_way(server)) as served:
-        client = http.client.HTTPConnection("localhost", served.port, timeout=10)
+        client = http.client.HTTPConnection("localhost", served.port, timeout=WAIT_S_MAX)
         client.request("POST", "/", bytes(100_000))
         response = client.getresponse()
         assert (response.status, response.read()) == (400, b"this port takes TLS alone: use https://\n")

@@ -13,7 +13,7 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.servers import BUSY, LocalServer
-from tests.support.waiting import wait_until
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -110,7 +110,7 @@ class Counted:
 
     def answered(self) -> dict[str, float]:
         """Return the number of leaves evaluated so far, by index type or scan."""
-        text = urllib.request.urlopen(self._url, timeout=10).read().decode()
+        text = urllib.request.urlopen(self._url, timeout=WAIT_S_MAX).read().decode()
         return {by: float(value) for by, value in re.findall(r'elanus_filter_leaves_total\{by="(\w+)"\} (\S+)', text)}
 
     def uses_index(self, ask: Callable[[], object]) -> bool:

@@ -16,6 +16,7 @@ from elanus.base.errors import UnavailableError
 from elanus.link.transport import Link, Tls
 from elanus.testing.conformance.transport import Desk, Postman, raised
 from tests.link.test_transport import Loopback, play
+from tests.support.waiting import WAIT_S_MAX
 
 
 def certificates(directory: Path, name: str) -> Tls | None:
@@ -65,4 +66,4 @@ def test_only_certificates_from_the_ca_are_accepted(tmp_path: Path) -> None:
 
 
 async def _outsider(network: Loopback, link: Link, address: str) -> int:
-    return await asyncio.wait_for(network.join(link).connect(address, Postman).wait(0.0), 10)
+    return await asyncio.wait_for(network.join(link).connect(address, Postman).wait(0.0), WAIT_S_MAX)

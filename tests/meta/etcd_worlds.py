@@ -16,6 +16,7 @@ from elanus.base.runtime.system import real_runtime
 from elanus.meta.etcd import EtcdMetaStore, open_etcd
 from elanus.meta.etcd_client import Options
 from tests.support.services import Service
+from tests.support.waiting import WAIT_S_MAX
 
 SECOND_S = 0.2
 """One second of the conformance cases; their ten-second lease becomes etcd's minimum of 2 s."""
@@ -43,7 +44,7 @@ def play(options: Options, scenario: Callable[[Harness], Awaitable[None]]) -> No
         runtime = real_runtime(lambda name, error: failures.append(f"{name}: {error!r}"))
         store = await open_etcd(runtime, options)
         try:
-            await asyncio.wait_for(scenario(Harness(store, runtime)), 60)
+            await asyncio.wait_for(scenario(Harness(store, runtime)), WAIT_S_MAX)
         finally:
             await store.close()
             await runtime.stop_tasks()

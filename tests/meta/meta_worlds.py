@@ -15,6 +15,7 @@ from elanus.meta.memory import open_memory
 from elanus.meta.sqlite import open_sqlite
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.conformance.meta import ManualClock
+from tests.support.waiting import WAIT_S_MAX
 
 
 @dataclasses.dataclass
@@ -46,7 +47,7 @@ def play(kind: str, directory: Path, scenario: Callable[[Harness], Awaitable[Non
         else:
             store = open_memory(runtime)
         try:
-            await asyncio.wait_for(scenario(Harness(store, clock, runtime)), 20)
+            await asyncio.wait_for(scenario(Harness(store, clock, runtime)), WAIT_S_MAX)
         finally:
             await store.close()
             await real.stop_tasks()

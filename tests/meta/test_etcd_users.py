@@ -11,6 +11,7 @@ from elanus.meta.etcd_client import Options
 from elanus.testing.conformance.meta import keys, put
 from tests.meta.etcd_worlds import Harness, etcdctl, play
 from tests.support.services import Service
+from tests.support.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.extended
 
@@ -52,7 +53,7 @@ def test_each_operation_renews_an_expired_token(own_etcd: Service, what: str) ->
         await asyncio.to_thread(own_etcd.start_again)
         if what == "watch":
             await asyncio.to_thread(etcdctl, own_etcd, "--user", "root:secret", "put", "p/meta/w/1", "x")
-            assert (await asyncio.wait_for(next_change, 10)).events[0].key == "w/1"
+            assert (await asyncio.wait_for(next_change, WAIT_S_MAX)).events[0].key == "w/1"
         elif what == "lease":
             await store.keep_alive(lease)
         else:
@@ -71,7 +72,7 @@ def test_missing_watch_permission_is_reported(own_etcd: Service) -> None:
 
     async def scenario(harness: Harness) -> None:
         with pytest.raises(StorageError, match="permission denied"):
-            await asyncio.wait_for(anext(harness.store.watch("w/", 1)), 20)
+            await asyncio.wait_for(anext(harness.store.watch("w/", 1)), WAIT_S_MAX)
 
     play(as_user(own_etcd, "guest", "word"), scenario)
 

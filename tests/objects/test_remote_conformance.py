@@ -47,6 +47,7 @@ from tests.support.services import (
     start_minio,
     start_moto,
 )
+from tests.support.waiting import WAIT_S_MAX
 
 pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
 pytestmark = pytest.mark.slow
@@ -86,7 +87,7 @@ def play(scenario: Callable[[Runtime], Awaitable[None]]) -> None:
         failures: list[object] = []
         runtime = real_runtime(lambda *failure: failures.append(failure))
         try:
-            await asyncio.wait_for(scenario(runtime), 60)
+            await asyncio.wait_for(scenario(runtime), WAIT_S_MAX)
         finally:
             await runtime.stop_tasks()
             runtime.close()

@@ -19,6 +19,7 @@ from pymilvus import MilvusClient
 from elanus.base.errors import InUseError, InvariantError, OverloadedError
 from elanus.model.errors import BadParameterError
 from elanus.wire.proto.messages import SERVICE, messages
+from tests.support.waiting import WAIT_S_MAX
 from tests.wire import wire_smoke_client
 from tests.wire.wire_serving import SERVERS, Serving, serving
 
@@ -44,7 +45,7 @@ def channel(served: Serving) -> Iterator[grpc.Channel]:
 
 def call(channel: grpc.Channel, name: str, data: bytes = b"", **options: Any) -> Any:
     """Make a raw call and return the parsed response."""
-    response = channel.unary_unary(f"/{SERVICE}/{name}")(data, timeout=10, **options)
+    response = channel.unary_unary(f"/{SERVICE}/{name}")(data, timeout=WAIT_S_MAX, **options)
     return messages().methods[name].response.FromString(response)
 
 
@@ -98,7 +99,7 @@ def test_batch_description_mixes_replies_and_refusals(served: Serving, channel: 
 def test_calls_of_later_servers_and_services_are_unknown(channel: grpc.Channel) -> None:
     for path in (f"/{SERVICE}/RefreshExternalCollection", "/other.Service/Do"):
         with pytest.raises(grpc.RpcError) as raised:
-            channel.unary_unary(path)(b"", timeout=10)
+            channel.unary_unary(path)(b"", timeout=WAIT_S_MAX)
         assert raised.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
@@ -155,7 +156,7 @@ def test_unexpected_error_in_rest_write_fails_only_that_request() -> None:
         served.frontend.fault = KeyError("secret")
         url, body = f"{served.uri}/v2/vectordb/collections/drop", b'{"collectionName": "c"}'
         with pytest.raises(HTTPError) as raised:
-            urlopen(Request(url, body, {"content-type": "application/json"}), timeout=10)
+            urlopen(Request(url, body, {"content-type": "application/json"}), timeout=WAIT_S_MAX)
         assert (raised.value.code, raised.value.read()) == (500, b'{"code":5,"message":"service internal error"}')
     assert [type(error) for error in served.reports] == [KeyError]
 
@@ -232,7 +233,7 @@ def test_stop_waits_for_calls_in_flight(kind: str) -> None:
 
 
 def test_health_service(served: Serving, channel: grpc.Channel) -> None:
-    assert channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=5) == b"\x08\x01"
+    assert channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=WAIT_S_MAX) == b"\x08\x01"
     watch = channel.unary_stream("/grpc.health.v1.Health/Watch")(b"", timeout=20)
     assert next(watch) == b"\x08\x01"
     served.run(served.server.stop(1.0))

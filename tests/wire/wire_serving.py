@@ -12,6 +12,7 @@ from elanus.base.runtime.system import real_runtime
 from elanus.legacy.grpc_server import GrpcServer
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.http_server import HttpServer
+from tests.support.waiting import WAIT_S_MAX
 from tests.wire.wire_memory_frontend import MemoryFrontend
 
 SERVERS = {"http": HttpServer, "grpc": GrpcServer}
@@ -43,7 +44,7 @@ class Serving:
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """Run on the server's loop and wait."""
-        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(20)
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(WAIT_S_MAX)
 
 
 @contextmanager
@@ -69,7 +70,7 @@ def serving(
 
     thread = threading.Thread(target=main, daemon=True)
     thread.start()
-    assert ready.wait(20)
+    assert ready.wait(WAIT_S_MAX)
     served = holder[0]
     try:
         served.port = served.run(served.server.start(addresses or ("127.0.0.1:0",)))[0]
@@ -77,5 +78,5 @@ def serving(
         served.run(served.server.stop(1.0))
     finally:
         served.loop.call_soon_threadsafe(served.loop.stop)
-        thread.join(20)
+        thread.join(WAIT_S_MAX)
         served.runtime.close()

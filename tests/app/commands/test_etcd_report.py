@@ -21,6 +21,7 @@ from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, EtcdStatus
 from elanus.meta.store import Put
 from tests.support.services import free_port, start_etcd
+from tests.support.waiting import WAIT_S_MAX
 
 QUOTA_BYTES = 16 * MIB
 
@@ -79,6 +80,6 @@ def test_suggested_commands_recover_a_full_etcd(tmp_path: Path) -> None:
         runtime.close()
 
     try:
-        asyncio.run(asyncio.wait_for(scenario(), 60))
+        asyncio.run(asyncio.wait_for(scenario(), WAIT_S_MAX))
     finally:
         etcd.kill()

@@ -21,6 +21,7 @@ from elanus.meta.etcd_maintenance import UnsafeEtcdError
 from elanus.objects.conditional_put_check import UnsafeStoreError
 from elanus.objects.remote import MissingLibraryError, StoreRefusesError
 from tests.support.servers import elanus
+from tests.support.waiting import WAIT_S_MAX
 
 ANNOUNCES = "print('Elanus query 1', flush=True);"
 
@@ -55,7 +56,7 @@ def keep_until_started(one: Child, starts: int) -> None:
         await one.stop()
         await keeping
 
-    asyncio.run(asyncio.wait_for(play(), 20))
+    asyncio.run(asyncio.wait_for(play(), WAIT_S_MAX))
 
 
 def test_misconfigured_child_stops_supervisor_with_its_message() -> None:
@@ -73,7 +74,7 @@ def test_misconfigured_child_stops_the_other_children(tmp_path: Path, monkeypatc
     monkeypatch.setattr(supervisor, "children", lambda plan, print_line: [lasting, refusing])
     plan = Plan({"query": 2}, "etcd://a/b", "file:///c", tmp_path, 0)
     with pytest.raises(SettingsError, match=r"^no such library$"):
-        asyncio.run(asyncio.wait_for(supervise(plan, output.append), 20))
+        asyncio.run(asyncio.wait_for(supervise(plan, output.append), WAIT_S_MAX))
     assert lasting.starts == refusing.starts == 1
     assert lasting._process is not None and lasting._process.returncode == -signal.SIGTERM
 

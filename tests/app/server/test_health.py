@@ -10,12 +10,13 @@ import pytest
 
 from elanus.app.server.health import HealthServer, Probes, bind
 from elanus.base.errors import InUseError
+from tests.support.waiting import WAIT_S_MAX
 
 
 def get(port: int, path: str, accept: str = "*/*") -> tuple[int, bytes]:
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", headers={"Accept": accept})
     try:
-        with urllib.request.urlopen(request, timeout=5) as response:
+        with urllib.request.urlopen(request, timeout=WAIT_S_MAX) as response:
             return response.status, response.read()
     except urllib.error.HTTPError as error:
         return error.code, error.read()

@@ -13,6 +13,7 @@ from elanus.app.server import process as hosting
 from elanus.app.server.process import Host
 from elanus.base.errors import StorageError
 from elanus.base.runtime.core_reservation import LongWork
+from tests.support.waiting import WAIT_S_MAX
 
 
 def test_startup_fails_when_store_dies() -> None:
@@ -34,7 +35,7 @@ def test_startup_fails_when_store_dies() -> None:
         assert host.failure() == "sync failed"
         await host.close()
 
-    asyncio.run(asyncio.wait_for(main(), 30))
+    asyncio.run(asyncio.wait_for(main(), WAIT_S_MAX))
 
 
 def test_background_work_is_throttled_by_searches(monkeypatch: pytest.MonkeyPatch) -> None:

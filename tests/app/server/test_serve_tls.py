@@ -13,7 +13,7 @@ from pymilvus import MilvusClient
 
 from tests.support.certificates import Authority
 from tests.support.servers import LocalServer
-from tests.support.waiting import wait_until
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 
 @pytest.mark.extended
@@ -25,7 +25,7 @@ def test_server_reloads_renewed_certificate(serve: Callable[..., LocalServer], t
     health = f"http://127.0.0.1:{server.announcement.rpartition(' ')[2]}/healthz"
 
     def message() -> str:
-        with urllib.request.urlopen(health, timeout=10) as response:
+        with urllib.request.urlopen(health, timeout=WAIT_S_MAX) as response:
             return str(response.read(), "utf-8")
 
     def shown() -> int:

@@ -16,6 +16,7 @@ import pytest
 from elanus.base.limits import KIB
 from elanus.base.process.memory_budget import MemoryFullError
 from elanus.base.telemetry import events
+from elanus.nodes.coordinator import leader
 from elanus.nodes.coordinator.jobs import compaction_policy, garbage_collector, manual_compaction, scheduler
 from elanus.nodes.streaming.dropped_shards import DroppedShards
 from elanus.nodes.streaming.flush_policy import FlushPolicy
@@ -39,6 +40,7 @@ def _short_histories(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "RECENT_EVENTS_MAX", 8)
     monkeypatch.setattr(manual_compaction, "RETAINED_REPLACED_MAX", 8)
     monkeypatch.setattr(manual_compaction, "RETAINED_ENDED_MAX", 8)
+    monkeypatch.setattr(leader, "ANNOUNCED_LOADS_MAX", 8)
     monkeypatch.setattr(garbage_collector, "DROPPED_MAX", 1)
     monkeypatch.setattr(garbage_collector, "TRIM_EVERY", 1)
 

@@ -33,3 +33,10 @@ def test_caches_leave_by_eviction_or_with_their_segment() -> None:
     assert [segment.derived_bytes for segment in segments] == [100, 0, 100]
     del segments[0]
     assert caches.count_bytes() == 100
+
+
+def test_entries_of_freed_segments_leave_without_a_memory_budget() -> None:
+    caches = DerivedCache()
+    caches.note(GrowingSegment(1, CollectionSchema("c", FIELDS)))
+    caches.forget("a released segment")
+    assert caches.entry_count == 0

@@ -77,8 +77,7 @@ class DerivedCache:
         """Return the size of all entries, as of their last use."""
         self._measure()
         if self._freed_owners:
-            owners, self._freed_owners[:] = self._freed_owners[:], []
-            self.forget(*owners)
+            self.forget()
         return self._entries.nbytes
 
     nbytes = property(count_bytes)
@@ -146,9 +145,11 @@ class DerivedCache:
         return self._entries.evict(needed_bytes)
 
     def forget(self, *owners: Hashable) -> None:
-        """Drop all entries of these owners."""
+        """Drop all entries of these owners, and of the segments that have been freed."""
         self._measure()
         forgotten = set(owners)
+        while self._freed_owners:
+            forgotten.add(self._freed_owners.pop())
         for key, entry in self._entries.items():
             if key[0] in forgotten:
                 self._entries.pop(key)

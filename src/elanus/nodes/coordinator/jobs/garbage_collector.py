@@ -174,16 +174,19 @@ class Collector:
         self._suspensions = 0
         self._expected: set[int] = set()
         """Ids of collections being restored, whose files arrive before their records."""
-        self._described: set[str] = set()
-        """Keys of backup manifests and restore plans."""
+        self._manifest_keys: dict[int, str] = {}
+        """The key of each backup point's manifest."""
+        self._plan_keys: set[str] = set()
+        """Those of the restores' plans."""
 
     async def start(self, catalog: Catalog) -> None:
         """List all files before any writer starts, and delete those that belong to no collection."""
         keys = await self._objects.list(paths.COLLECTIONS_PREFIX)
+        described_keys = self._plan_keys.union(self._manifest_keys.values())
         for key in keys if catalog.collections else ():
             parts = key.split("/")
             if len(parts) < 3:
-                if key not in self._described:  # A power loss can undo recent deletions.
+                if key not in described_keys:  # A power loss can undo recent deletions.
                     await self._objects.delete(key)
                 continue
             if not parts[1].isdecimal():
@@ -220,13 +223,14 @@ class Collector:
 
     def keep(self, moment_id: int, described_by: str, keys: Iterable[str]) -> None:
         """Pin these files until `unpin` is called for the backup point."""
-        self._described.add(described_by)
+        self._manifest_keys[moment_id] = described_by
         pins = self._pinned.setdefault(moment_id, {})
         for key in keys:
             pins.setdefault(paths.shard_of(key) or "", set()).add(key)
 
     def unpin(self, moment_id: int) -> set[int]:
         """Unpin a backup point's files. Return the ids of their collections, which need collecting."""
+        self._manifest_keys.pop(moment_id, None)
         pins = self._pinned.pop(moment_id, {})
         for vchannel in pins:
             self._seen_version.pop(vchannel, None)
@@ -239,7 +243,7 @@ class Collector:
 
     def expect(self, described_by: str, collection_ids: Iterable[int]) -> None:
         """Protect the files of collections that are being restored and are not yet in the catalog."""
-        self._described.add(described_by)
+        self._plan_keys.add(described_by)
         self._expected.update(collection_ids)
 
     # --- collecting -------------------------------------------------------------------------------------------------

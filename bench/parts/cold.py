@@ -86,9 +86,9 @@ class Benchmark:
             print(f"{start_s - requests[0].start_s:7.2f} {end_s - start_s:5.2f} {size_bytes:9} {method} {path}")
 
     def _measure_cold(self, system: Collection | LancePeer, read: Callable[[], object]) -> str:
+        """Measure the load and the first read as one, since each system divides the work between them differently."""
         system.empty_cache()
-        system.load()
-        return describe(self._measure(read))
+        return describe(self._measure(system.load, read))
 
     def _measure_recall(self, system: Collection | LancePeer) -> str:
         return f"{self._corpus.measure_recall([system.search(number) for number in range(QUERIES)]):.3f}"
@@ -102,10 +102,8 @@ class Benchmark:
             systems.append(self._stack.enter_context(start_peer(self._proxy.port, self._corpus)))
             self._build_once("lance", systems[1])
         blanks = [""] * (len(systems) - 1)
-        print_table(["IVF_SQ8: MB / requests / round trips", *("Elanus", "LanceDB")[: len(systems)]])
-        ours.empty_cache()
-        print_row("load", *(describe(self._measure(system.load)) for system in systems))
-        print_row("get", *(describe(self._measure(system.get)) for system in systems))
+        print_table(["IVF_SQ8, with the load: MB / requests / round trips", *("Elanus", "LanceDB")[: len(systems)]])
+        print_row("get", *(self._measure_cold(system, system.get) for system in systems))
         print_row("failover and first get", describe(self._measure(ours.server.restart, ours.get)), *blanks)
         print_row("search", *(self._measure_cold(system, system.search) for system in systems))
         print_row("… its recall", *map(self._measure_recall, systems))
@@ -115,15 +113,18 @@ class Benchmark:
         ours.empty_cache(f"cluster.cache_bytes_max={ROW_BYTES * self._corpus.row_count // 4}")
         ours.load()
         ours.search_text()
-        print_row("… again, with a cache of a quarter of the rows", describe(self._measure(ours.search_text)), *blanks)
+        print_row(
+            "… again, once loaded, with a cache of a quarter of the rows",
+            describe(self._measure(ours.search_text)),
+            *blanks,
+        )
 
     def default(self) -> None:
         """Measure the first searches with the default index."""
         ours = self._hnsw
         self._build_once("hnsw", ours)
-        print_table(["Default index: MB / requests / round trips", "Elanus"])
-        ours.empty_cache()
-        print_row("load and search", describe(self._measure(ours.load, ours.search)))
+        print_table(["Default index, with the load: MB / requests / round trips", "Elanus"])
+        print_row("search", self._measure_cold(ours, ours.search))
         # This cache holds the codes but no graph, which would otherwise take over.
         ours.empty_cache(f"cluster.cache_bytes_max={ROW_BYTES * min(self._corpus.row_count, SEGMENT_ROWS) // 4}")
         ours.load()

@@ -91,7 +91,7 @@ def read_sections(page: Path) -> dict[str, str]:
 
 
 def describe_build(page: Path, build: str) -> str:
-    """Return the line that names the build and the machine, and any sections that are older."""
+    """Return the line that names the build and the machine, and any sections that were not measured on it."""
     model = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
     line = (
         f"Measured on build `{build}`: {model[1] if model else platform.machine()}, {os.cpu_count()} cores, "
@@ -99,7 +99,7 @@ def describe_build(page: Path, build: str) -> str:
     )
     sections = read_sections(page).items()
     older = [title for title, text in sections if any(one["build"] != build for one in BLOCK.finditer(text))]
-    return f"{line} These sections are from earlier builds: {', '.join(older)}." if older else line
+    return f"{line} These sections have no figures of it: {', '.join(older)}." if older else line
 
 
 def main() -> None:
@@ -109,9 +109,9 @@ def main() -> None:
     compile_kernel()
     if failed := update_blocks(PAGE, find_build(), options.selection):
         raise SystemExit(f"bench: these failed, and keep their earlier figures: {'; '.join(failed)}")
-    comparisons = summary.compare_headlines(read_sections(PAGE))
-    write_block(ROOT / "README.md", "make bench-docs", summary.format_comparisons(comparisons))
-    summary.draw_chart(comparisons, PAGE.with_name("summary.png"))
+    sections = read_sections(PAGE)
+    write_block(ROOT / "README.md", "make bench-docs", summary.format_readme_table(sections))
+    summary.draw_chart(summary.compare_headlines(sections), PAGE.with_name("summary.png"))
 
 
 if __name__ == "__main__":

@@ -27,15 +27,20 @@ class Headline(NamedTuple):
     position: int = 0
 
 
+_NUMBER: Final = re.compile(r"\d+(?:,\d{3})*(?:\.\d+)?")
 _DOCUMENTS: Final = Columns("Documents", "Elanus", ("Milvus", "PostgreSQL"))
 _COLD: Final = Columns("Cold reads", "Elanus", ("LanceDB",))
 _SERVERS: Final = Columns("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
 _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
+README_HEADLINES: Final = (
+    Headline("Top 10 with their text", _DOCUMENTS, "top 10"),
+    Headline("Top 10 within a tenant", _DOCUMENTS, "tenant =="),
+    Headline("Top 10 within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
+    Headline("Look up one chunk by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
+)
+"""Latencies in ms, from tables with the same three servers."""
 HEADLINES: Final = (
-    Headline("Server, 105,000 document chunks: top 10 with text, ms", _DOCUMENTS, "top 10"),
-    Headline("… within a tenant, ms", _DOCUMENTS, "tenant =="),
-    Headline("… within 500 documents, by a JSON key, ms", _DOCUMENTS, "JSON document in 500"),
-    Headline("… look up one chunk by a JSON key, ms", _DOCUMENTS, "query JSON chunk == (Dify)"),
+    *(headline._replace(title=f"Document chunks: {headline.title}, ms") for headline in README_HEADLINES),
     Headline("Bucket with an empty cache, 1 GB: IVF search, round trips", _COLD, "search", 2),
     Headline("… MB read", _COLD, "search"),
     Headline("Server, 60,000 short rows: search, ms", _SERVERS, "single search p50, ms"),
@@ -48,11 +53,9 @@ HEADLINES: Final = (
 
 
 class Comparison(NamedTuple):
-    """Our figure and the best peer's as the page prints them, and ours over theirs."""
+    """Our figure over the best peer's."""
 
     title: str
-    ours: str
-    theirs: str
     peer: str
     ratio: float
     is_level: bool
@@ -64,12 +67,16 @@ class Comparison(NamedTuple):
         return f"{self.ratio:.1f}× worse" if self.ratio > 1 else f"{1 / self.ratio:.1f}× better"
 
 
+def read_figures(headline: Headline, section: str) -> dict[str, str]:
+    """Return each system's figure as the page prints it, by the system's column."""
+    cells = read_row(section, headline.row)
+    return {name: _NUMBER.findall(cell)[headline.position] for name, cell in cells.items() if cell}
+
+
 def compare(headline: Headline, section: str) -> Comparison:
     """Compare by the median of paired rounds if the section has it. A difference within the quartiles is level."""
     ours = headline.columns.ours
-    cells = read_row(section, headline.row)
-    figures = {name: re.findall(r"[\d,.]+", cell)[headline.position] for name, cell in cells.items() if cell}
-    values = {name: float(figure.replace(",", "")) for name, figure in figures.items()}
+    values = {name: float(figure.replace(",", "")) for name, figure in read_figures(headline, section).items()}
     peer = min((name for name in values if name.startswith(headline.columns.peers)), key=values.__getitem__)
     call = re.escape(headline.row.rpartition(", ")[0])
     if paired := re.search(rf"^\| {ours}: {call} \| (\S+) \((\S+) to (\S+)\) {re.escape(peer)} ", section, re.M):
@@ -79,7 +86,7 @@ def compare(headline: Headline, section: str) -> Comparison:
         low, high = ratio / RUN_TO_RUN_FACTOR, ratio * RUN_TO_RUN_FACTOR
     is_level = low <= 1 <= high or round(ratio, 1) == 1
     short_name = "pgvector" if "pgvector" in peer else peer
-    return Comparison(headline.title, figures[ours], figures[peer], short_name, ratio, is_level)
+    return Comparison(headline.title, short_name, ratio, is_level)
 
 
 def compare_headlines(sections: Mapping[str, str]) -> list[Comparison]:
@@ -87,10 +94,12 @@ def compare_headlines(sections: Mapping[str, str]) -> list[Comparison]:
     return [compare(headline, sections[headline.columns.section]) for headline in HEADLINES]
 
 
-def format_comparisons(comparisons: Sequence[Comparison]) -> str:
-    """Return the README's table."""
-    rows = [(row.title, row.ours, f"{row.theirs} ({row.peer})", row.verdict) for row in comparisons]
-    return format_table(("", "Elanus", "The best other system", "Elanus is"), rows)
+def format_readme_table(sections: Mapping[str, str]) -> str:
+    """Return the README's table, given the page's sections by their titles."""
+    rows = {headline.title: read_figures(headline, sections[headline.columns.section]) for headline in README_HEADLINES}
+    servers = list(rows[README_HEADLINES[0].title])
+    cells = [(title, *map(figures.__getitem__, servers)) for title, figures in rows.items()]
+    return format_table(("Latency, ms", *servers), cells)
 
 
 def draw_chart(comparisons: Sequence[Comparison], path: Path) -> None:

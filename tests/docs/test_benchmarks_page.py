@@ -31,9 +31,9 @@ def test_publishing_resumes_and_names_the_sections_that_are_older(
         return failed, [read_row(text, "time")["a"] for text in publish.read_sections(page).values()]
 
     assert run(2, "int(sys.argv[1])") == (["part 1"], ["2", "2", "1"])
-    assert "earlier builds: Failed." in page.read_text()
+    assert "no figures of it: Failed." in page.read_text()
     assert run(3, "0") == ([], ["2", "2", "3"])
-    assert "earlier builds" not in page.read_text()
+    assert "no figures" not in page.read_text()
     assert "Goal" not in page.read_text()
 
 
@@ -53,8 +53,9 @@ def test_a_difference_within_the_noise_is_level(ours: str, paired: str, verdict:
 
 
 def test_the_readme_has_the_figures_of_the_page() -> None:
-    comparisons = summary.compare_headlines(publish.read_sections(publish.PAGE))
-    assert summary.format_comparisons(comparisons) in (publish.ROOT / "README.md").read_text(encoding="utf-8")
+    sections = publish.read_sections(publish.PAGE)
+    assert summary.format_readme_table(sections) in (publish.ROOT / "README.md").read_text(encoding="utf-8")
+    assert all(comparison.ratio > 0 for comparison in summary.compare_headlines(sections))
 
 
 @pytest.mark.slow

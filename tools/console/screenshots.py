@@ -61,7 +61,7 @@ def capture(browser: Browser, uri: str, options: dict[str, Any], paths: dict[str
 def demo_server() -> Iterator[str]:
     """Yield the URI of a new server that has loaded and indexed the demo data."""
     with tempfile.TemporaryDirectory(prefix="elanus-console-") as directory:
-        server = LocalServer(Path(directory), anew=True)
+        server = LocalServer(Path(directory), spawn=True)
         try:
             uri = server.wait_ready().uri
             rest(uri, "elanus/demo/load")

@@ -28,7 +28,6 @@ pytestmark = pytest.mark.slow
 
 FORKING = """
 import multiprocessing, sys, elanus
-from tests.support.waiting import WAIT_S_MAX
 client = elanus.connect(sys.argv[1])
 
 def work(key):
@@ -40,7 +39,7 @@ work(1000), work(1001)
 with multiprocessing.get_context("fork").Pool(3) as pool:
     running = pool.map_async(work, range(2000, 2030))
     own = [work(key)[0][0].id for key in range(3000, 3030)]
-    assert [found[0][0].id for found in running.get(WAIT_S_MAX)] + own == [*range(2000, 2030), *range(3000, 3030)]
+    assert [found[0][0].id for found in running.get(60)] + own == [*range(2000, 2030), *range(3000, 3030)]
 """
 
 

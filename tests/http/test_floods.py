@@ -15,7 +15,6 @@ from elanus.http import frames
 from elanus.http.frames import Code, frame
 from elanus.http.limits import HttpLimits
 from tests.http.sites import ECHO, HOLD, WRITE, RawClient, Served, serving
-from tests.support.waiting import WAIT_S_MAX
 
 TIGHT = HttpLimits(
     request_bytes_max=1_000_000,
@@ -60,7 +59,7 @@ def test_floods_end_the_connection(name: str) -> None:
 
 def assert_neighbours_are_served(served: Served) -> None:
     with grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
-        assert channel.unary_unary(ECHO)(b"neighbour", timeout=WAIT_S_MAX) == b"neighbour"
+        assert channel.unary_unary(ECHO)(b"neighbour", timeout=5) == b"neighbour"
 
 
 def test_more_connections_than_allowed() -> None:

@@ -142,7 +142,7 @@ def test_missing_or_untrusted_client_certificate_fails_fast(
 @pytest.mark.usefixtures("patient_server")
 def test_plaintext_tls_mismatch_fails_fast(authority: Authority, server: Pair) -> None:
     with serving(tls=one_way(server)) as served:
-        client = http.client.HTTPConnection("localhost", served.port, timeout=WAIT_S_MAX)
+        client = http.client.HTTPConnection("localhost", served.port, timeout=10)
         client.request("POST", "/", bytes(100_000))
         response = client.getresponse()
         assert (response.status, response.read()) == (400, b"this port takes TLS alone: use https://\n")

@@ -12,7 +12,6 @@ from elanus.base.runtime.system import real_runtime
 from elanus.http.application import HttpRequest, Peer
 from elanus.wire.rest.dispatch import RestDispatcher
 from elanus.wire.rest.origin_check import refusal
-from tests.support.waiting import WAIT_S_MAX
 
 HERE, THERE = Peer("127.0.0.1:5000"), Peer("192.0.2.7:5000")
 
@@ -77,6 +76,6 @@ def test_queued_login_is_bounded_by_request_timeout() -> None:
         front = RestDispatcher(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
         headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))
         request = HttpRequest("POST", "/v2/vectordb/collections/list", headers, b"{}", HERE)
-        return (await asyncio.wait_for(front.respond(request), WAIT_S_MAX)).status
+        return (await asyncio.wait_for(front.respond(request), 5)).status
 
     assert asyncio.run(main()) == 408

@@ -21,6 +21,8 @@ from tests.support.waiting import WAIT_S_MAX, wait_until
 
 ECHO, HOLD, WRITE = "/test.Service/Echo", "/test.Service/Hold", "/test.Service/Write"
 TALK = "/test.Service/Talk"
+PATIENT_S = 10 * WAIT_S_MAX
+"""A timeout of the server that outlasts every wait of a test, so it cannot be what ends the wait."""
 
 
 class Served:
@@ -109,7 +111,7 @@ def serving(limits: HttpLimits | None = None, **listening: Any) -> Iterator[Serv
     thread.start()
 
     async def make() -> Served:
-        served = Served(limits or HttpLimits())
+        served = Served(limits or HttpLimits(silence_s_max=PATIENT_S))
         served.port = await served.server.listen("127.0.0.1", 0, **listening)
         return served
 

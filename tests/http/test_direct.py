@@ -11,7 +11,7 @@ import pytest
 from elanus.http.direct_frames import CLOSING, PROTOCOL, REQUEST, RESPONSE, TARGET, encode_head
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
-from tests.http.sites import ECHO, HOLD, WRITE, Served, serving
+from tests.http.sites import ECHO, HOLD, PATIENT_S, WRITE, Served, serving
 
 
 def request(path: str, message: bytes) -> bytes:
@@ -79,7 +79,7 @@ def test_an_error_ends_only_its_call() -> None:
 
 
 def test_incomplete_requests_share_the_buffer_limit() -> None:
-    with serving(HttpLimits(buffered_bytes_max=1000)) as served:
+    with serving(HttpLimits(buffered_bytes_max=1000, silence_s_max=PATIENT_S)) as served:
         with closing(DirectClient(served)) as slow, closing(DirectClient(served)) as other:
             slow.socket.sendall(request(ECHO, bytes(2000))[:900])
             served.until(lambda: served.holds(900))

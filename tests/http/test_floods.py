@@ -14,7 +14,7 @@ import pytest
 from elanus.http import frames
 from elanus.http.frames import Code, frame
 from elanus.http.limits import HttpLimits
-from tests.http.sites import ECHO, HOLD, WRITE, RawClient, Served, serving
+from tests.http.sites import ECHO, HOLD, PATIENT_S, WRITE, RawClient, Served, serving
 
 TIGHT = HttpLimits(
     request_bytes_max=1_000_000,
@@ -63,7 +63,7 @@ def assert_neighbours_are_served(served: Served) -> None:
 
 
 def test_more_connections_than_allowed() -> None:
-    with serving(replace(TIGHT, connections_max=3, silence_s_max=60)) as served:
+    with serving(replace(TIGHT, connections_max=3, silence_s_max=PATIENT_S)) as served:
         first, *others = [RawClient(served.port) for _ in range(3)]
         assert first.read() is not None
         served.until(lambda: len(served.server._host.connections) == 3)
@@ -86,7 +86,7 @@ def test_more_requests_than_allowed_at_once() -> None:
 
 def test_bodies_that_never_end_take_bounded_memory() -> None:
     """Four clients withhold the ends of 900 kB requests; three of them fit."""
-    with serving(replace(TIGHT, silence_s_max=60)) as served:
+    with serving(replace(TIGHT, silence_s_max=PATIENT_S)) as served:
         clients = [RawClient(served.port) for _ in range(4)]
         for count, client in enumerate(clients, 1):
             client.send(client.request(1), *(frame(frames.DATA, 0, 1, bytes(10_000)) for _ in range(90)))

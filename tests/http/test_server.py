@@ -9,7 +9,7 @@ from weakref import ref
 import grpc
 import pytest
 
-from tests.http.sites import ECHO, RawClient, packed, serving
+from tests.http.sites import ECHO, PATIENT_S, RawClient, packed, serving
 from tests.support.waiting import WAIT_S_MAX
 
 
@@ -41,7 +41,7 @@ def test_connections_are_closed_at_maximum_age() -> None:
 
 def test_closed_connection_is_not_retained_by_age_timer() -> None:
     with serving() as served:
-        served.loop.call_soon_threadsafe(served.server.limit_age, 10 * WAIT_S_MAX, lambda: 0.5)
+        served.loop.call_soon_threadsafe(served.server.limit_age, PATIENT_S, lambda: 0.5)
         with RawClient(served.port) as client:
             client.send(client.call(1, b"1"))
             assert client.answer(1)[0] == packed(b"1")

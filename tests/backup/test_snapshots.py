@@ -10,7 +10,7 @@ import pytest
 from elanus.app.admin.backup_location import backup_in
 from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.rebuild_snapshots import find_lost_snapshots
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, UnavailableError
 from elanus.legacy.backups import verify
 from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
 from elanus.model.requests import CollectionRequest
@@ -29,6 +29,7 @@ from elanus.model.snapshots import (
 )
 from elanus.nodes.backup.snapshot_export import as_bad_parameter
 from elanus.nodes.coordinator.backup import file_pins
+from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.objects.posix import PosixObjectStore
 from elanus.testing.client import Client, rows
 from elanus.testing.harness.standalone import Options, World, play
@@ -107,6 +108,30 @@ def test_snapshot_survives_changes_to_its_collection() -> None:
         await world.proxy.drop_snapshot(ONE)
         await _refused(world.proxy.drop_snapshot(ONE), SnapshotNotFoundError)
         await check_no_leftovers(world, SHORT_S)
+
+    _play(scenario)
+
+
+@pytest.mark.parametrize("failure_count", [0, 1])
+def test_a_completed_restore_has_its_collection(failure_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The coordinator is slow to read its catalog again, and may fail at first."""
+    refresh, failures = Catalog.refresh, [UnavailableError("the meta store is away")] * failure_count
+
+    async def scenario(world: World) -> None:
+        async def refresh_slowly(catalog: Catalog) -> None:
+            await world.sleep(1)
+            if failures:
+                raise failures.pop()
+            await refresh(catalog)
+
+        client = Client(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(20)))
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="one"))
+        monkeypatch.setattr(Catalog, "refresh", refresh_slowly)
+        assert (await _restored(world, "d")).state is SnapshotRestoreState.COMPLETED
+        assert await Client(world, "d").ids() == list(range(20))
+        assert not failures
 
     _play(scenario)
 

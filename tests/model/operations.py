@@ -406,6 +406,8 @@ def restore(session: Session) -> None:
         client, (name, state) = session.client, session.rng.choice(choices)
         job_id = client.restore_snapshot(name, target_collection_name="restored", source_collection_name=NAME)
         wait_until(lambda: "Executing" not in client.get_restore_snapshot_state(job_id).state)
+        job = client.get_restore_snapshot_state(job_id)
+        assert "Completed" in job.state, job.reason
         _check_restored(session, state)
 
 

@@ -107,7 +107,6 @@ class Backups(Service):
             finishing = replace(stored, msgspec.structs.replace(record, state=RestoreState.FINISHING))
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + changes)
-            await leader.catalog.refresh()
             for collection_id in record.collection_ids:
                 await self.ddl.announce(collection_id)
             await self._access.push_policy()

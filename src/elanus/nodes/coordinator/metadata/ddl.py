@@ -342,12 +342,13 @@ class ShardDdl:
         """Create the restore's missing databases and collections, one at a time."""
         context = self._context
         data = await read_verified(context.runtime, context.objects, body.file)
-        timestamp = decode_backup_manifest(data, body.file.key)
-        for database in timestamp.databases:
+        backup = decode_backup_manifest(data, body.file.key)
+        for database in backup.databases:
             if await fetch(self._meta, Database, database.key) is None:
                 await self._define(create(database))
-        for one in timestamp.collections:
-            await self._restore_collection(intent, one, timestamp.timestamp)
+        for one in backup.collections:
+            await self._restore_collection(intent, one, backup.timestamp)
+        await self._catalog.refresh()  # A client that sees the restore done must find its collections.
         stored = await fetch(self._meta, RestoreRecord, restore_key(body.restore_id))
         if stored is not None:
             done = ended(stored.record, RestoreState.DONE, context.runtime.clock.now_ms())

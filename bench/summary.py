@@ -29,11 +29,14 @@ class Headline(NamedTuple):
 
 _NUMBER: Final = re.compile(r"\d+(?:,\d{3})*(?:\.\d+)?")
 _DOCUMENTS: Final = Columns("Documents", "Elanus", ("Milvus", "PostgreSQL"))
+_LIVE: Final = _DOCUMENTS._replace(section="Under writes")
 _COLD: Final = Columns("Cold reads", "Elanus", ("LanceDB",))
 _SERVERS: Final = Columns("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
 _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
 README_HEADLINES: Final = (
-    Headline("Top 10 with their text", _DOCUMENTS, "top 10"),
+    Headline("Top 10 under writes", _LIVE, "top 10"),
+    Headline("Top 10 under writes, 99th percentile", _LIVE, "top 10", 1),
+    Headline("Top 10 at rest", _DOCUMENTS, "top 10"),
     Headline("Top 10 within a tenant", _DOCUMENTS, "tenant =="),
     Headline("Top 10 within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
     Headline("Look up one chunk by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),

@@ -109,14 +109,14 @@ def draw_chart(comparisons: Sequence[Comparison], path: Path) -> None:
     """Draw each ratio as a bar from 1, on a logarithmic axis. Needs matplotlib."""
     from matplotlib.figure import Figure
 
-    figure = Figure(figsize=(11, 5), layout="constrained")
+    figure = Figure(figsize=(12, 5.5), layout="constrained")
     axes = figure.subplots()
     for row in reversed(comparisons):
         colour = "#d1495b" if row.ratio > 1 else "#30638e"
         bars = axes.barh(row.title, row.ratio - 1, left=1, color="#8d8d8d" if row.is_level else colour)
         axes.bar_label(bars, [f"{row.verdict} ({row.peer})"], padding=4, fontsize=8)
     ratios = [row.ratio for row in comparisons]
-    axes.set(xscale="log", xlim=(min(ratios) / 20, max(ratios) * 20))
+    axes.set(xscale="log", xlim=(min(ratios) / 40, max(ratios) * 40))
     axes.set_xlabel("Elanus over the best other system; less is better")
     axes.xaxis.set_major_formatter("{x:g}")
     axes.axvline(1, color="black", linewidth=0.8)

@@ -55,7 +55,7 @@ def test_a_difference_within_the_noise_is_level(ours: str, paired: str, verdict:
 def test_the_readme_has_the_figures_of_the_page() -> None:
     sections = publish.read_sections(publish.PAGE)
     assert summary.format_readme_table(sections) in (publish.ROOT / "README.md").read_text(encoding="utf-8")
-    summary.compare_headlines(sections)  # Raises if the page lacks a row of the chart.
+    assert all(comparison.ratio > 0 for comparison in summary.compare_headlines(sections))
 
 
 @pytest.mark.slow

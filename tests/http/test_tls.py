@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from elanus.http.tls import serving_context
-from tests.http.sites import ECHO, serving
+from tests.http.sites import ECHO, PATIENT_S, serving
 from tests.support.certificates import Authority, Pair
 from tests.support.waiting import WAIT_S_MAX
 
@@ -23,7 +23,7 @@ from tests.support.waiting import WAIT_S_MAX
 def patient_server(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the server outwait its clients, so that a refusal that only its timeout causes fails the test."""
     for module in ("tls", "protocol_detection"):
-        monkeypatch.setattr(f"elanus.http.{module}.GREETING_S_MAX", 600.0)
+        monkeypatch.setattr(f"elanus.http.{module}.GREETING_S_MAX", PATIENT_S)
 
 
 @pytest.fixture(scope="module")

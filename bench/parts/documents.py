@@ -91,6 +91,8 @@ class Figure(NamedTuple):
     name: str
     value: float
     goal: float
+    is_printed: bool = False
+    """Whether the table of the calls shows it already."""
 
 
 def measure(
@@ -130,7 +132,7 @@ def compare_with_peers(
     The peer runs a workload right after Elanus, because a machine's speed drifts within minutes.
     """
     costs, ratios = {}, {}
-    print_table(["Call", "Elanus, ms (recall)", "Peer", "Peer, ms (recall)", "Ratio"])
+    print_table(["Call", "Elanus, ms (recall)", "Peer", "Peer, ms (recall)", "Ratio", "Goal"])
     for kind in PEERS:
         names = [name for name in kind.workloads if re.search(selection, name)]
         if not names:
@@ -146,9 +148,9 @@ def compare_with_peers(
                     if (cost := measure_warm(peer, corpus, name)).has_recall:
                         break
                 ratios[name] = costs[name].cpu_ms / max(cost.cpu_ms, peer.call_ms_min)
-                print_row(name, costs[name], peer.module, cost, f"{ratios[name]:.1f}")
+                print_row(name, costs[name], peer.module, cost, f"{ratios[name]:.1f}", RATIO_GOALS.get(name, ""))
     figures = [
-        Figure(f"{name}, over the peer", ratios[name], goal) for name, goal in RATIO_GOALS.items() if name in ratios
+        Figure(name, ratios[name], goal, is_printed=True) for name, goal in RATIO_GOALS.items() if name in ratios
     ]
     if to_qdrant := [ratio for name, ratio in ratios.items() if name in VECTOR_STORE_READS]:
         figures.append(Figure("Over qdrant-edge, geometric mean", geometric_mean(to_qdrant), 0.9))
@@ -323,7 +325,7 @@ def main() -> int:
             figures = measure_calls(directory, corpus, options)
     print_table(
         [f"{options.rows:,} chunks", "Measured", "Goal"],
-        [(name, f"{value:.2f}", goal) for name, value, goal in figures],
+        [(figure.name, f"{figure.value:.2f}", figure.goal) for figure in figures if not figure.is_printed],
     )
     return GOAL_MISSED if any(figure.value > figure.goal for figure in figures) else 0
 

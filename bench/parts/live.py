@@ -279,8 +279,8 @@ def report(outcomes: Mapping[str, Outcome], ratios: Mapping[str, float], holds: 
         "… with its waits for the GIL and for a core, ms", f"{max((one.wall_ms for one in holds), default=0):.2f}", ""
     )
     lost = find_lost(outcomes)
-    if len(outcomes) > 1:
-        print_row("Not ahead in", "; ".join(lost) or "none", "none")
+    if lost:
+        print(f"\nElanus is not ahead in: {'; '.join(lost)}")
     return not lost and all(value <= goal for _, value, goal in figures)
 
 

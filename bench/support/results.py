@@ -37,14 +37,10 @@ def find_tables(text: str) -> list[str]:
 
 
 def without_goals(table: str) -> str:
-    """Return a table without its last column if that is "Goal". Goals guide the work, and are no part of the manual.
-
-    Rows that only restate another table for the sake of a goal are left out too.
-    """
+    """Return a table without its last column if that is "Goal". Goals guide the work, and are no part of the manual."""
     lines = table.splitlines()
     if not lines[0].endswith("| Goal |"):
         return table
-    lines = [line for line in lines if not line.split("|")[1].endswith((", over the peer ", "Not ahead in "))]
     return "\n".join(line[: line.rindex("|", 0, -1) + 1] for line in lines)
 
 

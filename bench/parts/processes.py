@@ -55,9 +55,12 @@ def main() -> None:
         for _ in range(ROUNDS):
             for count in COUNTS:
                 with served(Path(directory), count) as (server, port), ExitStack() as groups:
-                    for number, pid in enumerate(serving(server, count)):
+                    pids, ports = serving(server, count), [port] * CONNECTIONS * count
+                    # A worker loads a shard at its first read, which under the limit would outlast the measurement.
+                    calls_per_s(ports, call, WARM_S)
+                    for number, pid in enumerate(pids):
                         groups.enter_context(held(f"elanus-bench-{number}", pid, SHARE))
-                    rates[count].append(calls_per_s([port] * CONNECTIONS * count, call))
+                    rates[count].append(calls_per_s(ports, call))
                     memory[count].append(server.pss_mib())
     report({count: median(found) for count, found in rates.items()}, {k: median(v) for k, v in memory.items()})
 
@@ -109,10 +112,10 @@ def held(name: str, pid: int, share: float) -> Iterator[None]:
         group.rmdir()
 
 
-def calls_per_s(ports: Sequence[int], call: Call) -> float:
+def calls_per_s(ports: Sequence[int], call: Call, duration_s: float = SECONDS) -> float:
     """Return the calls per second over concurrent connections, one to each of the ports."""
     counts = [0] * len(ports)
-    until_s = time.monotonic() + WARM_S + SECONDS
+    until_s = time.monotonic() + WARM_S + duration_s
 
     def request(number: int) -> None:
         channel, send = sender(ports[number], call)

@@ -44,7 +44,7 @@ README_HEADLINES: Final = (
 """Latencies in ms, from tables with the same three servers."""
 HEADLINES: Final = (
     *(headline._replace(title=f"Document chunks: {headline.title}, ms") for headline in README_HEADLINES),
-    Headline("Bucket with an empty cache, 1 GB: IVF search, round trips", _COLD, "search", 2),
+    Headline("Bucket with an empty cache, 1 GB: load and IVF search, round trips", _COLD, "search", 2),
     Headline("… MB read", _COLD, "search"),
     Headline("Server, 60,000 short rows: search, ms", _SERVERS, "single search p50, ms"),
     Headline("… insert, index and load, s", _SERVERS, "first insert to indexed and loaded, s"),

@@ -313,7 +313,7 @@ def measure(contenders: Sequence[Contender], data: Dataset, rounds: int) -> None
     print(f"the filters pass {data.mask.mean():.1%} and {few.mask.mean():.1%}; load {os.getloadavg()[0]:.1f}")
 
 
-def report(contenders: Sequence[Contender]) -> None:
+def report(contenders: Sequence[Contender], *, with_cpu_times: bool) -> None:
     """Print the times, the ratios, and what a comparison has to take into account."""
     times = {one.name: {case: np.array(seen) for case, seen in one.times.items() if seen} for one in contenders}
 
@@ -321,7 +321,10 @@ def report(contenders: Sequence[Contender]) -> None:
         unit = CASES[case][1]
         return f"{np.median(own[case][:, clock]) * SCALES[unit]:,.{0 if unit == 'µs' else 2}f}" if case in own else ""
 
-    for clock, title in enumerate(("Wall time", "CPU time, with the server's")):
+    titles = ["Wall time"]
+    if with_cpu_times:
+        titles.append("CPU time, with the server's")
+    for clock, title in enumerate(titles):
         rows = [[", ".join(CASES[case]), *(cell(own, case, clock) for own in times.values())] for case in CASES]
         print_table([title, *times], [row for row in rows if any(row[1:])])
     ratios = []
@@ -366,6 +369,7 @@ def main() -> int:
     parser.add_argument("--large", action="store_true", help=f"1,000,000 × 768 synthetic vectors; {LARGE_STORES}")
     parser.add_argument("--quick", action="store_true", help="3 rounds instead of 9, and fewer queries for the recall")
     parser.add_argument("--core", type=int, help="run every process on this core (default: on all)")
+    parser.add_argument("--cpu-times", action="store_true", help="print each store's CPU times, not only their ratios")
     options = parser.parse_args()
     names = (options.stores or (LARGE_STORES if options.large else ",".join(STORES))).split(",")
     if unknown := set(names) - set(STORES):
@@ -375,7 +379,7 @@ def main() -> int:
     with ExitStack() as servers:
         work, contenders = prepare_stores(names, servers)
         measure(contenders, prepare_data(options, work), 3 if options.quick else 9)
-    report(contenders)
+    report(contenders, with_cpu_times=options.cpu_times)
     return report_failures(contenders)
 
 

@@ -91,8 +91,8 @@ class Figure(NamedTuple):
     name: str
     value: float
     goal: float
-    is_printed: bool = False
-    """Whether the table of the calls shows it already."""
+    is_call_ratio: bool = False
+    """A call's ratio to its peer stands in the table of the calls, so the last table leaves it out."""
 
 
 def measure(
@@ -150,7 +150,7 @@ def compare_with_peers(
                 ratios[name] = costs[name].cpu_ms / max(cost.cpu_ms, peer.call_ms_min)
                 print_row(name, costs[name], peer.module, cost, f"{ratios[name]:.1f}", RATIO_GOALS.get(name, ""))
     figures = [
-        Figure(name, ratios[name], goal, is_printed=True) for name, goal in RATIO_GOALS.items() if name in ratios
+        Figure(name, ratios[name], goal, is_call_ratio=True) for name, goal in RATIO_GOALS.items() if name in ratios
     ]
     if to_qdrant := [ratio for name, ratio in ratios.items() if name in VECTOR_STORE_READS]:
         figures.append(Figure("Over qdrant-edge, geometric mean", geometric_mean(to_qdrant), 0.9))
@@ -325,7 +325,7 @@ def main() -> int:
             figures = measure_calls(directory, corpus, options)
     print_table(
         [f"{options.rows:,} chunks", "Measured", "Goal"],
-        [(figure.name, f"{figure.value:.2f}", figure.goal) for figure in figures if not figure.is_printed],
+        [(figure.name, f"{figure.value:.2f}", figure.goal) for figure in figures if not figure.is_call_ratio],
     )
     return GOAL_MISSED if any(figure.value > figure.goal for figure in figures) else 0
 

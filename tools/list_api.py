@@ -89,10 +89,11 @@ def commands() -> Iterator[str]:
 
 
 def routes() -> Iterator[str]:
-    """Yield each path of the REST and backup APIs."""
+    """Yield each path of Milvus's REST API, and each of Elanus's own."""
     paths, version1 = import_module("elanus.wire.rest.paths"), import_module("elanus.wire.rest.version1")
     yield from (f"/v2/vectordb/{path}" for path in paths.PATHS)
     yield from (f"/v1/vector/{path}" for path in (*version1.GET_PATHS, *version1.POST_PATHS))
+    yield from (f"/elanus/{path}" for path in import_module("elanus.wire.rest.elanus_paths").ELANUS_PATHS)
     yield from (f"/elanus/{path}" for path in import_module("elanus.wire.serving.backup_http").PATHS)
 
 

@@ -34,6 +34,7 @@ from elanus.segment.cache.small_file_cache import cache_small_files
 ALL_PARTITIONS: Final = 0
 RECORD_OVERHEAD_BYTES: Final = 600
 """Memory of the Python objects of one buffered delete record."""
+_RANGE_CHECK_KEYS_MIN: Final = 4096
 Timestamps = npt.NDArray[np.uint64]
 
 
@@ -202,6 +203,12 @@ def _memory_bytes(deletes: Deletes) -> int:
     return RECORD_OVERHEAD_BYTES + deletes.keys.nbytes + column_count * deletes.timestamps.nbytes
 
 
+def _lie_apart(keys: Values, others: Values) -> bool:
+    """Return whether two key ranges are disjoint, as those of the records of one large delete are."""
+    ours, theirs = pc.min_max(keys).as_py(), pc.min_max(others).as_py()
+    return not len(keys) or bool(ours["max"] < theirs["min"] or theirs["max"] < ours["min"])
+
+
 class DeleteLog:
     """Buffer of a shard's recent deletes by log position, for segments that apply them later."""
 
@@ -252,5 +259,7 @@ class DeleteLog:
             if len(part) and not len(recent):
                 break
             named = part.keys.take(recent).values
+            if len(named) > _RANGE_CHECK_KEYS_MIN and _lie_apart(keys, named):
+                continue
             is_deleted |= np.isin(keys, named) if isinstance(named, np.ndarray) else np.asarray(pc.is_in(keys, named))
         return is_deleted

@@ -213,6 +213,9 @@ class FakeStreaming:
         if write.guard_timestamp is not None and any(
             shard.written.get(key, 0) > write.guard_timestamp for key in deleted
         ):
+            if write.reports_conflicts:
+                conflicts = np.array([shard.written.get(key, 0) > write.guard_timestamp for key in deleted])
+                return WriteReply(0, Position(0, 0), conflicts)
             raise WriteConflictError("a row was written since it was read")
         timestamp = self.oracle.draw()
         for row in shard.rows:

@@ -321,7 +321,7 @@ def test_delete_by_filter_is_split_into_records(monkeypatch: pytest.MonkeyPatch)
         assert table(counted) == {"count(*)": [0]}
         assert (await bench.proxy.delete(DeleteRequest(collection="c", filter="id >= 0"))).delete_count == 0
 
-    monkeypatch.setattr("elanus.nodes.proxy.writes.writer.DELETE_KEYS_MAX", 2)
+    monkeypatch.setattr("elanus.nodes.proxy.writes.delete.DELETE_KEYS_MAX", 2)
     asyncio.run(main())
 
 

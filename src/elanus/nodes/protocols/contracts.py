@@ -405,8 +405,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     """One shard's part of a write request, stored as one WAL record.
 
     Insert: `batch` with `partition_ids`, int64 of shape (rows,). Delete: `delete_keys`, in `delete_partition_id` or in
-    all partitions (0). Upsert: both, with the deletes taking effect just before the inserts. `guard_timestamp` is a
-    partial upsert's read timestamp: the write fails with `WriteConflictError` if one of its keys was written since.
+    all partitions (0). Upsert: both, with the deletes taking effect just before the inserts. `guard_timestamp` is
+    that of a read on which the write depends: it fails with `WriteConflictError` if one of its keys was written since.
     `may_lag`: no TTL or history needs the record's time, so it may be behind the clock while no coordinator responds.
     Of all attempts with one `write_id`, at most one is applied, and the others get its reply or an error.
     """
@@ -432,6 +432,13 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     """The record gets a timestamp above this one, which another shard has assigned."""
     reports_conflicts: bool = False
     """Whether a failed guard is reported by `WriteReply.conflicts` instead of an error."""
+    edit_pause_s: float = 0.0
+    """Gives a guarded delete priority: only edits conflict with it, and after one the shard pauses them this long."""
+
+    @property
+    def is_edit(self) -> bool:
+        """Whether it replaces rows on the strength of a read, as a partial upsert or an update does."""
+        return self.guard_timestamp is not None and self.batch is not None and self.delete_keys is not None
 
     @property
     def is_empty(self) -> bool:

@@ -11,7 +11,7 @@ Retry rules:
    unknown, the client gets `OutcomeUnknownError`, which no SDK retries; it must read before writing again. Example:
    shard A accepts its half of an insert with automatic ids and shard B is full. If B's error were returned as
    retriable, the SDK would resend everything and duplicate A's half.
-4. A guarded write is never sent afresh here, because its rows must be reread first (`writes.partial`).
+4. An edit is never sent afresh here, because its rows must be reread first (`writes.partial`).
 """
 
 from __future__ import annotations
@@ -246,8 +246,8 @@ class ShardRouter:
                 return [reply for reply in replies if reply is not None]
             # Once a part is written, the request cannot start over, so it confirms its entry instead.
             resent = (*NOT_STAMPED, StaleCacheError) if any(replies) else NOT_STAMPED
-            is_guarded = any(writes[index].guard_timestamp is not None for index, _ in failures)
-            if is_guarded or not all(isinstance(error, resent) for _, error in failures) or not await retries.pause():
+            needs_read = any(writes[index].is_edit for index, _ in failures)
+            if needs_read or not all(isinstance(error, resent) for _, error in failures) or not await retries.pause():
                 raise write_error([error for _, error in failures], len(writes))
             pending = [index for index, _ in failures]
             try:

@@ -99,7 +99,7 @@ from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.nodes.streaming.usage import GrowingUsage, LogMeter, WriteAges
 from elanus.nodes.streaming.wal_tail import WalTail
-from elanus.nodes.streaming.write_conflicts import TouchedKeys
+from elanus.nodes.streaming.write_conflicts import EDIT_PAUSE_MAX_S, TouchedKeys, fails_guard
 from elanus.objects import paths
 from elanus.segment.growing import APPEND_BYTE_US
 from elanus.wal.compact_records import encode_compact
@@ -113,6 +113,7 @@ REPORT_RETRY_S: Final = 1.0
 RETAINED_DDL_RECORDS_MAX: Final = 256
 PIPELINED_BYTES_MIN: Final = MIB
 PIPELINED_BATCHES_MAX: Final = 4
+_SLEEP_MIN_S: Final = 0.001
 _SIZE_BYTES: Final = attrgetter("size_bytes")
 
 
@@ -213,6 +214,8 @@ class Channel:
         self._ddl_records: deque[tuple[int, Position]] = deque()
         """The number and preceding position of each DDL record that a catalog checkpoint may not cover yet."""
         self._defined = 0
+        self._owned_from = 0
+        """The newest timestamp of earlier terms. Their records do not say which were edits."""
         self._runtime = runtime
         self._coordinator = coordinator
         self._node = node
@@ -249,6 +252,7 @@ class Channel:
     def own(self, term: int, writer: LogWriter) -> None:
         """Start accepting writes, once the WAL is opened, confirmed and replayed."""
         self.term = term
+        self._owned_from = self.stamps.last
         self.follows, self.confirmed = False, None
         self._writer = writer
         if self._appender is None:
@@ -376,10 +380,21 @@ class Channel:
     # --- writes -----------------------------------------------------------------------------------------------------
     async def write(self, write: ShardWrite) -> WriteReply:
         """Append a write. It is durable and applied on return."""
+        if write.is_edit:
+            await self._wait_for_deletes(write.vchannel)
         size = (write.batch.nbytes if write.batch is not None else 0) + (
             write.delete_keys.nbytes if write.delete_keys is not None else 0
         )
         return await self._submit(write, None, size)
+
+    async def _wait_for_deletes(self, vchannel: str) -> None:
+        """Wait while a delete has paused the shard's edits. Only an edit can make one prolong the pause."""
+        clock = self._runtime.clock
+        while (shard := self.shards.get(vchannel)) is not None:
+            remaining_s = shard.edits_paused_until_s - clock.monotonic_s()
+            if remaining_s <= 0:
+                return
+            await clock.sleep(max(remaining_s, _SLEEP_MIN_S))
 
     async def change(self, change: ShardChange | DdlOperation) -> WriteReply:
         """Log a DDL change and apply it."""
@@ -611,9 +626,11 @@ class Channel:
             named = write.partition_ids if len(write.partition_ids) <= FEW_ROWS else distinct(write.partition_ids)
             if not shard.partition_ids.issuperset(named.tolist()):
                 raise PartitionNotFoundError(min(set(named.tolist()) - shard.partition_ids))
-        guard = write.guard_timestamp
-        if guard is not None and shard.written_since(write.touched_keys(shard.schema.primary.field_id), guard):
-            raise WriteConflictError("a row of a partial upsert was written since it was read")
+        if write.guard_timestamp is not None and fails_guard(write, shard, self._owned_from):
+            if write.edit_pause_s:
+                until_s = self._runtime.clock.monotonic_s() + min(write.edit_pause_s, EDIT_PAUSE_MAX_S)
+                shard.edits_paused_until_s = max(shard.edits_paused_until_s, until_s)
+            raise WriteConflictError("a row was written since this write read it")
 
     def _is_new(self, pending: _Pending, definition: DdlOperation) -> bool:
         """Return whether the DDL record is not yet logged. A retry after a lost reply is acknowledged here."""
@@ -643,6 +660,8 @@ class Channel:
             return ChangeRecord(pending.vchannel, timestamp, pending.change)
         write = pending.write
         assert write is not None
+        if write.is_edit:
+            self.shards[write.vchannel].edited_at = timestamp
         return WriteRecord(
             write.vchannel,
             timestamp,

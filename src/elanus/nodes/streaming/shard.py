@@ -142,6 +142,9 @@ class Shard:
         self.last_timestamp = manifest.timestamp_max
         self.last_position = manifest.flushed_through
         self.replay_after = replay_after
+        self.edited_at = manifest.timestamp_max
+        """No edit that this owner has appended is newer. See `write_conflicts`, also for the next."""
+        self.edits_paused_until_s = 0.0
         self.deletes = DeleteLog()
         self.active = GrowingSegment(0, schema)
         self.sealing: list[GrowingSegment] = []
@@ -424,6 +427,10 @@ class Shard:
         """Return which of `keys` were, or may have been, written after `timestamp`."""
         if timestamp < max(self._known_since(), self._announced_at):
             return np.ones(len(keys), np.bool_)
+        return self.find_recent_writes(keys, timestamp)
+
+    def find_recent_writes(self, keys: Column, timestamp: int) -> Mask:
+        """Return which of `keys` were written after `timestamp` by a record that is still in memory."""
         is_written = self.deletes.deleted_since(keys.values, timestamp)
         for segment in self.growing():
             positions, rows = segment.find(keys.values)

@@ -1,7 +1,17 @@
-"""Decides whether a guarded write can share a batch with the writes before it.
+"""Decides whether a guarded write conflicts with an earlier one.
 
-A guard is checked against the applied state, but a batch is applied only after all of it was admitted. So a guarded
-write joins a batch only if nothing in it touches a key that the write replaces. Otherwise it starts the next batch.
+*Guards.* A guarded write fails if one of its keys was written since its read, or if the shard can no longer tell,
+because it has flushed since. A delete must also end beside writers and flushes that never stop, so it fails less often:
+
+1. Only an *edit* (`ShardWrite.is_edit`) carries a row that the delete has seen over into one that it spares. Any other
+   write of its keys can count as coming after it. So if the shard had no edit, a flush or an import is no conflict.
+2. A delete that has failed once has priority (`ShardWrite.edit_pause_s`), and then only edits fail it. Before that any
+   write of its keys does, so that two deletes of one row do not both count it.
+3. If a delete with priority fails, the shard's edits wait until it has had time to read and write again. That serves
+   progress alone: the next record is guarded like any other.
+
+*Batches.* A guard is checked against the applied state, but a batch is applied only after all of it was admitted. So a
+guarded write joins a batch only if nothing in it touches a key that the write replaces. Otherwise it starts the next.
 """
 
 from __future__ import annotations
@@ -15,6 +25,21 @@ from elanus.nodes.streaming.shard import Shard
 
 KEYS_MAX: Final = 4096
 """A batch with more keys is assumed to conflict."""
+EDIT_PAUSE_MAX_S: Final = 5.0
+"""The longest that one delete pauses a shard's edits."""
+
+
+def fails_guard(write: ShardWrite, shard: Shard, owned_from: int) -> bool:
+    """Return whether the write must be refused. The owner knows no edit below the timestamp `owned_from`."""
+    guard = write.guard_timestamp
+    if guard is None:
+        return False
+    keys = write.touched_keys(shard.schema.primary.field_id)
+    if write.batch is not None or guard < max(shard.edited_at, owned_from):
+        return shard.written_since(keys, guard)
+    if write.edit_pause_s:
+        return False
+    return bool(shard.find_recent_writes(keys, guard).any())
 
 
 class TouchedKeys:

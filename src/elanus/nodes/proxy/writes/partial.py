@@ -26,8 +26,9 @@ Subclasses of `Patch` choose other rows and values: `Replacement` here, and thos
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from operator import or_
 from typing import ClassVar, Final, NamedTuple
 
@@ -59,6 +60,8 @@ from elanus.rows.routing import Shards, rows_by_shard
 from elanus.rows.structs import check_lengths
 from elanus.rows.validate_column import json_objects
 from elanus.rows.write_conditions import check_condition, rows_to_write
+
+RunQuery = Callable[[ShardRead], Awaitable[QueryResult]]
 
 KEYS_TEMPLATE: Final = "elanus_keys"
 _ENCODER: Final = msgspec.json.Encoder()
@@ -115,10 +118,9 @@ class PartialUpserter:
             read = msgspec.structs.replace(read, partition_ids=None)
         if self._keeps_partitions(request, patch):
             read = msgspec.structs.replace(read, with_partitions=True)
-        # The patch's entry has the schema that it was validated against.
-        (found,) = await self._reader.query(
-            request, patch.entry, read, "query", lambda entry: [patch.route(entry, shard)]
-        )
+        query = partial(self._query_shard, request, patch, shard)
+        found = await query(read)
+        await patch.check_stored(query, found)
         patch, positions = patch.select(positions_of(patch.victims, found), found)
         keys = patch.keys_at(positions)
         if not len(keys):
@@ -144,6 +146,13 @@ class PartialUpserter:
             entry.guard.check_rows(batch, patch.entry.schema, patch.rows)
             return _Draft(authorized, patch.rows, keys, found.read_timestamp)
         return _Draft(record, patch.rows, keys, found.read_timestamp)
+
+    async def _query_shard(self, request: InsertRequest, patch: Patch, shard: int, read: ShardRead) -> QueryResult:
+        # The patch's entry has the schema that it was validated against.
+        (rows,) = await self._reader.query(
+            request, patch.entry, read, "query", lambda entry: [patch.route(entry, shard)]
+        )
+        return rows
 
     async def _write(
         self, request: InsertRequest, entry: AdmittedEntry, draft: _Draft, shard: int, patch: Patch
@@ -269,6 +278,9 @@ class Patch:
     def route(self, entry: AdmittedEntry, shard: int) -> ShardRoute:
         """Return the route for that read, which decides the row policies that it obeys."""
         return entry.shards[shard]
+
+    async def check_stored(self, query: RunQuery, stored: QueryResult) -> None:
+        """Raise RequestError if the rows that were read must not be replaced. `query` reads their shard."""
 
     def select(self, positions: Rows, stored: QueryResult) -> tuple[Patch, Rows]:
         """Return the patch for the rows to write, and their positions in `stored` (-1: absent)."""

@@ -6,7 +6,8 @@ row together with the principal's own row of that key. Rules:
 1. Before a record is sent, its shard is asked (Strong) for the foreign rows with its keys. An insert or upsert is then
    denied, and a delete leaves those keys out. All shards are asked before any is written.
 2. The record is guarded by that read's timestamp, as a partial upsert's is (`partial`). If one of its keys was written
-   since, perhaps by a change of owner, the shard rejects it and it is checked again.
+   since, perhaps by a change of owner, the shard rejects it and it is checked again. A delete has an older guard of its
+   own, and spares all later rows (`delete`).
 3. Only records that passed here are marked `is_authorized`, and a protected shard accepts no others.
 """
 

@@ -11,6 +11,8 @@ Rules:
 5. Only one row is atomic. An error says how far the edit got.
 6. An undelete lists and reads its *source*, which is the collection itself unless the request names another. It holds a
    lease on its timestamp there.
+7. An upsert can move a listed row to a new key or partition before the update reaches it. So an update that has missed
+   rows makes another pass, over those that match now and did not at the previous listing, up to `PASSES_MAX` in all.
 """
 
 from __future__ import annotations
@@ -54,16 +56,17 @@ from elanus.nodes.proxy.reads.reduce import merge_parts
 from elanus.nodes.proxy.row_guard import RowGuard
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.complete_reads import CompleteReader
+from elanus.nodes.proxy.writes.delete import delete_scope
 from elanus.nodes.proxy.writes.partial import (
     KEYS_TEMPLATE,
     PartialUpserter,
     Patch,
     Replacement,
+    RunQuery,
     name_columns,
     positions_of,
 )
 from elanus.nodes.proxy.writes.undelete_source import shared_fields, target_partition_id
-from elanus.nodes.proxy.writes.writer import delete_scope
 from elanus.quotas.errors import RateLimitError
 from elanus.quotas.rates import Quota
 from elanus.rows.defaults import as_keys, complete
@@ -78,6 +81,7 @@ T = TypeVar("T")
 PAGE_BYTES: Final = 8 * MIB
 PAGE_ROWS_MAX: Final = 4096
 FIRST_PAGE_ROWS: Final = 64
+PASSES_MAX: Final = 4
 QUOTA_PAUSE_S: Final = 0.1
 TIMEOUT_SHARE: Final = 0.9
 """No page starts after this part of the client's timeout, so that the client still receives the progress."""
@@ -96,6 +100,19 @@ class _Update(Patch):
     def stored_rows_read(self) -> ShardRead:
         templates = self.matching.templates | {KEYS_TEMPLATE: self.victims.values.tolist()}
         return replace(self.matching, templates=templates)
+
+    async def check_stored(self, query: RunQuery, stored: QueryResult) -> None:
+        """Refuse to update a row that shares its key with one that does not match, since both would be replaced."""
+        if self.entry.has_unique_keys or stored.keys is None or not stored.row_count:
+            return
+        templates = self.matching.templates | {KEYS_TEMPLATE: stored.keys.values.tolist()}
+        matching = replace(self.matching, templates=templates, output_field_ids=(), count_only=True)
+        namesakes = await query(replace(matching, filter=f"{self.entry.primary.name} in {{{KEYS_TEMPLATE}}}"))
+        if namesakes.row_count > stored.row_count and namesakes.row_count > (await query(matching)).row_count:
+            raise BadParameterError(
+                "a matching row shares its primary key with one that does not match, and the update would replace "
+                "both: upsert the row to keep, or filter by primary key"
+            )
 
     def select(self, positions: Rows, stored: QueryResult) -> tuple[Patch, Rows]:
         present = np.flatnonzero(positions >= 0)
@@ -139,11 +156,16 @@ class _Edit:
     """Names the collection whose rows are listed."""
     deadline_s: float
     unsampled_filter: str = ""
+    follows_moves: bool = False
+    """Whether rule 7 applies."""
     listed_at: int = 0
+    previously_listed_at: int = 0
+    """The timestamp of the previous pass, or 0 in the first."""
     partition_id: int = 0
     last_key: object = None
     page_rows: int = FIRST_PAGE_ROWS
-    matched_count: int = 0
+    listed_count: int = 0
+    """The keys that this pass has tried to write."""
     written_count: int = 0
     written_at: int = 0
     is_by_keys: bool = False
@@ -206,22 +228,35 @@ class RowEditor:
         if as_of:
             edit.listed_at = await readable_timestamp(self._cache, entry, as_of)
         try:
-            for partition_id in partition_ids:
-                edit.partition_id, edit.last_key = partition_id, None
-                while await self._edit_page(edit):
-                    pass
+            matched_count = await self._edit_in_passes(edit, partition_ids)
         except ElanusError as error:
             if not edit.written_count or request.is_dry_run:
                 raise
             progress = f"the {edit.action} has written at least {edit.written_count} rows, and is safe to repeat"
             raise error.with_message(f"{error.message}; {progress}") from error
         return EditReply(
-            matched_count=edit.matched_count,
+            matched_count=matched_count,
             written_count=edit.written_count,
             timestamp=edit.written_at,
             as_of=as_of,
             is_by_keys=edit.is_by_keys,
         )
+
+    async def _edit_in_passes(self, edit: _Edit, partition_ids: tuple[int, ...]) -> int:
+        """Edit the partitions, and return how many rows matched. A row that has moved counts once."""
+        listed_counts = []
+        for _ in range(PASSES_MAX):
+            written_before, edit.listed_count = edit.written_count, 0
+            for partition_id in partition_ids:
+                edit.partition_id, edit.last_key = partition_id, None
+                while await self._edit_page(edit):
+                    pass
+            listed_counts.append(edit.listed_count)
+            has_missed_rows = edit.written_count - written_before < edit.listed_count
+            if not has_missed_rows or not edit.follows_moves:
+                break
+            edit.previously_listed_at, edit.listed_at = edit.listed_at, 0
+        return max(listed_counts[0], edit.written_count)
 
     async def _run_on_target(self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
         return await self._routes.with_entry(edit.request, partial(step, edit), row_action=RowAction.UPSERT)
@@ -258,7 +293,11 @@ class RowEditor:
         entry.require_partitions(partition_ids, edit.action)
         if entry.partition_key is not None:
             partition_ids = pinned_partitions(entry, bound, None)
-        return tuple(entry.partitions.values()) if partition_ids is None else partition_ids
+        if partition_ids is None:
+            partition_ids = tuple(entry.partitions.values())
+        can_move = len(partition_ids) > 1 or (entry.primary.auto_id and not entry.has_stable_keys)
+        edit.follows_moves = can_move and bound.sample is None and not (request.is_undelete or request.is_dry_run)
+        return partition_ids
 
     async def _edit_page(self, edit: _Edit) -> bool:
         """Edit the partition's next page, and return whether another may follow."""
@@ -266,14 +305,17 @@ class RowEditor:
             raise ReadTimeoutError(f"the {edit.action} needs more time: raise the timeout (the header Request-Timeout)")
         limit = edit.page_rows
         try:
-            keys = (await self._run_on_source(edit, self._list_keys)).keys
-            if keys is None or not len(keys):
+            page = (await self._run_on_source(edit, self._list_keys)).keys
+            if page is None or not len(page):
                 return False
             await self._admit(edit, Quota.QUERY, edit.source_request)
+            keys = page
+            if edit.previously_listed_at:
+                keys = await self._run_on_source(edit, partial(self._omit_listed_keys, page))
             if edit.request.is_undelete:
                 source, rows = await self._run_on_source(edit, partial(self._read_source_page, keys))
                 await self._run_on_target(edit, partial(self._undelete_page, source, rows))
-            else:
+            elif len(keys):
                 await self._run_on_target(edit, partial(self._update_page, keys))
         except ReadTimeoutError:
             if edit.request.is_undelete or not edit.listed_at:
@@ -285,9 +327,9 @@ class RowEditor:
                 raise
             edit.page_rows = max(1, limit // 4)
             return True
-        edit.matched_count += len(keys)
-        edit.last_key = key_at(keys, len(keys) - 1)
-        return len(keys) == limit
+        edit.listed_count += len(keys)
+        edit.last_key = key_at(page, len(page) - 1)
+        return len(page) == limit
 
     async def _list_keys(self, edit: _Edit, entry: AdmittedEntry) -> QueryResult:
         if edit.last_key is None:
@@ -298,7 +340,20 @@ class RowEditor:
         read = replace(read, limit=edit.page_rows, at_timestamp=edit.listed_at)
         parts = await self._reader.query(edit.source_request, entry, read, edit.action)
         edit.listed_at = max(part.read_timestamp for part in parts)
+        is_uneven = any(part.read_timestamp < edit.listed_at for part in parts)
+        if is_uneven and edit.follows_moves:  # The next pass takes whatever matched at `listed_at` for listed.
+            read = replace(read, at_timestamp=edit.listed_at)
+            parts = await self._reader.query(edit.source_request, entry, read, edit.action)
         return merge_parts(parts, read)
+
+    async def _omit_listed_keys(self, keys: Column, edit: _Edit, entry: AdmittedEntry) -> Column:
+        """Return those of the keys that the previous pass did not list in this partition."""
+        read = replace(edit.page_read(entry, keys), output_field_ids=(), at_timestamp=edit.previously_listed_at)
+        try:
+            listed = await self._query(edit, entry, read)
+        except ReadTimeoutError:  # That timestamp is no longer retained. The reply's counts show the missed rows.
+            return keys.take(np.arange(0))
+        return keys.take(np.flatnonzero(positions_of(keys, listed) < 0))
 
     async def _read_page(self, edit: _Edit, entry: AdmittedEntry, read: ShardRead) -> QueryResult:
         """Read a page's whole rows, and size the next page by them."""
@@ -315,15 +370,15 @@ class RowEditor:
         rows = await self._read_page(edit, entry, read)
         if rows.keys is None or not rows.row_count:
             return
-        await self._check_repeated_keys(edit, entry, read, rows)
         positions = np.arange(rows.row_count)
         values = _validate_values(entry, edit.request)
         sent = {name: column.take(np.zeros_like(positions)) for name, column in values.items()}
         sent[entry.primary.name] = rows.keys
         path_values = edit.request.path_values
-        await self._upsert(
-            edit, _Update(entry, edit.partition_id, sent, positions, {}, None, matching=read, path_values=path_values)
-        )
+        patch = _Update(entry, edit.partition_id, sent, positions, {}, None, matching=read, path_values=path_values)
+        if edit.request.is_dry_run:
+            await patch.check_stored(partial(self._query, edit, entry), rows)
+        await self._upsert(edit, patch)
 
     async def _read_source_page(
         self, keys: Column, edit: _Edit, source: AdmittedEntry
@@ -358,25 +413,6 @@ class RowEditor:
         reply = await self._upserter.upsert(upsert, patch, shards_of(patch.victims, len(entry.shards)))
         edit.written_count += reply.upsert_count
         edit.written_at = max(edit.written_at, reply.timestamp)
-
-    async def _check_repeated_keys(self, edit: _Edit, entry: AdmittedEntry, read: ShardRead, rows: QueryResult) -> None:
-        """Refuse to update a row that shares its key with one that does not match, since both would be replaced."""
-        assert rows.keys is not None
-        if entry.has_unique_keys:
-            return
-        templates = read.templates | {KEYS_TEMPLATE: rows.keys.values.tolist()}
-        matching = replace(read, templates=templates, output_field_ids=(), at_timestamp=edit.listed_at, count_only=True)
-        stored = await self._query(
-            edit, entry, replace(matching, filter=f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}")
-        )
-        if (
-            stored.row_count > rows.row_count
-            and stored.row_count > (await self._query(edit, entry, matching)).row_count
-        ):
-            raise BadParameterError(
-                "a matching row shares its primary key with one that does not match, and the update would replace "
-                "both: upsert the row to keep, or filter by primary key"
-            )
 
     async def _query(self, edit: _Edit, entry: AdmittedEntry, read: ShardRead) -> QueryResult:
         request = edit.request if entry.collection_id == edit.request.authorized_id else edit.source_request

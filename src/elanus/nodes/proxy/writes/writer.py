@@ -1,4 +1,4 @@
-"""The write path: turns inserts, deletes and upserts into one record per shard, and builds the reply.
+"""The write path: turns inserts and upserts into one record per shard, and builds the reply.
 
 Validation comes first, then id allocation, then sending. `ShardRouter.write_all` handles rejections by shards.
 """
@@ -10,34 +10,27 @@ from operator import attrgetter
 from typing import Final
 
 import numpy as np
-from msgspec.structs import replace
 
 from elanus.base.limits import FILLED_BYTES_MAX
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
-from elanus.expr.binding.bound_tree import is_exact
-from elanus.model.columns import Batch, Column, concatenate, repeated
+from elanus.model.columns import Batch, Column, repeated
 from elanus.model.errors import (
-    BadParameterError,
     PartitionNotFoundError,
     RequestError,
     SchemaMismatchError,
     UnsupportedError,
 )
-from elanus.model.reads import QueryResult, ShardRead
-from elanus.model.requests import Consistency, DeleteRequest, IncomingField, InsertRequest, MutationReply
+from elanus.model.requests import DeleteRequest, IncomingField, InsertRequest, MutationReply
 from elanus.model.row_policies import RowAction
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.cluster.protocol_version import DATES_COMMITS
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
-from elanus.nodes.proxy.reads.consistency import freshness
-from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, is_always_true, listed_keys
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
-from elanus.nodes.proxy.writes.complete_reads import CompleteReader
+from elanus.nodes.proxy.writes.delete import Deleter
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.rows.defaults import check_filled, complete
@@ -47,20 +40,18 @@ from elanus.search.merging.reduce import key_ranks, newest_rows
 
 WRITE_COPIES: Final = 3
 """Copies of written rows that exist at once: the request, the WAL record and the growing segment."""
-DELETE_KEYS_MAX: Final = 65_536
-"""Maximum keys per delete record."""
 _COLUMN_BYTES: Final[Callable[[IncomingField], int]] = attrgetter("column.nbytes")
 _TIMESTAMP: Final[Callable[[WriteReply], int]] = attrgetter("timestamp")
 
 
 class Writer:
-    """Runs inserts and deletes. `upsert.Upserter` runs upserts."""
+    """Runs inserts, and passes deletes on. `upsert.Upserter` runs upserts."""
 
     def __init__(self, runtime: Runtime, routes: ShardRouter, ids: IdSource, reader: Reader) -> None:
         self._runtime = runtime
         self._routes = routes
         self._ids = ids
-        self._reader = CompleteReader(runtime.clock, routes, reader)
+        self._deleter = Deleter(runtime, routes, reader)
         self._protected = ProtectedWriter(runtime.clock, routes, reader)
 
     async def insert(self, request: InsertRequest) -> MutationReply:
@@ -96,62 +87,7 @@ class Writer:
 
     async def delete(self, request: DeleteRequest) -> MutationReply:
         """Delete by primary keys, or by any filter, whose matching keys are then read first."""
-        check_collection(request)
-        return await self._routes.with_entry(request, lambda entry: self._delete(entry, request), repeats=False)
-
-    async def _delete(self, entry: AdmittedEntry, request: DeleteRequest) -> MutationReply:
-        if not request.filter.strip():
-            raise BadParameterError(f"delete plan can't be empty or always true : {request.filter}")
-        bound = await checked_filter_offloaded(
-            self._runtime.compute, entry, request.filter, request.templates, entry.timezone, "delete"
-        )
-        if is_always_true(bound):
-            raise BadParameterError(f"delete plan can't be empty or always true : {request.filter}")
-        if bound.root is not None and not is_exact(bound.root):
-            raise BadParameterError(
-                "a delete by a bloom filter could delete rows that are false positives: send a roaring "
-                "bitmap or the keys"
-            )
-        scope = delete_scope(entry, request.partition)
-        listed = listed_keys(entry, bound, exact=True)
-        is_by_keys = listed is not None
-        if entry.guard is not None and entry.guard.restricts:
-            listed = None
-        matches = () if listed is not None else await self._read_matches(entry, request, scope)
-        keys = listed if listed is not None else found_keys(matches)
-        if not len(keys):
-            return MutationReply(keys=None, is_by_keys=is_by_keys)
-        writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
-        if matches and self._routes.supports(DATES_COMMITS):
-            read_at = {shard.vchannel: part.read_timestamp for shard, part in zip(entry.shards, matches, strict=True)}
-            writes = [replace(write, read_timestamp=read_at[write.vchannel]) for write in writes]
-        if entry.guard is None:
-            replies, count = await self._routes.write_all(request, entry, writes), len(keys)
-        else:
-            replies, count = await self._protected.write_all(request, entry, writes)
-        timestamp = newest(replies) if replies else 0
-        return MutationReply(keys=None, delete_count=count, timestamp=timestamp, is_by_keys=is_by_keys)
-
-    async def _read_matches(self, entry: AdmittedEntry, request: DeleteRequest, scope: int) -> Sequence[QueryResult]:
-        """Return each shard's keys that match the filter, at the request's consistency level.
-
-        The owners are asked, because the delete would spare the acknowledged rows that a follower still lacks.
-        """
-        fresh = freshness(Consistency(level=request.consistency_level), entry)
-        read = ShardRead(
-            vchannel="",
-            level=fresh.level,
-            guarantee_timestamp=fresh.guarantee_timestamp,
-            partition_ids=(scope,) if scope else None,
-            filter=request.filter,
-            templates=request.templates,
-            is_repeatable=True,
-        )
-        return await self._reader.query(request, entry, read, "delete", _owner_routes)
-
-
-def _owner_routes(entry: AdmittedEntry) -> Sequence[ShardRoute]:
-    return [replace(shard, followers=()) for shard in entry.shards]
+        return await self._deleter.delete(request)
 
 
 def checking_us(request: InsertRequest) -> float:
@@ -207,17 +143,6 @@ def partition_to_write(entry: CollectionEntry, name: str) -> int:
     return partition_id
 
 
-def delete_scope(entry: CollectionEntry, name: str) -> int:
-    """Return the id of the partition that a delete is limited to, or 0 for all."""
-    if not name:
-        return 0
-    if entry.partition_key is not None:
-        raise RequestError(PARTITION_NAMED_TEXT)
-    if name not in entry.partitions:
-        raise PartitionNotFoundError(name)
-    return entry.partitions[name]
-
-
 def row_partitions(entry: CollectionEntry, batch: Batch, partition_id: int) -> Shards:
     """Return each row's partition id, int64 of shape (rows,)."""
     if entry.partition_key is None:
@@ -243,21 +168,6 @@ def insert_records(entry: CollectionEntry, batch: Batch, partitions: Shards, sha
             may_lag=may_lag,
         )
         for shard, rows in rows_by_shard(shards, len(entry.shards))
-    ]
-
-
-def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[ShardWrite]:
-    """Build size-limited delete records, routing each key to its shard."""
-    return [
-        ShardWrite(
-            vchannel=entry.shards[shard].vchannel,
-            schema_version=entry.schema.version,
-            delete_keys=keys.take(rows[start : start + DELETE_KEYS_MAX]),
-            delete_partition_id=scope,
-            may_lag=not entry.view.has_history,
-        )
-        for shard, rows in rows_by_shard(shards_of(keys, len(entry.shards)), len(entry.shards))
-        for start in range(0, len(rows), DELETE_KEYS_MAX)
     ]
 
 
@@ -289,9 +199,3 @@ def upsert_records(entry: CollectionEntry, batch: Batch, victims: Column, partit
 def newest(replies: Sequence[WriteReply]) -> int:
     """Return the highest timestamp of the records, for Session reads."""
     return max(map(_TIMESTAMP, replies))
-
-
-def found_keys(parts: Sequence[QueryResult]) -> Column:
-    """Concatenate the keys of several shards' results."""
-    columns = [part.keys for part in parts if part.keys is not None and part.row_count]
-    return concatenate(columns) if columns else Column(np.empty(0, np.int64))

@@ -12,11 +12,14 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from pymilvus import DataType, FieldSchema, Function, FunctionType, MilvusClient, MilvusException
+from pymilvus import DataType, FieldSchema, Function, FunctionType, MilvusClient
 
 import elanus
+from elanus.exchange import importing, supplied_fields
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import CollectionCopy
+from elanus.exchange.file_readers import TextFileOptions, open_source
+from elanus.exchange.proposal import TextColumns, adapt_proposal, propose, survey
 from tests.exchange.test_commands import run
 from tests.support.model_servers import DIMENSION, TEI, ModelServer, direction
 from tests.support.servers import LocalServer
@@ -215,14 +218,27 @@ def test_keys_of_another_file_are_kept_only_if_allowed(
 def test_import_that_may_not_alter_the_collection_says_so(
     sites: Sites, exported: list[dict[str, Any]], tmp_path: Path, capsys: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(*_: Any) -> None:
-        raise MilvusException(1401, "permission deny")
-
     create_empty(sites, "plain")
     path = export(sites, tmp_path / "plain.parquet", capsys, "--filter", "text != ''")
-    monkeypatch.setattr(MilvusClient, "alter_collection_properties", refuse)
-    _, notes = run(capsys, "import", path, "--to", sites.target_uri, "--yes", "--no-wait")
+    monkeypatch.setattr(supplied_fields, "probe_options", lambda *_: supplied_fields.Support.DENIED)
+    notes, _ = run(capsys, "import", path, "--to", sites.target_uri, "--yes", "--no-wait")
     assert "keys in id are not kept" in notes and "second is computed again" in notes
     assert [row["second"] for row in rows_of(sites.target, "plain")] == [
         row["second"] for row in exported if row["text"]
     ]
+
+
+def test_functions_of_the_earlier_import_still_keep_keys_and_embeddings(
+    sites: Sites, exported: list[dict[str, Any]], tmp_path: Path, capsys: Any
+) -> None:
+    create_empty(sites, "earlier")
+    sources = [open_source(export(sites, tmp_path / "earlier.parquet", capsys), TextFileOptions("", ""))]
+    found, schema = survey(sources, lambda _: None), MilvusServer(sites.target).describe("earlier")[0]
+    supplied = importing.find_supplied(sites.target, schema, found, sources)
+    guess = propose("earlier", found, sources, [], TextColumns())
+    proposal = adapt_proposal(schema, guess, keeps_names=True, supplied=supplied)
+    with importing.accepting_supplied(sites.target, proposal, print) as accepted:
+        for _ in range(2):
+            batches = importing.fitted_batches(sources, accepted, print)
+            importing.fill(sites.target, accepted, batches, lambda _: None, replace=True)
+    assert rows_of(sites.target, "earlier") == exported and not sites.model.calls

@@ -42,8 +42,8 @@ def operation(weight: float) -> Callable[[Callable[..., None]], Callable[..., No
 
 # --- rows -----------------------------------------------------------------------------------------------------------
 @operation(10)
-def insert(session: Session, count: int = 0) -> None:
-    state, partition = session.state, session.choose_partition()
+def insert(session: Session, count: int = 0, partition: str = "") -> None:
+    state, partition = session.state, partition or session.choose_partition()
     rows = [session.new_row() for _ in range(count or session.rng.choice((1, 20, session.config.row_count // 2)))]
     if session.config.keys in ("repeated", "unique"):
         for row, stored in zip(rows, session.sample(newest_by_key(state.rows)), strict=False):
@@ -305,7 +305,6 @@ def create_partition(session: Session) -> None:
     if not session.config.has_partition_key:
         name = f"part{session.next_serial()}"
         session.client.create_partition(NAME, name)
-        session.client.load_partitions(NAME, [name])  # After a release, new partitions are not loaded by themselves.
         session.state = replace(session.state, partitions=(*session.state.partitions, name))
 
 
@@ -336,6 +335,15 @@ def drop_partition(session: Session) -> None:
         session.state = replace(
             state.delete(state.rows, dropped), partitions=partitions, released=state.released - {dropped}
         )
+
+
+@operation(2)
+def rotate_partitions(session: Session) -> None:
+    """Replace a partition by a new one, whose rows must be read without another load."""
+    release_partition(session)
+    drop_partition(session)
+    create_partition(session)
+    insert(session, 20, session.state.partitions[-1] if not session.config.has_partition_key else "")
 
 
 @operation(0.5)

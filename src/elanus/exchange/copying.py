@@ -39,6 +39,7 @@ from elanus.model.types import DataType
 from elanus.quotas.rates import RATE_LIMIT_PROPERTIES
 from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 from elanus.wire.proto.messages import messages
+from elanus.wire.proto.own_options import LONG_KEYS, ON, SHORT_KEYS
 
 TEMPORARY_PREFIX: Final = "_elanus_copy_"
 ROW_SECURITY_FAULT: Final = "has row-level security, which a copy of its rows would lose: restore it from a backup"
@@ -157,6 +158,8 @@ class CollectionCopy:
             properties=key_values(properties | dict.fromkeys(permissions, "true")),
             num_partitions=0 if self._partitions else described.num_partitions,
         )
+        if SHORT_KEYS not in described.status.extra_info:  # Its later keys should follow those that it gets.
+            request.base.properties[LONG_KEYS] = ON
         MilvusServer(self._target).call("CreateCollection", request.SerializeToString())
         for partition in self._partitions:
             if partition != DEFAULT_PARTITION:

@@ -23,6 +23,8 @@ class ExportOrigin(msgspec.Struct, frozen=True):
     """`embeddings` has an `EmbeddingDigest` for each column that a model has computed."""
 
     embeddings: dict[str, str] = {}
+    automatic_key: str | None = None
+    """The primary key's name if it was automatic, and otherwise empty. None in an export of an earlier release."""
 
 
 class EmbeddingDigest:
@@ -53,9 +55,9 @@ def start_digests(schema: CollectionSchema, columns: Sequence[str]) -> dict[str,
     }
 
 
-def encode_origin(digests: dict[str, EmbeddingDigest]) -> dict[str, str]:
+def encode_origin(digests: dict[str, EmbeddingDigest], automatic_key: str | None = None) -> dict[str, str]:
     """Return the key-value metadata of an export."""
-    origin = ExportOrigin({name: digest.hexdigest() for name, digest in digests.items()})
+    origin = ExportOrigin({name: digest.hexdigest() for name, digest in digests.items()}, automatic_key)
     return {METADATA_KEY: msgspec.json.encode(origin).decode()}
 
 

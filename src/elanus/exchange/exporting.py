@@ -65,7 +65,8 @@ def _parquet(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: C
             writer.write_batch(batch)
             for digest in digests.values():
                 digest.update(batch[digest.input_name])
-        writer.add_key_value_metadata(encode_origin(digests))
+        primary = collection.primary
+        writer.add_key_value_metadata(encode_origin(digests, primary.name if primary.auto_id else ""))
 
 
 def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: CollectionSchema, path: str) -> None:

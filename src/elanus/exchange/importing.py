@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Sequence
 from importlib.metadata import version
 from typing import Any, Final, NamedTuple
 
-import msgspec
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
 from elanus.exchange.analyzer_choice import ANALYZERS
 from elanus.exchange.bulk_import import bulk_import_batches
-from elanus.exchange.client import MilvusServer, call_errors, describe_error
+from elanus.exchange.client import MilvusServer
 from elanus.exchange.coercion import fit
-from elanus.exchange.copying import accepts_automatic_keys
-from elanus.exchange.export_origin import matching_embeddings
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import (
     EMBEDDED,
@@ -27,17 +23,12 @@ from elanus.exchange.proposal import (
     FieldProposal,
     Proposal,
     ProposalError,
-    SurveyResult,
-    describe_generated,
-    is_exported,
 )
-from elanus.exchange.stored_state import embedding_functions, enabled_property
+from elanus.exchange.supplied_fields import Support, probe_options
 from elanus.exchange.table_detection import RowFault
-from elanus.exchange.writing import last_of_each, write
-from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
-from elanus.model.schema import CollectionSchema
+from elanus.exchange.writing import write_table
 from elanus.model.types import DataType
-from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
+from elanus.wire.proto.own_options import KEEP_KEYS
 
 _METRICS: Final = {DataType.SPARSE_FLOAT_VECTOR: "IP", DataType.BINARY_VECTOR: "HAMMING"}
 
@@ -117,49 +108,6 @@ def _parameters(field: FieldProposal) -> dict[str, Any]:
     return found
 
 
-def find_supplied(
-    client: Any, schema: CollectionSchema, found: SurveyResult, sources: Sequence[TableSource]
-) -> set[str]:
-    """Return the fields that the collection would generate, but whose values the files bring.
-
-    These are the automatic keys of an export, or of any file if the collection allows that, and an export's embeddings
-    if its function is the collection's.
-    """
-    supplied = set()
-    key = next((column for name, column in found.columns.items() if name.lower() == schema.primary.name.lower()), None)
-    if schema.primary.auto_id and key is not None:
-        properties = client.describe_collection(schema.name).get("properties", {})
-        is_allowed = is_enabled(properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
-        if is_allowed or (is_exported(sources, key) and accepts_automatic_keys(client)):
-            supplied.add(schema.primary.name)
-    embeddings = set(embedding_functions(schema))
-    for source in sources:
-        if not embeddings or source.origin is None:
-            return supplied
-        embeddings &= matching_embeddings(source.origin, (chunk.columns for chunk in source.read()), schema)
-    return supplied | embeddings if MilvusServer(client).is_elanus() else supplied
-
-
-@contextmanager
-def accepting_supplied(client: Any, proposal: Proposal, note: Callable[[str], None]) -> Iterator[Proposal]:
-    """Let the collection take the fields of `find_supplied` within the block. Yield the proposal of those it takes.
-
-    If the user may not alter the collection, it generates them instead, and `note` is told.
-    """
-    fields = dict(proposal.fields)
-    with ExitStack() as stack:
-        for field in MilvusServer(client).describe(proposal.collection)[0].fields:
-            if field.name not in fields or not (field.auto_id or field.is_function_output):
-                continue
-            key = ALLOW_INSERT_AUTO_ID_PROPERTY if field.auto_id else SUPPLIED_OUTPUTS_PROPERTY
-            try:
-                stack.enter_context(enabled_property(client, proposal.collection, key))
-            except call_errors() as error:
-                note(f"Cannot set {key} ({describe_error(error)}), so {describe_generated(field)}.")
-                del fields[field.name]
-        yield msgspec.structs.replace(proposal, fields=fields)
-
-
 def fitted_batches(
     sources: Sequence[TableSource], proposal: Proposal, on_faults: Callable[[Sequence[RowFault]], None]
 ) -> Iterator[pa.RecordBatch]:
@@ -204,12 +152,15 @@ def fill(
     *,
     replace: bool,
     objects: str = "",
+    options: Sequence[str] | None = None,
     **row_security: Any,
 ) -> int:
     """Write all batches and return the row count.
 
     `replace` upserts, which makes the import repeatable. Pass `objects`, the directory of a local server's object
-    store, to load many new rows with a bulk import. `row_security` has those arguments of `write`.
+    store, to load many new rows with a bulk import. `row_security` has those arguments of `write`. `options` are those
+    of `SuppliedFields`. Without them, rows with automatic keys keep their keys if the server can replace such rows, and
+    are inserted otherwise.
     """
     if objects:
         return bulk_import_batches(client, objects, proposal.collection, batches, progress)
@@ -221,18 +172,9 @@ def fill(
             count += batch.num_rows
             progress(count)
 
-    if replace and (schema := MilvusServer(client).describe(proposal.collection)[0]).primary.auto_id:
-        return sum(_replace_keeping_keys(client, schema, batch, row_security) for batch in counted())
-    return write(client, proposal.collection, counted(), upsert=replace, **row_security).row_count
-
-
-def _replace_keeping_keys(
-    client: Any, schema: CollectionSchema, batch: pa.RecordBatch, row_security: Mapping[str, Any]
-) -> int:
-    """Delete and insert rows, since an upsert would give them new automatic keys. Return the batch's row count."""
-    if batch.num_rows:
-        rows = last_of_each(batch, schema.primary.name)
-        options = {name: value for name, value in row_security.items() if value}
-        client.delete(schema.name, ids=rows[schema.primary.name].to_pylist(), **options)
-        write(client, schema.name, rows, **row_security)
-    return int(batch.num_rows)
+    if options is None:
+        options = ()
+        if replace and MilvusServer(client).describe(proposal.collection)[0].primary.auto_id:
+            replace = probe_options(client, proposal.collection, [KEEP_KEYS], row_security) is Support.GRANTED
+            options = (KEEP_KEYS,) if replace else ()
+    return write_table(client, proposal.collection, counted(), row_security, upsert=replace, options=options).row_count

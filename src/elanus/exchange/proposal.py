@@ -378,6 +378,7 @@ def notes_on(
     *,
     is_there: bool = False,
     schema: CollectionSchema | None = None,
+    can_replace: bool = True,
 ) -> list[str]:
     """Return what the user should know before importing. `is_there` means that the collection exists, with `schema`."""
     surveys = _surveys(proposal, found)
@@ -389,7 +390,9 @@ def notes_on(
     notes = [f"{list_names(files)}: {note}" for note, files in paths.items()]
     if is_there:
         has_keys = any(field.key for field in proposal.fields.values())
-        outcome = "rows with the same keys are replaced" if has_keys else "the rows are added, with new keys"
+        outcome = "the rows are added, with new keys"
+        if has_keys:
+            outcome = "rows with the same keys are replaced" if can_replace else "the rows are added, with their keys"
         notes.append(f"{proposal.collection} exists already; {outcome}")
     stored_fields = schema.fields if schema is not None else ()
     generated = {stored.name.lower(): stored for stored in stored_fields if stored.auto_id or stored.is_function_output}
@@ -419,7 +422,7 @@ def notes_on(
 def describe_generated(field: FieldSchema) -> str:
     """Return the note on a column whose field the collection fills itself."""
     if field.auto_id:
-        return f"the keys in {field.name} are not kept, unless the collection's property allow_insert_auto_id is true"
+        return f"the keys in {field.name} are not kept; --keep-keys keeps them, and replaces the rows that have them"
     return f"{field.name} is computed again by the collection's function"
 
 

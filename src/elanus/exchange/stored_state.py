@@ -1,14 +1,13 @@
 """Writes rows as another collection stored them, which the checks for new input would refuse or change.
 
 Schema changes leave such rows: values above a lowered limit, dynamic keys that a later field hides, and null
-embeddings. Keys and embeddings are kept through collection properties that are set only meanwhile.
+embeddings. A copy keeps keys and embeddings through properties of its temporary collection.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +15,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.limits import ARRAY_CAPACITY_MAX, TEXT_BYTES_MAX, VARCHAR_BYTES_MAX
-from elanus.model.properties import is_enabled
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema, FunctionSchema, StructSchema
 from elanus.model.types import DataType, FunctionType
 
@@ -81,17 +79,3 @@ def restore_properties(client: Any, collection: str, keys: Collection[str], orig
         client.alter_collection_properties(collection, values)
     if absent := [key for key in keys if key not in original]:
         client.drop_collection_properties(collection, absent)
-
-
-@contextmanager
-def enabled_property(client: Any, collection: str, key: str) -> Iterator[None]:
-    """Turn a property on within the block. Raises one of `client.call_errors` if the user may not."""
-    original = client.describe_collection(collection).get("properties", {})
-    if is_enabled(original, key):
-        yield
-        return
-    client.alter_collection_properties(collection, {key: "true"})
-    try:
-        yield
-    finally:
-        restore_properties(client, collection, [key], original)

@@ -24,6 +24,7 @@ from elanus.rows.validate_column import validate_column_values
 from elanus.wire.convert.encode_fields import encode_fields
 from elanus.wire.proto import reader, writer
 from elanus.wire.proto.messages import messages
+from elanus.wire.proto.own_options import ON
 
 REQUEST_BYTES: Final = 4 * MIB
 REQUEST_ROWS_MAX: Final = 16_384
@@ -53,7 +54,7 @@ class _Request(NamedTuple):
 
 
 class RequestHead(NamedTuple):
-    """The encoded prefix of every request: the message type, and the names of collection, partition and principal."""
+    """The encoded prefix of every request: its `base`, and the names of collection, partition and principal."""
 
     kind: bytes
     names: bytes
@@ -93,6 +94,14 @@ def write(
 
     Raises MilvusException, which names the failed rows. The rows before them are written.
     """
+    fields = {"partition_name": partition, "rls_principal": rls_principal, "skip_rls": skip_rls}
+    return write_table(client, collection, table, fields, upsert=upsert)
+
+
+def write_table(
+    client: Any, collection: str, table: Any, fields: Mapping[str, Any], *, upsert: bool, options: Sequence[str] = ()
+) -> Written:
+    """Do as `write`, in requests that have these further `fields` of the message, and these of `own_options`."""
     server = MilvusServer(client)
     schema, _ = server.describe(collection)
     method = "Upsert" if upsert else "Insert"
@@ -105,8 +114,7 @@ def write(
         return _read_response(server.call(method, request.data, is_idempotent=upsert))
 
     # The later of two rows with one key must win, so upserts are serial; the next one is encoded meanwhile.
-    target = {"collection_name": collection, "partition_name": partition}
-    requests = _requests(schema, table, {**target, "rls_principal": rls_principal, "skip_rls": skip_rls}, upsert=upsert)
+    requests = _requests(schema, table, {"collection_name": collection, **fields}, upsert=upsert, options=options)
     for request, response in _send_all(requests, send, 1 if upsert else INSERTS_IN_FLIGHT_MAX):
         row_count = request.stop
         timestamp = max(timestamp, response.timestamp)
@@ -152,11 +160,14 @@ def write_requests(schema: CollectionSchema, table: Any, *, upsert: bool) -> Ite
         yield request.data
 
 
-def _requests(schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *, upsert: bool) -> Iterator[_Request]:
+def _requests(
+    schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *, upsert: bool, options: Sequence[str] = ()
+) -> Iterator[_Request]:
     """Yield the table in requests that also have these `fields` of the message."""
     method = "Upsert" if upsert else "Insert"
     names = getattr(messages(), f"{method}Request")(**fields).SerializeToString()
-    head = RequestHead(writer.integer(1, messages().enums["MsgType"][method]), names)
+    base = messages().MsgBase(msg_type=method, properties=dict.fromkeys(options, ON))
+    head = RequestHead(base.SerializeToString(), names)
     start = 0
     for chunk in split_chunks(batches_of(table, schema), needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
         stop = start + chunk.num_rows

@@ -48,6 +48,8 @@ class CollectionBackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_d
     """The tags of its principals, by name."""
     counted_rows: int | None = None
     """The rows that a query saw at the backup point, if the manifests alone do not tell and it was loaded."""
+    key_bound: int = 0
+    """If it has short automatic keys: the bound of its store's counter, which a restore moves past."""
 
     @property
     def live_row_count(self) -> int:

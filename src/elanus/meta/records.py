@@ -56,6 +56,7 @@ PROTOCOL_VERSION: Final = "protocol_version"
 ELECTION: Final = "coordinator/election"
 TIMESTAMP_BOUND: Final = "coordinator/timestamp_bound"
 ID_BOUND: Final = "coordinator/id_bound"
+KEY_BOUND: Final = "coordinator/key_bound"
 BALANCING: Final = "coordinator/balancing"
 LAST_BACKUP: Final = "coordinator/last_backup"
 NODE_ID_BOUND: Final = "coordinator/node_id_bound"
@@ -241,6 +242,16 @@ class IdBound(CatalogRecord, frozen=True, kw_only=True):
         return ID_BOUND
 
 
+class KeyBound(CatalogRecord, frozen=True, kw_only=True):
+    """Upper bound of the counter of short automatic keys: all issued keys are below `value`."""
+
+    value: int
+
+    @property
+    def key(self) -> str:
+        return KEY_BOUND
+
+
 # --- DDL records ----------------------------------------------------------------------------------------------------
 class AccessRecord(CatalogRecord, frozen=True, kw_only=True):
     """The whole RBAC policy, compressed by `meta.access`. It does not exist before the first change."""
@@ -326,6 +337,8 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     """The timestamp of each dropped field's drop, by field id."""
     origin_id: int = 0
     """If it is a fork or was restored: the id of the first collection in that line."""
+    has_short_keys: bool = False
+    """Whether its automatic keys come from the short range (`model.automatic_keys`)."""
 
     @property
     def has_row_security(self) -> bool:
@@ -402,6 +415,11 @@ class LoadRecord(CatalogRecord, frozen=True, kw_only=True):
     resource_groups: tuple[str, ...] = ()
     released_at: dict[int, int] = {}
     """For each partition that is not loaded, a timestamp above that of every read which included it."""
+    loads_new_partitions: bool | None = None
+    """With `partition_ids`: True if the whole collection was loaded and partitions were then released, and False if the
+    user loaded partitions by name. None if an earlier release wrote the record."""
+    released_ids: tuple[int, ...] = ()
+    """While that is None: the partitions that the user has released since."""
 
     @property
     def key(self) -> str:
@@ -773,6 +791,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     NodeIdBound: "node_id_bound",
     TimestampBound: "timestamp_bound",
     IdBound: "id_bound",
+    KeyBound: "key_bound",
     AccessRecord: "access",
     Database: "database",
     Collection: "collection",

@@ -117,6 +117,8 @@ class ImportTask(msgspec.Struct, frozen=True, kw_only=True):
     """The newest format in which segments may be written."""
     directory_columns: dict[str, dict[str, str | None]] = {}
     """By file, the values that its directories name. Unless the `files` are NumPy arrays, each is its own group."""
+    key_range: tuple[int, int] | None = None
+    """If the collection has short keys, auto ids come from this range instead."""
 
 
 class KeyCheckTask(msgspec.Struct, frozen=True):
@@ -138,6 +140,8 @@ class ImportedSegment(msgspec.Struct, frozen=True):
 
     vchannel: str
     entry: SegmentEntry
+    highest_key: int = 0
+    """With a `key_range`: the highest key of the files so far that the store's counter must be moved past."""
 
 
 def needs_commit(options: Mapping[str, str]) -> bool:

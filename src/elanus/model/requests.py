@@ -37,6 +37,8 @@ class CreateCollectionRequest(Request, frozen=True, kw_only=True):
     consistency_level: ConsistencyLevel = ConsistencyLevel.BOUNDED
     properties: dict[str, str] = {}
     partition_count: int = 0
+    has_long_keys: bool = False
+    """Whether its automatic keys are to be ids, as those of the collection that it is a copy of."""
 
 
 class CollectionRequest(Request, frozen=True, kw_only=True):
@@ -178,6 +180,7 @@ class CollectionReply(msgspec.Struct, frozen=True, kw_only=True):
     """Load progress from 0 to 100, or -1 if not loaded."""
     full_partition_ids: tuple[int, ...] = ()
     """Partitions that reject inserts because a disk quota is reached."""
+    has_short_keys: bool = False
 
 
 class PartitionReply(msgspec.Struct, frozen=True, kw_only=True):
@@ -358,6 +361,11 @@ class InsertRequest(RowRequest, frozen=True, kw_only=True):
     condition: WriteCondition | None = None
     operations: tuple[tuple[str, FieldOperation], ...] = ()
     """The first release's form of `updates`. No alias can add a field to a Struct."""
+    keeps_keys: bool = False
+    keeps_outputs: bool = False
+    """For both, see `nodes.proxy.writes.supplied_values`."""
+    keeping_denied_to: str = ""
+    """Set by access control to the user, if the request has one of these options without the privilege."""
 
     def __post_init__(self) -> None:
         if self.operations:

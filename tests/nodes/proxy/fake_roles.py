@@ -562,6 +562,13 @@ class FakeCoordinator:
         self.next_id += count
         return Range(self.next_id - count, self.next_id)
 
+    async def allocate_keys(self, count: int) -> Range:
+        return await self.allocate_ids(count)
+
+    async def reserve_keys(self, collection_id: int, highest_key: int) -> int:
+        self.next_id = max(self.next_id, highest_key + 1)
+        return self.next_id
+
     async def renew_lease(self, request: LeaseRequest) -> LeaseReply:
         return LeaseReply(lease=None, reads_changed_at=0)
 

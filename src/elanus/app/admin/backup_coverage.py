@@ -98,7 +98,7 @@ def summarize(name: str, point: BackupManifest) -> BackupSummary:
                 past_names.setdefault(name_then, []).append(TimeRange(from_ms, until_ms))
                 from_ms = until_ms + 1
         collections_from_ms[sys.intern(entry.database), sys.intern(entry.collection.name)] = from_ms
-    definitions = tuple(replace(entry, manifests=(), counted_rows=None) for entry in point.collections)
+    definitions = tuple(replace(entry, manifests=(), counted_rows=None, key_bound=0) for entry in point.collections)
     catalog = replace(point, timestamp=0, complete_from_ms=0, timely_from_ms=0, collections=definitions)
     files = point.files
     return BackupSummary(

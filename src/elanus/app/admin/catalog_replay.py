@@ -12,6 +12,7 @@ from elanus.app.admin.store_migration import IDS_AHEAD, TIMESTAMPS_AHEAD_MS
 from elanus.meta.records import (
     COLLECTIONS,
     ID_BOUND,
+    KEY_BOUND,
     LAST_DEFINITION,
     NODE_ID_BOUND,
     PCHANNELS,
@@ -21,6 +22,7 @@ from elanus.meta.records import (
     CollectionState,
     IdBound,
     Intent,
+    KeyBound,
     LastDefinition,
     NodeIdBound,
     SchemaVersion,
@@ -32,13 +34,16 @@ from elanus.meta.records import (
     load_key,
     shard_key,
 )
+from elanus.model.automatic_keys import key_at_time
 from elanus.model.requests import PartitionInfo
-from elanus.model.timestamp import compose
+from elanus.model.timestamp import compose, physical_ms
 from elanus.model.wal_records import ChangeKind, ChangeRecord, DdlOperation, DdlRecord, Record, ShardChange
 from elanus.objects import paths
 
 NODE_IDS_AHEAD: Final = 1_000_000
 """More than the number of processes that can have started since a checkpoint."""
+KEYS_AHEAD: Final = 1 << 36
+"""More than the number of automatic keys that can have been drawn since a checkpoint."""
 
 R = TypeVar("R", bound=CatalogRecord)
 
@@ -224,6 +229,8 @@ class CatalogDraft:
         highest = max(now, self.id_max, 0 if ids is None else ids.value, *leads)
         self.put(TimestampBound(value=timestamp + compose(TIMESTAMPS_AHEAD_MS)))
         self.put(IdBound(value=highest + IDS_AHEAD))
+        keys = self.get(KeyBound, KEY_BOUND)
+        self.put(KeyBound(value=max(key_at_time(physical_ms(now)), 0 if keys is None else keys.value) + KEYS_AHEAD))
         self.put(NodeIdBound(value=(0 if nodes is None else nodes.value) + NODE_IDS_AHEAD))
 
 

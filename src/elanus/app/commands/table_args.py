@@ -79,6 +79,20 @@ def _add_import(commands: Any) -> None:
     command.add_argument(
         "--metric", choices=("COSINE", "L2", "IP"), help="metric of the vectors (default: the file's, or COSINE)"
     )
+    keys = command.add_mutually_exclusive_group()
+    keys.add_argument(
+        "--keep-keys",
+        action="store_true",
+        default=None,
+        help="into a collection with automatic keys: keep the file's keys, and replace the rows that have them",
+    )
+    keys.add_argument(
+        "--new-keys",
+        dest="keep_keys",
+        action="store_false",
+        default=None,
+        help="into a collection with automatic keys: add every row with a new key",
+    )
     command.add_argument("--skip-bad", metavar="FILE", help="write invalid rows to this file and continue")
     command.add_argument("--no-wait", action="store_true", help="return before the rows are indexed")
     command.add_argument("--encoding", default="", help="encoding of text files, such as cp1252 (default: detected)")

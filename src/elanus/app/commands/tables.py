@@ -9,7 +9,7 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
@@ -34,10 +34,8 @@ from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import TableSource, TextFileOptions, open_sources
 from elanus.exchange.importing import (
     BadRowsError,
-    accepting_supplied,
     check_rows,
     fill,
-    find_supplied,
     fitted_batches,
     has_later_types,
 )
@@ -58,8 +56,10 @@ from elanus.exchange.proposal import (
     survey,
 )
 from elanus.exchange.reading import interleave, read, splits
+from elanus.exchange.supplied_fields import SuppliedFields, SupplyPlanner
 from elanus.exchange.table_detection import RowFault
 from elanus.model.schema import CollectionSchema
+from elanus.wire.proto.own_options import KEEP_KEYS
 
 BULK_IMPORT_ROWS_MIN: Final = 250_000
 """Row count from which a bulk import is used; below it, inserts are just as fast."""
@@ -129,18 +129,48 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
     with ExitStack() as stack:
         # Connecting creates a data directory, so a new one waits until there is something to write.
         connect_once = cache(lambda: stack.enter_context(Connection.from_args(args, args.to).client(args.database)))
-        schema = None
+        schema, supplied = None, SuppliedFields()
         if ("://" in args.to or os.path.exists(args.to)) and connect_once().has_collection(proposal.collection):
             schema, _ = MilvusServer(connect_once()).describe(proposal.collection)
-            proposal = _adapt(args, sources, proposal, schema, find_supplied(connect_once(), schema, found, sources))
-        row_count = _review(args, sources, found, proposal, schema)
+            supplied = _plan_supply(connect_once(), args, sources, found, proposal, schema)
+            proposal = _adapt(args, sources, proposal, schema, supplied.names)
+        if getattr(args, "keep_keys", None) is False and (schema is None or not schema.primary.auto_id):
+            raise ElanusError("--new-keys is for an existing collection with automatic keys, see --into")
+        row_count = _review(args, sources, found, proposal, schema, supplied)
         if args.dry_run:
             return
         if not args.yes and not confirm_import(f"Write {row_count:,} rows to {args.to}?"):
             return
-        if schema is not None:
-            proposal = stack.enter_context(accepting_supplied(connect_once(), proposal, print_note))
-        _import_to(connect_once(), args, sources, proposal, row_count, is_there=schema is not None)
+        _import_to(connect_once(), args, sources, proposal, row_count, schema, supplied)
+
+
+def _plan_supply(
+    client: Any,
+    args: argparse.Namespace,
+    sources: Sequence[TableSource],
+    found: SurveyResult,
+    proposal: Proposal,
+    schema: CollectionSchema,
+) -> SuppliedFields:
+    """Decide which of the existing collection's generated fields are taken from the files."""
+
+    def read_keys() -> Iterator[pa.Array]:
+        name = schema.primary.name
+        with_keys = _adapt(args, sources, proposal, schema, {name})
+        if name in with_keys.fields:
+            yield from (batch[name] for batch in fitted_batches(sources, with_keys, lambda _: None))
+
+    planner = SupplyPlanner(client, schema, _row_security(args), is_dry_run=args.dry_run)
+    return planner.plan(found, sources, getattr(args, "keep_keys", None), read_keys)
+
+
+def _replaces_rows(proposal: Proposal, schema: CollectionSchema | None, supplied: SuppliedFields) -> bool:
+    """Return whether the rows are upserted. Without the option, an upsert would give them new automatic keys."""
+    if schema is None:
+        return False
+    if schema.primary.auto_id:
+        return KEEP_KEYS in supplied.options and schema.primary.name in proposal.fields
+    return any(field.key and not field.auto for field in proposal.fields.values())
 
 
 def _with_model(proposal: Proposal, model: str) -> Proposal:
@@ -171,7 +201,7 @@ def _adapt(
     sources: Sequence[TableSource],
     proposal: Proposal,
     schema: CollectionSchema,
-    supplied: set[str],
+    supplied: Collection[str],
 ) -> Proposal:
     """Adapt the proposal to the existing collection. Raises ElanusError if an option needs a new one."""
     for option in ("embed", "words", "analyzer", "metric"):
@@ -187,13 +217,16 @@ def _review(
     found: SurveyResult,
     proposal: Proposal,
     schema: CollectionSchema | None,
+    supplied: SuppliedFields,
 ) -> int:
     """Print the proposal, check the rows, and return the number of valid ones. `schema` is an existing collection's.
 
     Raises ProposalError if a required column is missing, and BadRowsError if invalid rows would stop the import.
     """
     require_columns(proposal, found, schema)
-    notes = notes_on(proposal, found, sources, is_there=schema is not None, schema=schema)
+    can_replace = _replaces_rows(proposal, schema, supplied)
+    notes = notes_on(proposal, found, sources, is_there=schema is not None, schema=schema, can_replace=can_replace)
+    notes += supplied.notes
     sys.stdout.write(format_proposal(proposal, examples_of(proposal, found), notes))
     sys.stdout.flush()
     if schema is None and not args.schema and has_proved(found, proposal, sources):
@@ -219,19 +252,27 @@ def _import_to(
     sources: Sequence[TableSource],
     proposal: Proposal,
     row_count: int,
-    *,
-    is_there: bool,
+    schema: CollectionSchema | None,
+    supplied: SuppliedFields,
 ) -> None:
-    if not is_there:
+    if schema is None:
         create_collection(client, args, proposal)
     began_s = time.monotonic()
-    has_own_keys = any(field.key and not field.auto for field in proposal.fields.values())
     with _BadRows(args.skip_bad, proposal) as bad, progress_bar("Writing", row_count) as progress:
         batches = fitted_batches(sources, proposal, bad.take)
-        is_handed_over = not is_there and "://" not in args.to and row_count >= BULK_IMPORT_ROWS_MIN
+        is_handed_over = schema is None and "://" not in args.to and row_count >= BULK_IMPORT_ROWS_MIN
         objects = f"{store_directory(args.to)}/objects" if is_handed_over else ""
-        replace = is_there and has_own_keys
-        written = fill(client, proposal, batches, progress, replace=replace, objects=objects, **_row_security(args))
+        replace, options = _replaces_rows(proposal, schema, supplied), supplied.options
+        written = fill(
+            client,
+            proposal,
+            batches,
+            progress,
+            replace=replace,
+            objects=objects,
+            options=options,
+            **_row_security(args),
+        )
     took_s = time.monotonic() - began_s
     print_note(f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s).")
     if bad.count:

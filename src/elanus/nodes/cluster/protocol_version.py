@@ -97,6 +97,10 @@ DORMANT_SHARDS: Final = 4
 """From this version, every delegator wakes a dormant collection, and every coordinator lets it."""
 RECORDS_POOLING: Final = 4
 """From this version, every node obeys the pooling and the length that a function records for its local model."""
+DRAWS_SHORT_KEYS: Final = 5
+"""From this version, every coordinator has the counter of short automatic keys, and every proxy obeys its floor."""
+KEEPS_SUPPLIED_VALUES: Final = 5
+"""From this version, every proxy obeys a write's options to keep its automatic keys and function outputs."""
 
 
 class IncompatibleReleaseError(ElanusError):

@@ -62,6 +62,7 @@ from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
+from elanus.nodes.coordinator.key_counter import KeyCounter
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
 from elanus.nodes.coordinator.metadata.ddl import ShardDdl
@@ -154,7 +155,10 @@ class Leader:
         self.background = BackgroundScheduler(
             context, self.catalog, self.placement, self.ids, workers, limits.background, self.collector.note_commit
         )
-        self.imports = ImportJobRunner(context, self.catalog, self.placement, self.ids, workers, limits.background)
+        self.keys = KeyCounter(context.meta, context.runtime.clock, self.guard, self._announce_key_floor)
+        self.imports = ImportJobRunner(
+            context, self.catalog, self.placement, self.ids, workers, limits.background, keys=self.keys
+        )
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.ddl_lock, self.term)
         self.caches = CacheInvalidator(context, peers)
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.caches.announce)
@@ -209,6 +213,7 @@ class Leader:
         if (balancing := await fetch(context.meta, Balancing, BALANCING)) is not None:
             self.set_rebalancing(not balancing.record.is_suspended)
         await self.oracle.start()
+        await self.keys.start()
         await self.background.leases.load()
         await self.dormancy.prepare()
         await self._load_idle()
@@ -274,6 +279,10 @@ class Leader:
         self.node_groups.stop()
         if self._leave is not None:
             self._leave()
+
+    async def _announce_key_floor(self, collection_id: int) -> None:
+        self.snapshots.mark()  # A rebuild takes the counter from the newest checkpoint.
+        await self.caches.announce(collection_id)
 
     async def prepare_history(self, *properties: Mapping[str, str]) -> None:
         """If any of these properties ask for a history, make sure that later writes carry the time of day."""

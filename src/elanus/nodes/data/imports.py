@@ -25,9 +25,10 @@ from elanus.base.runtime.tasks import gather_all
 from elanus.expr.row_policies import first_denied_row
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
+from elanus.model.automatic_keys import highest_near_key
 from elanus.model.columns import Batch, Column, concatenate
 from elanus.model.errors import ImportFailedError
-from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
+from elanus.model.imports import SEGMENTS_MAX, ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.requests import InsertRequest
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.data.memory import TaskMemory
@@ -161,7 +162,9 @@ class _ImportRun:
         self._names = ""
         self._row_count = 0
         """The file group that is being read, and its rows so far."""
-        self._next_id, self._end_id = task.first_id, task.end_id
+        self._end_id = task.end_id
+        self._next_key, self._end_key = task.key_range or (task.first_id, task.end_id - SEGMENTS_MAX)
+        self._highest_key = 0
 
     async def run(
         self, files: Mapping[str, memoryview], buffer_bytes: int, threads: int
@@ -222,6 +225,9 @@ class _ImportRun:
             raise ImportFailedError(f"{self._names}, among rows {rows}: {error.message}") from error
         if primary.field_id not in columns:
             columns[primary.field_id] = self._draw_keys(chunk.row_count)
+        elif self._task.key_range is not None:
+            highest_key = highest_near_key(columns[primary.field_id], self._runtime.clock.now_ms())
+            self._highest_key = max(self._highest_key, highest_key)
         batch, policy = Batch(chunk.row_count, columns), self._task.policy
         if policy and (row := first_denied_row(batch, policy, schema)) is not None:
             raise ImportFailedError(f"{self._names}: denied by RLS check expression at row {self._row_count + row}")
@@ -229,9 +235,9 @@ class _ImportRun:
         return batch
 
     def _draw_keys(self, count: int) -> Column:
-        first = self._next_id
-        self._next_id += count
-        if self._next_id > self._end_id:
+        first = self._next_key
+        self._next_key += count
+        if self._next_key > self._end_key:
             raise ImportFailedError(f"{self._names}: there are more rows than the file declares")
         return as_keys(self._rules.primary, Column(np.arange(first, first + count)))
 
@@ -271,7 +277,7 @@ class _ImportRun:
         entry = await write_segment(self._runtime, self._objects, data, self._task.schema, destination)
         if _kind_of(self._task.files) in ZERO_COPY_KINDS:
             await self._check_written(entry)
-        self._segments.append(ImportedSegment(shard.vchannel, entry))
+        self._segments.append(ImportedSegment(shard.vchannel, entry, self._highest_key))
 
     async def _check_written(self, entry: SegmentEntry) -> None:
         """Raise ImportFailedError if a local input file changed after its vectors' checksums were computed."""

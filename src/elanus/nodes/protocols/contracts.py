@@ -309,6 +309,8 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     erased_timestamp: int = 0
     reads_changed_at: int = 0
     """A read at a lower timestamp needs the definition of its own time."""
+    key_floor: int = 0
+    """The lowest short key that a proxy may draw for it; 0 if its automatic keys are ids."""
 
     def retained_from(self, now_ms: int) -> int:
         """Return the timestamp at which the retention period starts."""
@@ -365,6 +367,16 @@ class Coordinator(
     async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]: ...
     @idempotent
     async def allocate_ids(self, count: int) -> Range: ...
+    @idempotent
+    async def allocate_keys(self, count: int) -> Range:
+        """Return unused automatic keys of the short range."""
+        ...
+
+    @idempotent
+    async def reserve_keys(self, collection_id: int, highest_key: int) -> int:
+        """Draw no more short keys up to this one for the collection. Return a bound below which that holds."""
+        ...
+
     @idempotent
     async def allocate_timestamps(self) -> Range:
         """Return a window of timestamps, from now to slightly ahead, that a channel owner may assign to records.

@@ -36,6 +36,7 @@ from elanus.model.requests import (
     AlterPropertiesRequest,
     CollectionRequest,
     FlushRequest,
+    InsertRequest,
     Request,
     RowRequest,
 )
@@ -101,7 +102,11 @@ class AccessGate:
         if isinstance(request, NewKeyRequest | RevokeKey):
             _check_key_change(self._known.rights(), user, request)
             return request
-        request = await self._check_call(user, call, fix_principal(user, request))
+        request = fix_principal(user, request)
+        if isinstance(request, InsertRequest) and (request.keeps_keys or request.keeps_outputs):
+            request = await self._check_keeping(user, call, request)
+        else:
+            request = await self._check_call(user, call, request)
         if isinstance(request, EditRequest):
             request = await self._check_also(user, "Query", request)
             if request.source:
@@ -120,6 +125,23 @@ class AccessGate:
         name = "" if checked_id else request.collection
         subject = Subject(request.database or DEFAULT_DATABASE, name, checked_id or request.collection_id)
         return replace(request, authorized_id=await self._authorize(user, privilege, subject))
+
+    async def _check_keeping(self, user: str, call: Call, request: InsertRequest) -> InsertRequest:
+        """Check a write that brings generated values, and mark it if the user could not allow those by a property.
+
+        An upsert that keeps its keys stands for a delete and an insert, so their privileges do too.
+        """
+        try:
+            request = await self._check_call(user, call, request)
+        except NotPermittedError:
+            if not request.keeps_keys:
+                raise
+            request = await self._check_also(user, "Insert", request)
+            request = await self._check_also(user, "Delete", request)
+        try:
+            return await self._check_also(user, "CreateCollection", request)  # which AlterCollection needs
+        except NotPermittedError:
+            return replace(request, keeping_denied_to=user)
 
     async def _check_source(self, user: str, request: EditRequest) -> EditRequest:
         """Check that the user may read the source of an undelete, and skip its row policies if that is asked."""

@@ -36,6 +36,7 @@ from elanus.model.requests import (
 from elanus.model.types import ConsistencyLevel
 from elanus.wire.convert.schemas import decode_added_field, decode_function, decode_schema, flat_params, pairs
 from elanus.wire.proto.messages import messages
+from elanus.wire.proto.own_options import LONG_KEYS, ON
 from elanus.wire.proto.parse import parse
 
 _SHOW_IN_MEMORY: Final = 1
@@ -62,6 +63,7 @@ def create_collection(data: bytes, database: str) -> CreateCollectionRequest:
         consistency_level=consistency_level(message.consistency_level),
         properties=pairs(message.properties),
         partition_count=message.num_partitions,
+        has_long_keys=message.base.properties.get(LONG_KEYS) == ON,
     )
 
 

@@ -45,6 +45,7 @@ from elanus.wire.convert.decode_fields import data_type_of, decode_fields, decod
 from elanus.wire.convert.schemas import decode_function, pairs
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import messages
+from elanus.wire.proto.own_options import KEEP_KEYS, KEEP_OUTPUTS, ON
 from elanus.wire.proto.parse import parse
 
 _FIELDS_DATA: Final = 5
@@ -72,6 +73,7 @@ def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
     else:
         message, fields = _scan_write(request_name, data)
     is_upsert = request_name == "UpsertRequest"
+    options = message.base.properties
     return InsertRequest(
         database=message.db_name or database,
         collection=message.collection_name,
@@ -85,6 +87,8 @@ def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
         partial_update=is_upsert and getattr(message, "partial_update", False),
         updates=_updates(getattr(message, "field_ops", ())) if is_upsert else (),
         condition=_condition(message.write_condition) if is_upsert and message.HasField("write_condition") else None,
+        keeps_keys=KEEP_KEYS in options and options[KEEP_KEYS] == ON,
+        keeps_outputs=KEEP_OUTPUTS in options and options[KEEP_OUTPUTS] == ON,
     )
 
 

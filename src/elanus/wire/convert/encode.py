@@ -29,6 +29,7 @@ from elanus.wire.convert.schemas import fill_schema, set_pairs
 from elanus.wire.convert.system_info import deploy_mode, describe_build, describe_system
 from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
+from elanus.wire.proto.own_options import ON, SHORT_KEYS
 
 SERVER_VERSION: Final = "2.6.18"
 """The Milvus release that this server is compatible with. SDKs read it from Connect."""
@@ -83,6 +84,8 @@ def _fill_description(message: Any, reply: CollectionReply) -> Any:
     message.consistency_level = int(reply.consistency_level)
     set_pairs(message.properties, reply.properties)
     message.status.SetInParent()
+    if reply.has_short_keys:
+        message.status.extra_info[SHORT_KEYS] = ON
     return message
 
 

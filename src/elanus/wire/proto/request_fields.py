@@ -15,7 +15,7 @@ _PROPERTIES: Final = "properties delete_keys"
 _FRESHNESS: Final = "guarantee_timestamp consistency_level use_default_consistency"
 _LOADING: Final = "replica_number resource_groups refresh load_fields skip_load_dynamic_field"
 _PRINCIPAL: Final = "rls_principal skip_rls"
-_WRITING: Final = f"partition_name fields_data num_rows schema_timestamp {_PRINCIPAL}"
+_WRITING: Final = f"base partition_name fields_data num_rows schema_timestamp {_PRINCIPAL}"
 
 
 def _each(names: str, fields: str) -> dict[str, str]:
@@ -25,7 +25,7 @@ def _each(names: str, fields: str) -> dict[str, str]:
 
 _READ: Final[Mapping[str, str]] = {
     # collections
-    "CreateCollectionRequest": f"{_COLLECTION} schema shards_num consistency_level properties num_partitions",
+    "CreateCollectionRequest": f"base {_COLLECTION} schema shards_num consistency_level properties num_partitions",
     **_each("DropCollectionRequest HasCollectionRequest TruncateCollectionRequest", _COLLECTION),
     **_each("GetCollectionStatisticsRequest ListAliasesRequest ReleaseCollectionRequest", _COLLECTION),
     "DescribeCollectionRequest": f"{_COLLECTION} collectionID",

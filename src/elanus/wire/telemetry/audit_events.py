@@ -73,6 +73,7 @@ _LOGGED_FIELDS: Final = frozenset(
             "is_restrictive",
         ),
         *("principal", "skip_rls", "source", "target", "node_count", "replica_count", "job_id", "restore_id"),
+        *("keeps_keys", "keeps_outputs"),
     )
 )
 """The fields of requests that are logged as they are. A field that is in none of these sets is never logged."""

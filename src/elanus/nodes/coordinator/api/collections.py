@@ -49,7 +49,7 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES, KEEPS_ROW_IDENTITY
+from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ENFORCES_ROW_POLICIES, KEEPS_ROW_IDENTITY
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
@@ -155,6 +155,7 @@ class CollectionDdl(Service):
             names = [f"{DEFAULT_PARTITION}_{number}" for number in range(count)]
         ids = await leader.ids.allocate(1 + len(names))
         created = await leader.oracle.next()
+        has_short_keys = request.schema.primary.auto_id and not request.has_long_keys
         return Collection(
             collection_id=ids.first,
             database_id=database_id,
@@ -167,6 +168,7 @@ class CollectionDdl(Service):
             updated_timestamp=created,
             names_from=created,
             properties=request.properties,
+            has_short_keys=has_short_keys and leader.context.protocol.active >= DRAWS_SHORT_KEYS,
         )
 
     @uninterrupted

@@ -10,6 +10,7 @@ from elanus.model.requests import (
     SegmentInfo,
 )
 from elanus.model.types import SegmentStatus
+from elanus.nodes.coordinator.key_counter import draws_short_keys
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute, denials
 
@@ -34,6 +35,7 @@ def reply(leader: Leader, record: Collection) -> CollectionReply:
         updated_timestamp=record.updated_timestamp,
         loaded_percentage=leader.placement.percentage(record) if loaded else -1,
         full_partition_ids=leader.disk_quotas.full_partition_ids(record),
+        has_short_keys=record.has_short_keys,
     )
 
 
@@ -54,6 +56,7 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         retention_ms=leader.background.retention_ms(record),
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,
         reads_changed_at=reads_changed_at(record),
+        key_floor=leader.keys.floor if draws_short_keys(record, leader.context.protocol) else 0,
     )
 
 

@@ -115,7 +115,7 @@ class QueryViews(Service):
                 return
             left = partitions_left(leader, record, request)
             if left:
-                changed = msgspec.structs.replace(old.record, partition_ids=left)
+                changed = _after_release(old.record, left, _partition_ids(record, request.partitions))
                 changed = await self._with_release_times(record, old.record, changed)
                 await self.ddl.commit(replace(old, changed), record.collection_id)
             else:
@@ -261,6 +261,15 @@ def _partition_ids(record: Collection, names: tuple[str, ...]) -> tuple[int, ...
     return tuple(by_name[name] for name in names)
 
 
+def _after_release(load: LoadRecord, left: tuple[int, ...], released: tuple[int, ...]) -> LoadRecord:
+    """Return the load record with only the partitions `left`. One of the whole collection goes on loading new ones."""
+    if load.partition_ids is None:
+        load = msgspec.structs.replace(load, loads_new_partitions=True)
+    elif load.loads_new_partitions is None:
+        load = msgspec.structs.replace(load, released_ids=tuple(sorted({*load.released_ids, *released})))
+    return msgspec.structs.replace(load, partition_ids=left)
+
+
 def _is_repeated_load(leader: Leader, request: LoadRequest) -> bool:
     """Return whether the request asks for what is already served, as many applications do before each read."""
     record = leader.catalog.collection(request).record
@@ -306,12 +315,15 @@ def load_record(
 ) -> LoadRecord:
     """Return the load record after a request. Partitions accumulate, and a fully loaded collection stays so."""
     partition_ids: tuple[int, ...] | None = None
+    loads_new_partitions = None
     if request.partitions and (old is None or old.partition_ids is not None):
         before = old.partition_ids if old is not None and old.partition_ids is not None else ()
         partition_ids = tuple(sorted({*before, *_partition_ids(record, request.partitions)}))
+        loads_new_partitions = old is not None and bool(old.loads_new_partitions)
     return LoadRecord(
         collection_id=record.collection_id,
         partition_ids=partition_ids,
+        loads_new_partitions=loads_new_partitions,
         field_ids=_loaded_field_ids(record.schema, request),
     ).with_replicas(groups)
 

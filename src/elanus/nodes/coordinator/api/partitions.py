@@ -39,6 +39,9 @@ class PartitionDdl(Service):
             check_size(msgspec.structs.replace(record, partitions=(*record.partitions, partition)))
             await leader.ddl.begin(ids.first + 1, CreatePartition(record.collection_id, partition))
             await self.ddl.announce(record.collection_id)
+        load = leader.catalog.loads.get(record.collection_id)
+        if load is not None and load.record.loads_new_partitions:
+            await leader.reconcile(record.collection_id)  # The shards serve only the partitions of their list.
 
     @uninterrupted
     async def drop_partition(self, request: PartitionRequest) -> None:

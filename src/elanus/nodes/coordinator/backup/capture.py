@@ -253,4 +253,5 @@ async def _collection(
         aliases=leader.catalog.aliases_of(collection.collection_id),
         load=None if load is None else load.record,
         principals={one.record.name: one.record.tags for one in principals},
+        key_bound=leader.keys.bound if collection.has_short_keys else 0,
     )

@@ -123,6 +123,7 @@ async def completed(
     if physical_ms(point.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
         raise BadParameterError("the backup's timestamp is in the future; check this machine's clock")
     created = await leader.oracle.advance_past(point.timestamp)
+    await leader.keys.move_past(max((entry.key_bound for entry in point.collections), default=0))
     databases = await _missing_databases(leader, point, created, is_whole)
     known = {name: stored.record.database_id for name, stored in leader.catalog.databases.items()}
     ids = {**known, **{one.name: one.database_id for one in databases}}
@@ -180,7 +181,12 @@ def _complete(
         check_tags(tags)
     load = one.load
     if load is not None:
-        load = LoadRecord(collection_id=number, partition_ids=load.partition_ids, field_ids=load.field_ids)
+        load = LoadRecord(
+            collection_id=number,
+            partition_ids=load.partition_ids,
+            field_ids=load.field_ids,
+            loads_new_partitions=load.loads_new_partitions,
+        )
     changed = msgspec.structs.replace(
         collection,
         database_id=database_id,

@@ -93,6 +93,7 @@ from elanus.nodes.coordinator.jobs.import_replacement import (
     plan_replacement,
 )
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
+from elanus.nodes.coordinator.key_counter import KeyCounter, draws_short_keys
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.contracts import CompactTask, Data, ReplacingRows, ResolveDeletesTask
@@ -142,7 +143,10 @@ class ImportJobRunner:
         ids: IdAllocator,
         workers: TaskSlots,
         limits: BackgroundLimits,
+        *,
+        keys: KeyCounter | None = None,
     ) -> None:
+        self._keys = keys
         self._context = context
         self._runtime = context.runtime
         self._manifests = context.manifests
@@ -436,6 +440,9 @@ class ImportJobRunner:
             )
             survey = await node.survey_files(files)
             ids = await self._ids.allocate(SEGMENTS_MAX + collection.schema.primary.auto_id * survey.row_count_max)
+            key_range = None
+            if self._keys is not None and draws_short_keys(collection, self._context.protocol):
+                key_range = msgspec.structs.astuple(await self._keys.allocate(survey.row_count_max))
             return await node.import_files(
                 ImportTask(
                     collection_id=collection.collection_id,
@@ -451,6 +458,7 @@ class ImportJobRunner:
                     format_max=self._context.protocol.segment_format,
                     first_id=ids.first,
                     end_id=ids.end,
+                    key_range=key_range,
                     token=token,
                 )
             )
@@ -463,6 +471,9 @@ class ImportJobRunner:
             raise
         try:
             await check_files()
+            highest_key = max((segment.highest_key for segment in made), default=0)
+            if self._keys is not None and highest_key:
+                await self._keys.reserve(job.collection_id, highest_key)
             await self._commit(import_edits.add_group_edits(job.job_id, group, vchannels, made))
         except ImportFailedError:
             for one in made:

@@ -422,8 +422,12 @@ class ShardDdl:
         )
         await self._log(intent, collection.vchannels, change)
         partitions = (*collection.partitions, body.partition)
-        changed = msgspec.structs.replace(collection, partitions=partitions)
-        await self._commit(intent, replace(stored, changed), collection.vchannels[0])
+        parts = [replace(stored, msgspec.structs.replace(collection, partitions=partitions))]
+        load = self._catalog.loads.get(collection.collection_id)
+        if load is not None and load.record.partition_ids is not None and load.record.loads_new_partitions:
+            loaded = (*load.record.partition_ids, partition_id)
+            parts.append(replace(load, msgspec.structs.replace(load.record, partition_ids=loaded)))
+        await self._commit(intent, combine(parts), collection.vchannels[0])
 
     async def _drop_partition(self, intent: Intent, body: DropPartition) -> None:
         stored = self._catalog.collections[body.collection_id]

@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from elanus.index.scalars.default_indexes import is_default_index, list_requested_indexes
 from elanus.meta.records import Collection
@@ -18,6 +18,8 @@ from elanus.nodes.coordinator.status.backfills import BackfillStatus
 from elanus.nodes.coordinator.status.plugins import plugin_warnings
 from elanus.nodes.coordinator.status.retention import first_death_ms, oldest_lease, overdue_erasure, warn_of_erasure
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage
+
+PARTITIONS_SHOWN_MAX: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,10 +177,11 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield a warning if an index build has failed, and those of plug-ins, backfills and erasure."""
+        """Yield the warnings of plug-ins, backfills, erasure, unloaded partitions and failed index builds."""
         yield from plugin_warnings(self._record, self.summary.database)
         yield from self._backfills.warnings()
         yield from warn_of_erasure(self.summary)
+        yield from self._warn_of_unloaded_rows()
         if self.summary.unindexed_rows and (failure := self._build_failure()):
             yield StatusWarning(
                 kind="index_failed",
@@ -186,6 +189,29 @@ class CollectionStatus:
                 advice="Searches scan the segment instead. Drop the index and create it with other parameters.",
                 database=self.summary.database,
                 collection=self.summary.name,
+            )
+
+    def _warn_of_unloaded_rows(self) -> Iterator[StatusWarning]:
+        """Warn of rows that reads leave out, unless the user is known to have released or not loaded them."""
+        stored = self._leader.catalog.loads.get(self._record.collection_id)
+        if stored is None or stored.record.partition_ids is None or stored.record.loads_new_partitions is not None:
+            return
+        filled_ids = {entry.partition_id for sums in self._sealed for entry in sums.entries}
+        for vchannel in self._record.vchannels:
+            if usage := self._counts.growing.get(vchannel):
+                filled_ids.update(partition_id for partition_id, rows in usage.rows.items() if rows)
+        omitted_ids = filled_ids.difference(stored.record.partition_ids, stored.record.released_ids)
+        names = [partition.name for partition in self._record.partitions if partition.partition_id in omitted_ids]
+        if names:
+            shown = ", ".join(names[:PARTITIONS_SHOWN_MAX]) + (" and more" if names[PARTITIONS_SHOWN_MAX:] else "")
+            summary = self.summary
+            yield StatusWarning(
+                kind="partition_not_loaded",
+                message=f"collection {summary.database}.{summary.name}: reads leave out the rows of these partitions, "
+                f"which are not loaded: {shown}",
+                advice="Call load_collection. If you want only some partitions, call load_partitions with them again.",
+                database=summary.database,
+                collection=summary.name,
             )
 
     def segments(self) -> Iterator[SegmentSummary]:

@@ -6,6 +6,7 @@ Rules:
 2. With automatic ids, the given key identifies the row to replace, and the new row gets a new id. That id is chosen to
    hash to the same shard, so the delete and the insert are one record and a crash cannot separate them.
    With the property `primary_key.stable`, only a key that no row has is replaced, which takes a read.
+   With the option `keeps_keys`, each row is stored under the given key, and replaces that key in every partition.
 
 A partial upsert (`partial`) first builds whole rows from the stored ones.
 """
@@ -15,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+import msgspec
 import numpy as np
 import pyarrow.compute as pc
 
@@ -25,13 +27,14 @@ from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import InsertRequest, MutationReply
 from elanus.model.row_policies import RowAction
-from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
+from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch, Replacement, name_columns
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
+from elanus.nodes.proxy.writes.supplied_values import relax_rules
 from elanus.nodes.proxy.writes.writer import (
     check_filled_size,
     check_schema_timestamp,
@@ -43,6 +46,7 @@ from elanus.nodes.proxy.writes.writer import (
 from elanus.rows.defaults import complete
 from elanus.rows.field_ops import validate_updates
 from elanus.rows.routing import Shards, shards_of
+from elanus.rows.rules import RowRules
 from elanus.rows.validate_request import validate_request_columns
 
 
@@ -53,6 +57,7 @@ class Upserter:
         self._routes = routes
         self._ids = ids
         self._reader = reader
+        self._clock = runtime.clock
         self._memory = runtime.memory
         self._protected = ProtectedWriter(runtime.clock, routes, reader)
         self._partial = PartialUpserter(runtime.clock, routes, reader)
@@ -69,9 +74,14 @@ class Upserter:
         check_filled_size(entry, request, self._memory)
         partition_id = partition_to_write(entry, request.partition)
         changes = validate_updates(entry, request) if request.updates else {}
-        sent = await run_or_offload(self._reader.compute, checking_us(request), _validate, entry, request)
+        rules: RowRules = entry
+        if request.keeps_keys or request.keeps_outputs:
+            rules = relax_rules(self._routes, entry, request)
+            if not request.row_count:
+                return MutationReply(keys=None)
+        sent = await run_or_offload(self._reader.compute, checking_us(request), _validate, rules, request)
         shards = shards_of(sent[entry.primary.name], len(entry.shards))
-        if not request.is_partial and not entry.has_stable_keys:
+        if request.keeps_keys or not (request.is_partial or entry.has_stable_keys):
             return await self._upsert_whole(request, entry, partition_id, sent, shards)
         rows = np.arange(request.row_count)
         if request.is_partial:
@@ -87,7 +97,7 @@ class Upserter:
         """Allocate new keys for rows of these shards, or return None unless the collection has automatic ids."""
         if not entry.primary.auto_id:
             return None
-        return await self._ids.draw_for_shards(entry.primary, shards, len(entry.shards))
+        return await self._ids.draw_for_shards(entry.primary, shards, len(entry.shards), entry.view.key_floor)
 
     async def _upsert_whole(
         self,
@@ -99,7 +109,12 @@ class Upserter:
     ) -> MutationReply:
         victims, count = sent[entry.primary.name], request.row_count
         columns = complete(entry.schema, sent, count)
-        keys = await self._fresh(entry, shards) or victims
+        keeps_keys = request.keeps_keys and entry.primary.auto_id
+        if keeps_keys:
+            await self._ids.reserve(entry.view, victims, self._clock.now_ms())
+            keys = victims
+        else:
+            keys = await self._fresh(entry, shards) or victims
         batch = Batch(count, {**columns, entry.primary.field_id: keys})
         if entry.guard is not None:
             entry.guard.check_rows(batch, entry.schema)
@@ -108,6 +123,8 @@ class Upserter:
         writes = await run_or_offload(
             self._reader.compute, cost_us, upsert_records, entry, batch, victims, partition_id
         )
+        if keeps_keys and not request.partition:
+            writes = [msgspec.structs.replace(write, delete_partition_id=0) for write in writes]
         if entry.guard is None:
             replies = await self._routes.write_all(request, entry, writes)
         else:
@@ -117,10 +134,10 @@ class Upserter:
         )
 
 
-def _validate(entry: CollectionEntry, request: InsertRequest) -> dict[str, Column]:
+def _validate(rules: RowRules, request: InsertRequest) -> dict[str, Column]:
     """Validate the sent columns and return them by name."""
-    sent = validate_request_columns(entry, request, is_upsert=True)
-    if has_repeats(sent[entry.primary.name]):
+    sent = validate_request_columns(rules, request, is_upsert=True)
+    if has_repeats(sent[rules.primary.name]):
         raise BadParameterError("duplicate primary keys are not allowed in the same batch")
     return sent
 

@@ -33,8 +33,10 @@ from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.delete import Deleter
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
+from elanus.nodes.proxy.writes.supplied_values import relax_rules
 from elanus.rows.defaults import check_filled, complete
 from elanus.rows.routing import Shards, hashed_partitions, numbered_partitions, rows_by_shard, shards_of
+from elanus.rows.rules import RowRules
 from elanus.rows.validate_request import validate_request_columns
 from elanus.search.merging.reduce import key_ranks, newest_rows
 
@@ -67,11 +69,18 @@ class Writer:
         check_schema_timestamp(entry, request)
         check_filled_size(entry, request, self._runtime.memory)
         partition_id = partition_to_write(entry, request.partition)
-        columns = await run_or_offload(self._runtime.compute, checking_us(request), _whole_columns, entry, request)
+        rules: RowRules = entry
+        if request.keeps_keys or request.keeps_outputs:
+            rules = relax_rules(self._routes, entry, request)
+            if not request.row_count:
+                return MutationReply(keys=None)
+        columns = await run_or_offload(self._runtime.compute, checking_us(request), _whole_columns, rules, request)
         primary = entry.primary
         route = _route_replacing if entry.has_unique_keys and primary.field_id in columns else _route
         if has_new_keys := primary.field_id not in columns:
-            columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count)
+            columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count, entry.view.key_floor)
+        elif primary.auto_id:
+            await self._ids.reserve(entry.view, columns[primary.field_id], self._runtime.clock.now_ms())
         keys = columns[primary.field_id]
         if entry.guard is not None:
             entry.guard.check_rows(Batch(request.row_count, columns), entry.schema)
@@ -95,9 +104,9 @@ def checking_us(request: InsertRequest) -> float:
     return BYTE_US * sum(map(_COLUMN_BYTES, request.fields))
 
 
-def _whole_columns(entry: CollectionEntry, request: InsertRequest) -> dict[int, Column]:
+def _whole_columns(rules: RowRules, request: InsertRequest) -> dict[int, Column]:
     """Return validated columns for all fields, with defaults filled in."""
-    return complete(entry.schema, validate_request_columns(entry, request, is_upsert=False), request.row_count)
+    return complete(rules.schema, validate_request_columns(rules, request, is_upsert=False), request.row_count)
 
 
 def _route(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[ShardWrite]:

@@ -1,0 +1,14 @@
+"""Elanus's own options in Milvus's messages, in maps that other servers and clients ignore. Each is set to `ON`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+ON: Final = "true"
+KEEP_KEYS: Final = "elanus.keep_keys"
+KEEP_OUTPUTS: Final = "elanus.keep_outputs"
+"""Both in `base.properties` of an Insert or Upsert. See `nodes.proxy.writes.supplied_values`."""
+LONG_KEYS: Final = "elanus.long_keys"
+"""In `base.properties` of a CreateCollection."""
+SHORT_KEYS: Final = "elanus.short_keys"
+"""In `status.extra_info` of the response to DescribeCollection."""

@@ -309,14 +309,11 @@ def fixed_limits() -> str:
     http = HttpLimits()
     rows = (
         ("Name length", f"{limits.NAME_LENGTH_MAX} characters"),
-        ("Fields per collection", limits.FIELD_COUNT_MAX),
         ("Vector fields per collection", limits.VECTOR_FIELD_COUNT_MAX),
         ("Shards per collection", limits.SHARD_COUNT_MAX),
         ("Replicas per collection", f"{limits.REPLICA_COUNT_MAX:,}"),
         ("Vector dimensions", f"{limits.DIMENSION_MIN} to {limits.DIMENSION_MAX:,}"),
-        ("VARCHAR value", size(limits.VARCHAR_BYTES_MAX)),
         ("TEXT value", size(limits.TEXT_BYTES_MAX)),
-        ("JSON value", size(limits.JSON_BYTES_MAX)),
         ("JSON nesting and path depth", limits.JSON_DEPTH_MAX),
         ("Geometry nesting", limits.GEOMETRY_DEPTH_MAX),
         ("Array elements", f"{limits.ARRAY_CAPACITY_MAX:,}"),

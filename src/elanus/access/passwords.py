@@ -14,6 +14,7 @@ import bcrypt
 from elanus.base.errors import ElanusError
 from elanus.model.errors import BadParameterError
 
+DEFAULT_ROOT_PASSWORD: Final = "Milvus"
 PASSWORD_BYTES_MIN: Final = 6
 PASSWORD_BYTES_MAX: Final = 72
 """bcrypt ignores anything longer."""

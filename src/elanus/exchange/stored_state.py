@@ -72,7 +72,7 @@ def lift_limits(message: Any) -> None:
                 pair.value = str(ARRAY_CAPACITY_MAX)
             elif pair.key == "max_length":
                 is_text = getattr(part, "data_type", None) == DataType.TEXT
-                pair.value = str(TEXT_BYTES_MAX if is_text else VARCHAR_BYTES_MAX)
+                pair.value = str(TEXT_BYTES_MAX if is_text else max(VARCHAR_BYTES_MAX, int(pair.value)))
 
 
 def restore_properties(client: Any, collection: str, keys: Collection[str], original: Mapping[str, str]) -> None:

@@ -18,6 +18,7 @@ from elanus.exchange.client import MilvusServer, refuse
 from elanus.model.columns import Column, concatenate, to_arrow
 from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema
+from elanus.model.schema_limits import HIGHEST_LIMITS
 from elanus.model.types import DataType
 from elanus.rows.from_arrow import table_columns
 from elanus.rows.validate_column import validate_column_values
@@ -197,7 +198,9 @@ def _outgoing(schema: CollectionSchema, sent: IncomingField) -> OutgoingField:
             row = int(np.argmin(column.valid))
             raise ElanusError(f"field {field.name} takes no nulls, and row {row} of these is null")
         column = Column(column.values)
-    return OutgoingField(field, column if field.data_type in _SENT_AS_TEXT else validate_column_values(field, column))
+    if field.data_type not in _SENT_AS_TEXT:
+        column = validate_column_values(field, column, limits=HIGHEST_LIMITS)
+    return OutgoingField(field, column)
 
 
 def _read_response(reply: bytes) -> _Response:

@@ -16,12 +16,20 @@ from elanus.base.telemetry.events import QUIET, Events
 from elanus.functions.providers.models import Models
 from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 
 
 class Services:
-    """The runtime, models and log that functions and analyzers use. There is one instance per process."""
+    """The runtime, models, log and limits with which rows are checked and completed. Each process has one."""
 
-    def __init__(self, runtime: Runtime, models: Models | None = None, events: Events = QUIET) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        models: Models | None = None,
+        events: Events = QUIET,
+        limits: SchemaLimits = DEFAULT_LIMITS,
+    ) -> None:
+        self.limits = limits
         self.events = events
         self.runtime = runtime
         self.models = models or Models(runtime)

@@ -26,6 +26,7 @@ from elanus.model.schema_changes import (
     DropFunctionField,
     SchemaChange,
 )
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.rows.names import SYSTEM_FIELD_NAMES
 from elanus.rows.schema import check_schema
@@ -36,18 +37,20 @@ from elanus.text.fields import analyzer_selector_field
 CAPACITY: Final = "max_capacity"
 
 
-def changed_schema(schema: CollectionSchema, change: SchemaChange, properties: Mapping[str, str]) -> CollectionSchema:
+def changed_schema(
+    schema: CollectionSchema, change: SchemaChange, properties: Mapping[str, str], limits: SchemaLimits = DEFAULT_LIMITS
+) -> CollectionSchema:
     """Return the schema after the change. `properties` are the collection's.
 
     Raises BadParameterError or RequestError if the change is not allowed.
     """
     match change:
         case AddFunctionField():
-            return _with_function_field(schema, change)
+            return _with_function_field(schema, change, limits)
         case AddStruct():
-            return _with_struct(schema, change)
+            return _with_struct(schema, change, limits)
         case AddPart():
-            return _with_part(schema, change.part)
+            return _with_part(schema, change.part, limits)
         case AddIndexedField():
             return with_fields(schema, (change.field,))
         case DropField():
@@ -66,7 +69,7 @@ def index_of(schema: CollectionSchema, change: AddFunctionField | AddIndexedFiel
 
 
 # --- additions ------------------------------------------------------------------------------------------------------
-def _with_function_field(schema: CollectionSchema, change: AddFunctionField) -> CollectionSchema:
+def _with_function_field(schema: CollectionSchema, change: AddFunctionField, limits: SchemaLimits) -> CollectionSchema:
     function, field = change.function, change.field
     if function.output_field_names != (field.name,):
         raise BadParameterError(f"function {function.name} should fill field {field.name}, and no other")
@@ -80,10 +83,10 @@ def _with_function_field(schema: CollectionSchema, change: AddFunctionField) -> 
     number = 1 + max((one.function_id for one in schema.functions), default=FIRST_USER_FIELD_ID - 1)
     numbered = msgspec.structs.replace(function, function_id=number)
     wider = msgspec.structs.replace(with_fields(schema, (filled,)), functions=(*schema.functions, numbered))
-    return with_outputs_marked(_validate(wider))
+    return with_outputs_marked(_validate(wider, limits))
 
 
-def _with_struct(schema: CollectionSchema, change: AddStruct) -> CollectionSchema:
+def _with_struct(schema: CollectionSchema, change: AddStruct, limits: SchemaLimits) -> CollectionSchema:
     """Add a struct array. It is null, not empty, in existing rows."""
     if not change.struct.nullable:
         raise BadParameterError(
@@ -91,10 +94,10 @@ def _with_struct(schema: CollectionSchema, change: AddStruct) -> CollectionSchem
         )
     wider = with_fields(schema, change.parts)
     struct = msgspec.structs.replace(change.struct, field_id=wider.next_field_id)
-    return _validate(msgspec.structs.replace(wider, structs=(*schema.structs, struct)))
+    return _validate(msgspec.structs.replace(wider, structs=(*schema.structs, struct)), limits)
 
 
-def _with_part(schema: CollectionSchema, part: FieldSchema) -> CollectionSchema:
+def _with_part(schema: CollectionSchema, part: FieldSchema, limits: SchemaLimits) -> CollectionSchema:
     """Add a sub-field to a struct array. It is null in every existing struct."""
     struct = next((one for one in schema.structs if one.name == part.struct_name), None)
     if struct is None:
@@ -107,7 +110,7 @@ def _with_part(schema: CollectionSchema, part: FieldSchema) -> CollectionSchema:
         raise BadParameterError(f"field {part.name} has the {CAPACITY} of its struct, which is {capacity}")
     params = {**part.type_params, CAPACITY: capacity}
     return _validate(
-        with_fields(schema, (msgspec.structs.replace(part, nullable=struct.nullable, type_params=params),))
+        with_fields(schema, (msgspec.structs.replace(part, nullable=struct.nullable, type_params=params),)), limits
     )
 
 
@@ -126,10 +129,10 @@ def with_fields(schema: CollectionSchema, fields: Sequence[FieldSchema]) -> Coll
     return msgspec.structs.replace(schema, fields=(*others, *numbered, *schema.fields[len(others) :]))
 
 
-def _validate(schema: CollectionSchema) -> CollectionSchema:
+def _validate(schema: CollectionSchema, limits: SchemaLimits) -> CollectionSchema:
     """Validate the schema like that of a new collection: without the dynamic field, and with defaults as sent."""
     plain = msgspec.structs.replace(schema, fields=tuple(one for one in schema.fields if not one.is_dynamic))
-    check_schema(with_shown_defaults(plain, DEFAULT_TIMEZONE))
+    check_schema(with_shown_defaults(plain, DEFAULT_TIMEZONE), limits)
     return schema
 
 

@@ -100,7 +100,7 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def max_length_allowed(self) -> int:
-        """The upper limit on `max_length` for this field type."""
+        """The default upper limit on `max_length` for this field type."""
         return TEXT_BYTES_MAX if self.data_type is DataType.TEXT else VARCHAR_BYTES_MAX
 
     @property

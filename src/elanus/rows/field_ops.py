@@ -15,6 +15,7 @@ from elanus.model.elements import element_counts
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import FieldOperation, FieldUpdate, IncomingField, InsertRequest
 from elanus.model.schema import FieldSchema
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 from elanus.model.types import DataType
 from elanus.rows.array_operations import apply_array_operation, replace_elements
 from elanus.rows.json_paths import INDEX, Steps, json_steps, with_values
@@ -158,7 +159,14 @@ def check_replacements(rules: RowRules, changes: Mapping[str, Change], sent: Map
             )
 
 
-def apply_field_change(field: FieldSchema, change: Change, keys: Column, current: Column, payload: Column) -> Column:
+def apply_field_change(
+    field: FieldSchema,
+    change: Change,
+    keys: Column,
+    current: Column,
+    payload: Column,
+    limits: SchemaLimits = DEFAULT_LIMITS,
+) -> Column:
     """Apply a change to a field. The rows of `keys`, `current` and `payload` correspond."""
     if change.operation is not FieldOperation.REPLACE_AT:
         return apply_array_operation(field, change.operation, current, payload)
@@ -166,7 +174,7 @@ def apply_field_change(field: FieldSchema, change: Change, keys: Column, current
         key = key_at(keys, int(np.argmin(current.valid)))
         raise BadParameterError(f'PATH_REPLACE needs a value to change: field "{field.name}" of row {key!r} is null')
     if field.data_type is DataType.JSON:
-        return with_values(field, change.steps, keys, current, payload)
+        return with_values(field, change.steps, keys, current, payload, limits=limits)
     (index,) = change.steps
     assert isinstance(index, int)
     lengths = element_counts(field, current.values)

@@ -16,6 +16,7 @@ import pyarrow as pa
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import FieldSchema
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 from elanus.rows.validate_column import validate_column_values
 
 Steps: TypeAlias = tuple[str | int, ...]
@@ -47,7 +48,14 @@ def json_steps(path: str) -> Steps:
 
 
 def with_values(
-    field: FieldSchema, steps: Steps, keys: Column, current: Column, payload: Column, *, creates_objects: bool = False
+    field: FieldSchema,
+    steps: Steps,
+    keys: Column,
+    current: Column,
+    payload: Column,
+    *,
+    creates_objects: bool = False,
+    limits: SchemaLimits = DEFAULT_LIMITS,
 ) -> Column:
     """Replace the value at `steps` in each document with that row's `payload`.
 
@@ -58,7 +66,7 @@ def with_values(
         documents = np.where(current.valid, np.array(documents, object), _NULL).tolist()
     rows = zip(keys.values.tolist(), documents, payload.values.tolist(), strict=True)
     changed = [_Change(field.name, steps, key, value, creates_objects).of(document, 0) for key, document, value in rows]
-    return validate_column_values(field, Column(pa.array(changed, pa.large_binary())))
+    return validate_column_values(field, Column(pa.array(changed, pa.large_binary())), limits=limits)
 
 
 class _Change:

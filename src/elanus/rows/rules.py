@@ -9,6 +9,7 @@ from elanus.base.lru import LruCache
 from elanus.model.columns import Column
 from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
 
 ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
@@ -29,13 +30,17 @@ class RowRules:
         "fields",
         "fillable",
         "layouts",
+        "limits",
         "partition_key",
         "primary",
         "schema",
         "timezone",
     )
 
-    def __init__(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
+    def __init__(
+        self, schema: CollectionSchema, properties: Mapping[str, str], limits: SchemaLimits = DEFAULT_LIMITS
+    ) -> None:
+        self.limits = limits
         self.schema = schema
         self.fields: Mapping[str, FieldSchema] = {field.name: field for field in schema.fields}
         self.fillable = tuple(field for field in schema.fields if field.nullable or field.default is not None)

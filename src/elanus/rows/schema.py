@@ -16,11 +16,12 @@ from elanus.base.limits import (
     ARRAY_CAPACITY_MAX,
     DIMENSION_MAX,
     DIMENSION_MIN,
-    FIELD_COUNT_MAX,
+    TEXT_BYTES_MAX,
     VECTOR_FIELD_COUNT_MAX,
 )
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FIRST_USER_FIELD_ID, CollectionSchema, FieldSchema
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits, advise_raising
 from elanus.model.types import DataType
 from elanus.rows.names import SYSTEM_FIELD_NAMES, check_field_name
 from elanus.rows.structs import check_structs
@@ -68,14 +69,14 @@ INTEGER_RANGES: Final[Mapping[DataType, tuple[int, int]]] = {
 }
 
 
-def check_schema(schema: CollectionSchema) -> None:
+def check_schema(schema: CollectionSchema, limits: SchemaLimits = DEFAULT_LIMITS) -> None:
     """Validate the schema of a new collection."""
-    _check_counts(schema)
+    _check_counts(schema, limits)
     _check_field_names([field for field in schema.fields if not field.struct_name])
     check_structs(schema)
     _check_keys(schema)
     for field in schema.fields:
-        _check_field(field, schema.name)
+        _check_field(field, schema.name, limits)
     check_text_fields(schema)
 
 
@@ -105,7 +106,9 @@ def assign_field_ids(schema: CollectionSchema) -> CollectionSchema:
     return msgspec.structs.replace(schema, fields=fields, structs=structs, functions=functions)
 
 
-def validate_added_field(schema: CollectionSchema, field: FieldSchema, zone: str) -> FieldSchema:
+def validate_added_field(
+    schema: CollectionSchema, field: FieldSchema, zone: str, limits: SchemaLimits = DEFAULT_LIMITS
+) -> FieldSchema:
     """Validate a field to be added to an existing collection, and return it with its default in stored form.
 
     `zone` is the collection's time zone.
@@ -127,11 +130,12 @@ def validate_added_field(schema: CollectionSchema, field: FieldSchema, zone: str
         raise BadParameterError(f"already has another clutering key field, field name: {field.name}")
     if schema.field(field.name) is not None:
         raise BadParameterError(f"duplicate field name: {field.name}")
-    if sum(not one.is_dynamic for one in schema.fields) >= FIELD_COUNT_MAX:
-        raise BadParameterError(f"The number of fields has reached the maximum value {FIELD_COUNT_MAX}")
+    if sum(not one.is_dynamic for one in schema.fields) >= limits.field_count_max:
+        advice = advise_raising("field_count_max")
+        raise BadParameterError(f"The number of fields has reached the maximum value {limits.field_count_max}{advice}")
     if field.data_type.is_vector and len(schema.vector_fields) >= VECTOR_FIELD_COUNT_MAX:
         raise BadParameterError(f"maximum vector field's number should be limited to {VECTOR_FIELD_COUNT_MAX}")
-    _check_field(field, schema.name)
+    _check_field(field, schema.name, limits)
     check_text_fields(msgspec.structs.replace(schema, fields=(*schema.fields, field)))
     try:
         return stored_default(field, zone)
@@ -143,9 +147,10 @@ def validate_added_field(schema: CollectionSchema, field: FieldSchema, zone: str
         ) from None
 
 
-def _check_counts(schema: CollectionSchema) -> None:
-    if len(schema.fields) > FIELD_COUNT_MAX:
-        raise RequestError(f"maximum field's number should be limited to {FIELD_COUNT_MAX}")
+def _check_counts(schema: CollectionSchema, limits: SchemaLimits) -> None:
+    if len(schema.fields) > limits.field_count_max:
+        advice = advise_raising("field_count_max")
+        raise RequestError(f"maximum field's number should be limited to {limits.field_count_max}{advice}")
     vectors = len(schema.vector_fields)
     if vectors > VECTOR_FIELD_COUNT_MAX:
         raise RequestError(f"maximum vector field's number should be limited to {VECTOR_FIELD_COUNT_MAX}")
@@ -219,16 +224,16 @@ def _names(fields: Sequence[FieldSchema]) -> str:
     return ", ".join(field.name for field in fields)
 
 
-def _check_field(field: FieldSchema, collection: str) -> None:
+def _check_field(field: FieldSchema, collection: str, limits: SchemaLimits) -> None:
     kind = field.data_type
     if kind is DataType.STRING:
         raise RequestError("string data type not supported yet, please use VarChar type instead")
     if kind not in SERVED_TYPES:
         raise UnsupportedError(f"fields of type {kind.label}")
     if kind is DataType.VARCHAR or (kind is DataType.TEXT and "max_length" in field.type_params):
-        _check_max_length(field, collection)
+        _check_max_length(field, collection, limits)
     if kind is DataType.ARRAY:
-        _check_array(field, collection)
+        _check_array(field, collection, limits)
     if kind is DataType.ARRAY_OF_VECTOR:
         _check_capacity(field, collection)
     if kind.is_vector:
@@ -247,26 +252,27 @@ def _integer(field: FieldSchema, key: str) -> int:
         raise BadParameterError(f"the value for {key} of field {field.name} must be an integer") from None
 
 
-def _check_max_length(field: FieldSchema, collection: str) -> None:
+def _check_max_length(field: FieldSchema, collection: str, limits: SchemaLimits) -> None:
     if "max_length" not in field.type_params:
         raise BadParameterError(
             f"type param(max_length) should be specified for the field({field.name}) of collection {collection}"
         )
-    length = _integer(field, "max_length")
-    if not 0 < length <= field.max_length_allowed:
+    length, length_max = _integer(field, "max_length"), limits.max_length_allowed(field)
+    if not 0 < length <= length_max:
+        advice = advise_raising("varchar_bytes_max") if length_max < length <= TEXT_BYTES_MAX else ""
         raise BadParameterError(
-            f"the maximum length specified for the field({field.name}) should be in (0, {field.max_length_allowed}], "
-            f"but got {length} instead"
+            f"the maximum length specified for the field({field.name}) should be in (0, {length_max}], "
+            f"but got {length} instead{advice}"
         )
 
 
-def _check_array(field: FieldSchema, collection: str) -> None:
+def _check_array(field: FieldSchema, collection: str, limits: SchemaLimits) -> None:
     if field.element_type is DataType.NONE:
         raise BadParameterError(f"element data type {field.element_type.label} is not valid")
     if field.element_type not in ELEMENT_TYPES:
         raise RequestError(f"element type {field.element_type.label} is not supported")
     if field.element_type is DataType.VARCHAR:
-        _check_max_length(field, collection)
+        _check_max_length(field, collection, limits)
     _check_capacity(field, collection)
 
 

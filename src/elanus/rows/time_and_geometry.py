@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from elanus.expr import FilterError
 from elanus.expr.operators import geometry, time_zones
-from elanus.expr.operators.timestamps import zone_of
+from elanus.expr.operators.timestamps import TIME_FORM, zone_of
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import OutgoingField
@@ -68,7 +68,7 @@ def stored_timestamps(values: Any, valid: npt.NDArray[np.bool_] | None, zone: st
     if parsed.wrong >= 0:
         raise BadParameterError(
             f"got invalid timestamptz string '{values[parsed.wrong]}': invalid timezone name; "
-            "must be a valid IANA Time Zone ID (e.g., 'Asia/Shanghai' or 'UTC')"
+            f"must be a valid IANA Time Zone ID (e.g., 'Asia/Shanghai' or 'UTC'); {TIME_FORM}"
         )
     return parsed.values
 
@@ -93,7 +93,9 @@ def stored_default(field: FieldSchema, zone: str) -> FieldSchema:
     if isinstance(default, str) and field.data_type is DataType.TIMESTAMPTZ:
         parsed = time_zones.parse_texts(pa.array([default], pa.large_string()), None, zone)
         if parsed.wrong >= 0:
-            raise BadParameterError(f"invalid timestamp string: '{default}'. Does not match any known format")
+            raise BadParameterError(
+                f"invalid timestamp string: '{default}'. Does not match any known format; {TIME_FORM}"
+            )
         default = int(parsed.values[0])
     elif isinstance(default, str) and field.data_type is DataType.GEOMETRY:
         try:

@@ -38,6 +38,7 @@ from elanus.model.elements import element_vectors, is_nan, non_null_mask, vector
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.nesting import first_too_deep
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits, advise_raising
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_geometries, stored_timestamps
@@ -81,7 +82,9 @@ _VECTOR_WORDS: Final[Mapping[DataType, str]] = {
 }
 
 
-def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAULT_TIMEZONE) -> Column:
+def validate_column_values(
+    field: FieldSchema, column: Column, zone: str = DEFAULT_TIMEZONE, limits: SchemaLimits = DEFAULT_LIMITS
+) -> Column:
     """Validate a column and return it in its storage dtype, with the same `valid` mask.
 
     The placeholders of null rows are not checked. `zone` applies to timestamps without an offset.
@@ -94,7 +97,7 @@ def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAU
     if kind.is_string:
         return Column(_strings(field, column), column.valid)
     if kind is DataType.JSON:
-        return Column(_json(field, column), column.valid)
+        return Column(_json(field, column, limits.json_bytes_max), column.valid)
     if kind is DataType.ARRAY:
         return Column(_arrays(field, column), column.valid)
     if kind is DataType.SPARSE_FLOAT_VECTOR:
@@ -270,15 +273,16 @@ def _first_above(lengths: Numbers, largest: int, valid: Mask | None) -> int:
 
 
 # --- JSON -----------------------------------------------------------------------------------------------------------
-def _json(field: FieldSchema, column: Column) -> pa.Array:
+def _json(field: FieldSchema, column: Column, bytes_max: int) -> pa.Array:
     values = column.values
     if not isinstance(values, pa.Array) or values.type != pa.large_binary():
         type_mismatch(field)
     lengths = np.asarray(pc.binary_length(values))
-    row = _first_above(lengths, JSON_BYTES_MAX, column.valid)
+    row = _first_above(lengths, bytes_max, column.valid)
     if row >= 0:
         subject = "dynamic field" if field.is_dynamic else f"json field ({field.name})"
-        raise BadParameterError(f"the length ({lengths[row]}) of {subject} exceeds max length ({JSON_BYTES_MAX})")
+        advice = advise_raising("json_bytes_max")
+        raise BadParameterError(f"the length ({lengths[row]}) of {subject} exceeds max length ({bytes_max}){advice}")
     is_empty = lengths == 0 if column.valid is None else (lengths == 0) & column.valid
     if not field.is_dynamic and is_empty.any():
         # The Node.js client sends null as an empty value marked valid.

@@ -32,7 +32,7 @@ def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upse
         column = incoming.column
         is_plain = row_count <= FEW_ROWS and column.valid is None and incoming.data_type is field.data_type
         if not is_plain or not is_storable(column, row_count):
-            column = _validate(field, incoming, row_count, rules.timezone)
+            column = _validate(field, incoming, row_count, rules)
         columns[field.name] = column
     if rules.schema.structs:
         check_lengths(rules.fields, columns, [struct.name for struct in rules.schema.structs])
@@ -97,7 +97,7 @@ def _check_primary(rules: RowRules, sent: Mapping[str, IncomingField], *, is_ups
         )
 
 
-def _validate(field: FieldSchema, incoming: IncomingField, row_count: int, zone: str) -> Column:
+def _validate(field: FieldSchema, incoming: IncomingField, row_count: int, rules: RowRules) -> Column:
     column = incoming.column
     if len(column) != row_count:
         if not len(column) and field.data_type.is_vector:
@@ -119,7 +119,7 @@ def _validate(field: FieldSchema, incoming: IncomingField, row_count: int, zone:
         raise BadParameterError(
             f"the length of valid_data of field({field.name}) is wrong", expected=0, actual=len(valid)
         )
-    checked = validate_column_values(field, column, zone)
+    checked = validate_column_values(field, column, rules.timezone, rules.limits)
     if checked.valid is None:
         return checked
     if checked.valid.all():

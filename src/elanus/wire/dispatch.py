@@ -64,6 +64,10 @@ class Gate(Protocol):
         """Return the reply without the entries that the user may not see."""
         ...
 
+    async def has_secret_logins(self) -> bool:
+        """Return whether root is known to have another password than the default one."""
+        ...
+
 
 class RpcDispatcher:
     """The RPC table bound to a `Frontend`. Without a gate there is no authentication or authorization."""

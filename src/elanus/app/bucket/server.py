@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from elanus.access.changes import user_of
+from elanus.access.passwords import DEFAULT_ROOT_PASSWORD
 from elanus.access.policy import FIRST_POLICY, ROOT
 from elanus.app.bucket.claim import TermClaim, find_newest_term
 from elanus.app.bucket.journal import load_metadata
@@ -16,7 +17,6 @@ from elanus.app.config.object_store_urls import open_objects
 from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
 from elanus.app.distributed.process import NO_LIMIT, use_cache
 from elanus.app.server.access import (
-    DEFAULT_ROOT_PASSWORD,
     check_root_password,
     is_network_reachable,
     is_unauthenticated,

@@ -14,6 +14,8 @@ from typing import Final, NamedTuple
 import yaml
 
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, SettingsError
+from elanus.base.parse_int import parse_int64
+from elanus.model.schema_limits import DEFAULT_LIMITS, HIGHEST_LIMITS
 
 CONFIG_DIRECTORY: Final = "/milvus/configs"
 _SECTIONS: Final = re.compile(
@@ -29,6 +31,12 @@ _TRANSLATED: Final = {
     "metricsport": "ELANUS_SERVER_METRICS_PORT",
     _ROOT_PASSWORD: ROOT_PASSWORD_VARIABLE,
 }
+_LIMITS: Final = {
+    "proxymaxfieldnum": "field_count_max",
+    "proxymaxvarcharlength": "varchar_bytes_max",
+    "commonjsonmaxlength": "json_bytes_max",
+}
+"""They are translated if they raise the limit."""
 _SECURITY_ADVICE: Final = {
     "commonsecuritytlsmode": "set ELANUS_SERVER_TLS_CERTIFICATE and ELANUS_SERVER_TLS_KEY, and for mutual TLS also "
     "ELANUS_SERVER_TLS_AUTHORITY",
@@ -73,6 +81,9 @@ def translate(environment: Mapping[str, str]) -> MilvusSettings:
                 translated.variables["ELANUS_ACCESS_MAY_BE_OFF"] = "true"
         elif key in _TRANSLATED and not value.startswith("tcp://"):  # Kubernetes sets such a variable per service.
             translated.variables[_TRANSLATED[key]] = environment.get(_TRANSLATED[key], value)
+        elif key in _LIMITS and (limit := parse_int64(value) or 0) > getattr(DEFAULT_LIMITS, _LIMITS[key]):
+            variable, highest = f"ELANUS_QUOTAS_{_LIMITS[key].upper()}", getattr(HIGHEST_LIMITS, _LIMITS[key])
+            translated.variables[variable] = environment.get(variable, str(min(limit, highest)))
         else:
             _check_harmless(key, name, value)
             translated.unused.append(name)

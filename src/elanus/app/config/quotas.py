@@ -7,6 +7,7 @@ from typing import Annotated, Final, TypeAlias
 from msgspec import Meta
 
 from elanus.app.config.sections import Section
+from elanus.model.schema_limits import DEFAULT_LIMITS, HIGHEST_LIMITS, SchemaLimits
 from elanus.quotas.counts import CountLimits
 from elanus.quotas.rates import Quota, QuotaLimits, parse_rates
 
@@ -87,6 +88,30 @@ class QuotaSettings(Section, frozen=True, kw_only=True):
     partition_count_max: Annotated[int, Meta(ge=1, description="Maximum number of partitions in one collection.")] = (
         _DEFAULT_COUNTS.partition_count_max
     )
+    field_count_max: Annotated[
+        int,
+        Meta(
+            ge=DEFAULT_LIMITS.field_count_max,
+            le=HIGHEST_LIMITS.field_count_max,
+            description="Maximum number of fields in one collection.",
+        ),
+    ] = DEFAULT_LIMITS.field_count_max
+    varchar_bytes_max: Annotated[
+        int,
+        Meta(
+            ge=DEFAULT_LIMITS.varchar_bytes_max,
+            le=HIGHEST_LIMITS.varchar_bytes_max,
+            description="The largest `max_length` of a VARCHAR field or array element.",
+        ),
+    ] = DEFAULT_LIMITS.varchar_bytes_max
+    json_bytes_max: Annotated[
+        int,
+        Meta(
+            ge=DEFAULT_LIMITS.json_bytes_max,
+            le=HIGHEST_LIMITS.json_bytes_max,
+            description="Maximum size of a JSON value, and of all dynamic keys of a row.",
+        ),
+    ] = DEFAULT_LIMITS.json_bytes_max
     deny_writing: Annotated[bool, Meta(description="Reject every insert, upsert, delete and import.")] = False
     deny_reading: Annotated[bool, Meta(description="Reject every search and query.")] = False
 
@@ -97,6 +122,10 @@ class QuotaSettings(Section, frozen=True, kw_only=True):
     def counts(self) -> CountLimits:
         """Return the limits on the number of users, roles, databases, collections and partitions."""
         return CountLimits(**{name: getattr(self, name) for name in CountLimits.__struct_fields__})
+
+    def schema_limits(self) -> SchemaLimits:
+        """Return the limits on fields and their values."""
+        return SchemaLimits(**{name: getattr(self, name) for name in SchemaLimits.__struct_fields__})
 
     def limits(self) -> QuotaLimits:
         """Parse the settings into limits. Raises ValueError for an invalid rate."""

@@ -131,8 +131,9 @@ class ServerSettings(Section, frozen=True, kw_only=True):
         str,
         Meta(
             description="Comma-separated web origins (https://app.example.org) that may use the REST API, and host "
-            "names under which a reverse proxy on this machine is reached, or a browser reaches a server that has "
-            "neither access control nor TLS. *: all origins. Empty: only the server's own.",
+            "names under which a reverse proxy on this machine is reached, or a browser reaches a server without "
+            "TLS. Host names are not needed with access control, once root has its own password. *: all "
+            "origins. Empty: only the server's own.",
         ),
     ] = ""
     tls_certificate: Annotated[
@@ -212,6 +213,13 @@ class AccessSettings(Section, frozen=True, kw_only=True):
     oidc_roles_claim: Annotated[
         str, Meta(description="The claim that lists the user's groups or roles. Dots separate nested claims.")
     ] = "roles"
+    oidc_split_roles: Annotated[
+        bool,
+        Meta(
+            description="Whether a string in that claim is a list of words, as `scope` and `scp` always are. Leave it "
+            "off if a group's name can contain a space."
+        ),
+    ] = False
     oidc_roles: Annotated[
         str | RoleTable,
         Meta(

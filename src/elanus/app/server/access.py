@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from elanus.access.changes import ChangePassword, user_of
-from elanus.access.passwords import check_password, hash_password, matches
+from elanus.access.passwords import DEFAULT_ROOT_PASSWORD, check_password, hash_password, matches
 from elanus.access.policy import ROOT, User
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
 from elanus.app.server.oidc import start_oidc
@@ -18,7 +18,6 @@ from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.auth.authenticate import Authenticator
 from elanus.wire.auth.authorize import AccessGate
 
-DEFAULT_ROOT_PASSWORD: Final = "Milvus"
 SALT_TOKENS: Final = 2
 """Each token has eight bytes."""
 

@@ -19,6 +19,7 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events
+from elanus.functions.providers.http import connection_pool, proxy_for
 from elanus.wire.auth.oidc import REFRESH_S, OidcOptions, OidcVerifier, parse_keys
 
 FETCH_S_MAX: Final = 5.0
@@ -74,6 +75,7 @@ def read_oidc_settings(access: AccessSettings) -> tuple[OidcOptions, Callable[[]
         roles=parse_roles(access.oidc_roles),
         principal_claim=access.oidc_principal_claim,
         required_claims=required_claims,
+        splits_roles=access.oidc_split_roles,
     )
     return options, fetch_keys
 
@@ -107,13 +109,16 @@ def _download_keys(issuer: str) -> str:
 
 
 def _download(url: str) -> str:
-    """Return a document, without following redirects. Raises UnavailableError."""
+    """Return a document, through the environment's proxy and without following redirects. Raises UnavailableError."""
     import urllib3
 
     try:
-        with urllib3.request("GET", url, timeout=FETCH_S_MAX, retries=False, preload_content=False) as response:
+        with (
+            connection_pool(proxy_for(url)) as pool,
+            pool.request("GET", url, timeout=FETCH_S_MAX, retries=False, preload_content=False) as response,
+        ):
             if response.status != 200:
                 raise UnavailableError(f"{url}: HTTP status {response.status}")
-            return response.read(DOCUMENT_BYTES_MAX).decode()
+            return bytes(response.read(DOCUMENT_BYTES_MAX)).decode()
     except (urllib3.exceptions.HTTPError, UnicodeDecodeError) as error:
         raise UnavailableError(f"{url}: {error}") from error

@@ -185,7 +185,7 @@ class Roles:
             raise SettingsError(f"a setting under models is invalid: {error}") from error
         models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, self.context.events)
         self.monitor.local_models = models.local
-        return Services(runtime, models, self.context.events)
+        return Services(runtime, models, self.context.events, self.context.settings.quotas.schema_limits())
 
     @cached_property
     def import_sources(self) -> ImportSources:

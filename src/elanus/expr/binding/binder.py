@@ -39,6 +39,7 @@ from elanus.expr.binding.operands import (
     IntervalTerm,
     NameResolver,
     Predicate,
+    ShiftedTerm,
     Term,
     TimeTerm,
     label,
@@ -47,8 +48,9 @@ from elanus.expr.binding.operands import (
 )
 from elanus.expr.errors import FilterError
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, build_sets
-from elanus.expr.operators.timestamps import iso_microseconds, parse_interval
+from elanus.expr.operators.timestamps import TIME_FORM, iso_microseconds, parse_interval
 from elanus.expr.parsing import parse_tree
+from elanus.expr.parsing.literals import is_split_literal
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.index import CastPath
 from elanus.model.schema import CollectionSchema
@@ -87,6 +89,13 @@ _RESOLVERS: Final = LruCache[tuple[int, tuple[CastPath, ...]], tuple[CollectionS
 def _learn_names(context: Context) -> tuple[CollectionSchema, NameResolver]:
     schema, casts = context.schema, context.casts
     return _RESOLVERS.put((id(schema), casts), (schema, NameResolver(schema, casts)))
+
+
+def _is_time_template(node: parse_tree.Node, other: Term) -> bool:
+    """Return whether the node is a template of the user's, and is compared with a timestamp."""
+    if not isinstance(node, parse_tree.Template) or is_split_literal(node.name):
+        return False
+    return isinstance(other, ShiftedTerm) or (isinstance(other, Operand) and other.value_type is DataType.TIMESTAMPTZ)
 
 
 class _Binder:
@@ -228,15 +237,29 @@ class _Binder:
 
     def _binary(self, node: parse_tree.Binary) -> Term:
         left, right = self.term(node.left), self.term(node.right)
+        if node.operator in COMPARISONS:
+            left, right = self._as_time(node.left, left, right), self._as_time(node.right, right, left)
         # Messages show the text of constants only.
         shown = self.source(node) if isinstance(left, Constant) or node.operator not in COMPARISONS else ""
         if node.operator in COMPARISONS:
             return type_rules.compare(left, node.operator, right, shown)
         return type_rules.arithmetic(left, node.operator, right, shown)
 
+    def _as_time(self, node: parse_tree.Node, term: Term, other: Term) -> Term:
+        """Return a template that is compared with a timestamp as an ISO literal, and any other term as it is."""
+        if isinstance(term, Constant) and _is_time_template(node, other):
+            return TimeTerm(self._parse_time(term.value))
+        return term
+
+    def _parse_time(self, value: object) -> int:
+        if not isinstance(value, str):
+            raise FilterError(f"a template for a timestamptz field must be a string: {TIME_FORM}")
+        return iso_microseconds(value, self._zone)
+
     def _between(self, node: parse_tree.Between) -> Term:
         operand = self._part(node.target) if isinstance(node.target, parse_tree.Part) else self._name(node.target)
-        lower, upper = self.term(node.lower), self.term(node.upper)
+        lower = self._as_time(node.lower, self.term(node.lower), operand)
+        upper = self._as_time(node.upper, self.term(node.upper), operand)
         return type_rules.between(operand, lower, upper, node.lower_inclusive, node.upper_inclusive)
 
     def _membership(self, node: parse_tree.Membership) -> Term:
@@ -258,7 +281,10 @@ class _Binder:
             raise FilterError(f"value '{shown}' in list cannot be a non-const expression")
         elif not isinstance(values.value, list):
             raise FilterError(f"the right-hand side of 'in' must be a list, but got: {self.source(node.values)}")
-        tree = type_rules.membership(target, values.value)
+        if _is_time_template(node.values, target):
+            tree = InSet(target, NumberSet.of(np.array(list(map(self._parse_time, values.value)), np.int64), "<i8"))
+        else:
+            tree = type_rules.membership(target, values.value)
         return Predicate(negate(tree) if node.negated else tree)
 
     def _like(self, node: parse_tree.LikeNode) -> Term:

@@ -20,6 +20,7 @@ from elanus.expr.binding.bound_tree import (
     OperandKind,
     ShiftedCompare,
     Tree,
+    conjunction,
 )
 from elanus.expr.binding.constant_folding import (
     ARITHMETIC_NAMES,
@@ -221,6 +222,9 @@ def _arithmetic_term(operand: Operand, symbol: str, value: Any) -> Term:
 
 def between(operand: Operand, lower: Term, upper: Term, lower_inclusive: bool, upper_inclusive: bool) -> Term:
     """Bind `lower < operand < upper`."""
+    if isinstance(lower, TimeTerm) and isinstance(upper, TimeTerm):
+        after = _compare_time(operand, ">=" if lower_inclusive else ">", lower.microseconds)
+        return Predicate(conjunction([after, before]))
     if not isinstance(lower, Constant):
         raise FilterError("lowerbound cannot be a non-const expression")
     if not isinstance(upper, Constant):

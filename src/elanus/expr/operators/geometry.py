@@ -29,7 +29,8 @@ from elanus.model.columns import Mask, Rows
 from elanus.model.nesting import first_too_deep
 
 EARTH_RADIUS_M: Final = 6_371_000.0
-DEGREE_M: Final = 111_320.0
+_LONGITUDE_SCALE_MIN: Final = 1e-9
+"""Keeps the projection around a pole invertible."""
 _CURVED: Final = "CIRCULARSTRING|CURVE|MULTISURFACE"
 _TOO_DEEP: Final = f"it nests deeper than {GEOMETRY_DEPTH_MAX} levels"
 _UNSUPPORTED: Final = "only points, line strings, polygons and collections of them are supported"
@@ -133,24 +134,41 @@ class WithinDistance(msgspec.Struct, frozen=True):
         along, latitude = math.sin(min(arc, math.pi / 2)), math.cos(math.radians(self.y))
         reaches_pole = abs(self.y) + up >= _GLOBE[3] or along >= latitude
         wide = 2 * _GLOBE[2] if reaches_pole else math.degrees(math.asin(along / latitude))
-        flat = self.metres / (DEGREE_M * math.sqrt((1 + latitude**2) / 2)) * (1 + _MARGIN)
-        wide, up = max(wide, flat) + _MARGIN, max(up, flat) + _MARGIN
+        wide, up = wide + _MARGIN, up + _MARGIN
         if self.x - wide < _GLOBE[0] or self.x + wide > _GLOBE[2]:
             wide = 2 * _GLOBE[2]
         return self.x - wide, self.y - up, self.x + wide, self.y + up
 
     def matches(self, shapes: Shapes) -> Mask:
-        """Return the rows within the distance: great-circle for points, scaled planar degrees for other geometries."""
+        """Return the rows that have a point within the distance, along a great circle."""
         shapely, mask = _shapely(), np.zeros(len(shapes.shapes), np.bool_)
         kinds = shapely.get_type_id(shapes.shapes)
-        points, others = np.flatnonzero(kinds == 0), np.flatnonzero(kinds > 0)
+        points, others = np.flatnonzero(kinds == 0), np.flatnonzero((kinds > 0) & self._may_reach(shapes.boxes))
         mask[points] = self._arc_m(shapes.boxes[points, 0], shapes.boxes[points, 1]) <= self.metres
-        scale = DEGREE_M * math.sqrt((1 + math.cos(math.radians(self.y)) ** 2) / 2)
-        point = shapely.Point(self.x, self.y)
-        mask[others] = _where_defined(
-            lambda some: shapely.distance(some, point) * scale <= self.metres, shapes.shapes[others]
-        )
+        vertices, owners = shapely.get_coordinates(shapes.shapes[others], return_index=True)
+        with np.errstate(all="ignore"):
+            mask[others[owners[self._arc_m(vertices[:, 0], vertices[:, 1]) <= self.metres]]] = True
+        for longitude in (self.x, self.x - math.copysign(360, self.x)):  # The second is across the antimeridian.
+            others = others[~mask[others]]
+            mask[others] = _where_defined(partial(self._has_near_edge, longitude), shapes.shapes[others])
         return mask
+
+    def _may_reach(self, boxes: npt.NDArray[np.float64]) -> Mask:
+        """Return the rows that their bounding boxes do not rule out."""
+        left, bottom, right, top = self.box(_GLOBE) or (-math.inf, -math.inf, math.inf, math.inf)
+        intersects = (boxes[:, 0] <= right) & (boxes[:, 2] >= left) & (boxes[:, 1] <= top) & (boxes[:, 3] >= bottom)
+        wraps = (boxes[:, :2] < _GLOBE[:2]).any(axis=1) | (boxes[:, 2:] > _GLOBE[2:]).any(axis=1)
+        return np.asarray(intersects | wraps)
+
+    def _has_near_edge(self, longitude: float, shapes: npt.NDArray[Any]) -> Mask:
+        """Measure to each shape's nearest point, as found on a plane whose scale is true around the query point."""
+        shapely = _shapely()
+        origin = np.array([longitude, self.y])
+        scale = np.array([max(abs(math.cos(math.radians(self.y))), _LONGITUDE_SCALE_MIN), 1.0])
+        projected = shapely.transform(shapes, lambda coordinates: (coordinates - origin) * scale)
+        nearest = shapely.get_point(shapely.shortest_line(projected, shapely.Point(0, 0)), 0)
+        offsets = shapely.bounds(nearest)[:, :2] / scale
+        return self._arc_m(self.x + offsets[:, 0], self.y + offsets[:, 1]) <= self.metres
 
     def _arc_m(self, x: npt.NDArray[np.float64], y: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
         """Return great-circle distances in metres, by the haversine formula."""

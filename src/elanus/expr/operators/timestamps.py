@@ -16,6 +16,8 @@ from elanus.expr.errors import FilterError
 
 OFFSET_HOUR_MIN: Final = -12
 OFFSET_HOUR_MAX: Final = 14
+TIME_FORM: Final = "write a date and a time with seconds, such as 2026-03-01T10:00:00Z or 2026-03-01 10:00:00+01:00"
+"""Follows Milvus's errors for a malformed timestamp, which do not say what is expected."""
 _MONTHS_MAX: Final = 12 * 10_000
 _SECONDS_MAX: Final = 10_000 * 366 * 86_400
 _MICRO: Final = 1_000_000
@@ -52,7 +54,7 @@ def iso_microseconds(text: str, zone: tzinfo) -> int:
 
     A local time that is skipped or repeated takes the offset nearer to UTC, as in `time_zones`.
     """
-    unknown = FilterError(f"invalid timestamp string: '{text}'. Does not match any known format")
+    unknown = FilterError(f"invalid timestamp string: '{text}'. Does not match any known format; {TIME_FORM}")
     match = _FORM.fullmatch(text)
     if match is None:
         raise unknown

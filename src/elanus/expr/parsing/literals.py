@@ -48,3 +48,8 @@ def split_literals(text: str) -> tuple[str, dict[str, Any]]:
 
 def _value_of(literal: str) -> int | float | str:
     return literal[1:-1] if literal[0] in "\"'" else float(literal) if "." in literal else int(literal)
+
+
+def is_split_literal(template_name: str) -> bool:
+    """Return whether `split_literals` made this template."""
+    return template_name.startswith(_NAME)

@@ -152,7 +152,7 @@ class _ImportRun:
         self._runtime = runtime
         self._objects = objects
         self._task = task
-        self._rules = RowRules(task.schema, task.properties)
+        self._rules = RowRules(task.schema, task.properties, services.limits)
         self._functions = SchemaFunctions(task.schema, services)
         self._waiting: defaultdict[ShardPartition, _RowBuffer] = defaultdict(_RowBuffer)
         self._filling = asyncio.Lock()

@@ -82,7 +82,7 @@ class CollectionEntry(RowRules):
 
     def __init__(self, view: CollectionView, services: Services, *, checks_plans: bool = False) -> None:
         description = view.description
-        super().__init__(description.schema, description.properties)
+        super().__init__(description.schema, description.properties, services.limits)
         self.view = view
         self.services = services
         self.functions = SchemaFunctions(description.schema, services)

@@ -1,7 +1,8 @@
 """Rank fusion: combines the hits of several searches, or reorders those of one, with a ranker.
 
 A row found by several searches appears once, with the values from the first search that found it. If all searches are
-element-level, each element counts as a row. The order is total: fused score, then key.
+element-level, each element counts as a row. The order is total: fused score, then key. Scores that
+underflow because of a ranker's factor keep the order that they had before it.
 
 Grouped hits stay grouped. A group's score is the maximum, sum or mean of the scores of its (at most `size`) best rows.
 On a tie the larger group comes first, then the one with the smaller first key.
@@ -54,14 +55,17 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
         merged.add(slots[begin:stop], ranker.contributions(number, positions, part.scores, metrics))
         begin = stop
     scores = merged.scores(ranker.merge)
+    sign = np.float32(-1 if ranker.descends(metrics) else 1)
+    tie_costs = np.zeros_like(scores)
     if ranker.input_field_id:
         values = hits.fields[ranker.input_field_id].take(first).values
-        scores = scores * ranker.factors(np.asarray(values, np.float64))
-    costs = -scores if ranker.descends(metrics) else scores
-    by_cost = np.lexsort((ranks[first], costs, queries[first]))
+        unscaled, scores = scores, scores * ranker.factors(np.asarray(values, np.float64))
+        tie_costs = np.where(np.abs(scores) < np.finfo(np.float32).tiny, sign * unscaled, tie_costs)
+    costs = sign * scores
+    by_cost = np.lexsort((ranks[first], tie_costs, costs, queries[first]))
     if order is not None:
         codes = group_codes(groups_of(hits))
-        by_cost = _in_groups(by_cost, _Rows(queries[first], codes[first], ranks[first], costs), order)
+        by_cost = _in_groups(by_cost, _Rows(queries[first], codes[first], ranks[first], costs, tie_costs), order)
     fused = take_hits(hits, queries, first[by_cost])
     return msgspec.structs.replace(
         fused,
@@ -107,12 +111,13 @@ class _ScoreAccumulator:
 
 
 class _Rows(NamedTuple):
-    """Distinct rows, each with its query, group, key rank and cost (lower is better)."""
+    """Distinct rows, each with its query, group, key rank and cost (lower is better). `tie_costs` order equal costs."""
 
     queries: Rows
     codes: npt.NDArray[np.int64]
     ranks: Rows
     costs: Scores
+    tie_costs: Scores
 
 
 def _in_groups(selected: Rows, rows: _Rows, order: GroupOrder) -> Rows:
@@ -127,5 +132,6 @@ def _in_groups(selected: Rows, rows: _Rows, order: GroupOrder) -> Rows:
     if order.scorer == AVERAGE:
         group_costs = group_costs / sizes.astype(np.float32)
     number = np.empty(len(starts), np.int64)
-    number[np.lexsort((rows.ranks[first], -sizes, group_costs, rows.queries[first]))] = np.arange(len(starts))
+    by_cost = np.lexsort((rows.ranks[first], -sizes, rows.tie_costs[first], group_costs, rows.queries[first]))
+    number[by_cost] = np.arange(len(starts))
     return members[np.lexsort((position, np.repeat(number, sizes)))]

@@ -20,7 +20,8 @@ from typing import Final, NamedTuple, TypeAlias
 from elanus.access.api_keys import TOKEN_PREFIX, hash_token, parse_key_id
 from elanus.access.authorize import Authorizer
 from elanus.access.identity import Identity
-from elanus.access.passwords import matches
+from elanus.access.passwords import DEFAULT_ROOT_PASSWORD, matches
+from elanus.access.policy import ROOT
 from elanus.base.errors import OverloadedError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime
@@ -108,6 +109,8 @@ class Authenticator:
         """For the digest of a rejected header, the password hash that it failed to match."""
         self._lock = asyncio.Lock()
         self._waiting: Counter[tuple[Source, bytes]] = Counter()
+        self._root_hash = ""
+        self._is_root_hash_default = True
 
     def cached_user_of(self, caller: Caller, privileges: Authorizer) -> Identity | None:
         """Return the caller's identity if its credential has been verified, and has not changed or expired since."""
@@ -134,6 +137,16 @@ class Authenticator:
         else:
             verified = _Verified(await self._oidc.verify(token))
         return self._verified.put(self._digest(caller), verified).identity
+
+    async def has_default_password(self, privileges: Authorizer) -> bool:
+        """Return whether root has the default password. Each of its hashes is verified once."""
+        root_hash = hash_of(ROOT, privileges)
+        if root_hash != self._root_hash:
+            async with self._lock:
+                if root_hash != self._root_hash:
+                    is_default = await self._compute.run_aside(matches, DEFAULT_ROOT_PASSWORD, root_hash)
+                    self._root_hash, self._is_root_hash_default = root_hash, is_default
+        return self._is_root_hash_default
 
     def _digest(self, caller: Caller) -> bytes:
         return blake2b(caller.authorization.encode(), key=self._secret).digest()

@@ -21,6 +21,7 @@ from elanus.access.grants import GrantFilter
 from elanus.access.identity import Identity
 from elanus.access.policy import ANY, ROOT
 from elanus.access.privileges import OF_SNAPSHOTS, PRIVILEGES, ObjectType, PrivilegeLevel
+from elanus.base.errors import UnavailableError
 from elanus.model.caller import Caller
 from elanus.model.errors import (
     BadParameterError,
@@ -89,6 +90,7 @@ class AccessGate:
     def __init__(self, known: AccessState, logins: Authenticator) -> None:
         self._known = known
         self._logins = logins
+        self._has_secret_logins = False
 
     async def identify(self, caller: Caller) -> str:
         while True:
@@ -96,6 +98,11 @@ class AccessGate:
             user = await self._logins.user_of(caller, privileges)
             if privileges is self._known.rights():  # The password was not changed while it was checked.
                 return user
+
+    async def has_secret_logins(self) -> bool:
+        with suppress(UnavailableError):  # The policy has expired, so the last one decides, and calls fail anyway.
+            self._has_secret_logins = not await self._logins.has_default_password(self._known.rights())
+        return self._has_secret_logins
 
     async def check(self, user: str, call: Call, request: Any) -> Any:
         if isinstance(request, NewKeyRequest | RevokeKey):

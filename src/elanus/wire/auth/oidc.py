@@ -25,6 +25,8 @@ VERIFIED_MS_MAX: Final = 60_000
 """A token is verified again after this long, since its signing key may have been withdrawn."""
 CLOCK_SKEW_S: Final = 60
 """How far the issuer's clock may be ahead. It does not extend a token's life."""
+WORD_LIST_CLAIMS: Final = ("scope", "scp")
+"""OAuth defines these as lists of words. In any other claim, a string is one name, which may contain spaces."""
 _UNPROVEN_TEXT: Final = "auth check failure, the token is neither user:password, an API key nor the OIDC issuer's"
 
 
@@ -33,7 +35,7 @@ class OidcOptions:
     """See the settings `access.oidc_*`. `roles` has pairs of a value of the roles claim, or `*`, and a role.
 
     `required_claims` has pairs of a claim and a value; a claim with several needs one of them. Without an `audience`,
-    they name the client instead.
+    they name the client instead. `splits_roles` makes any roles claim a list of words.
     """
 
     issuer: str
@@ -43,6 +45,7 @@ class OidcOptions:
     roles: tuple[tuple[str, str], ...] = ()
     principal_claim: str = ""
     required_claims: tuple[tuple[str, str], ...] = ()
+    splits_roles: bool = False
 
 
 class OidcVerifier:
@@ -125,7 +128,9 @@ def _map_claims(claims: Mapping[str, Any], options: OidcOptions, now_ms: int) ->
     """Return the identity that a genuine token gives. Raises LoginFailure."""
     user = _read_name(claims, options.user_claim)
     principal = _read_name(claims, options.principal_claim) if options.principal_claim else ""
-    roles = _map_roles(_read_claim(claims, options.roles_claim), options.roles)
+    roles_claim = _read_claim(claims, options.roles_claim)
+    is_word_list = options.splits_roles or options.roles_claim in WORD_LIST_CLAIMS
+    roles = _map_roles(roles_claim, options.roles, is_word_list=is_word_list)
 
     def refuse(reason: LoginReason, text: str) -> LoginFailure:
         identity = Identity(EXTERNAL_PREFIX + user if user else "")
@@ -150,16 +155,19 @@ def _map_claims(claims: Mapping[str, Any], options: OidcOptions, now_ms: int) ->
         if not any((name, claim_text(value)) in options.required_claims for value in values):
             raise refuse(LoginReason.CLAIM_MISMATCH, f"its claim {name} lacks the required value")
     if options.roles and not roles:
-        raise refuse(LoginReason.NO_ROLE, f"no value of its claim {options.roles_claim} is mapped to a role")
+        reason = f"no value of its claim {options.roles_claim} is mapped to a role"
+        if not is_word_list and isinstance(roles_claim, str) and len(roles_claim.split()) > 1:
+            reason += "; it counts as one name, unless the setting access.oidc_split_roles makes it a list of words"
+        raise refuse(LoginReason.NO_ROLE, reason)
     expires_ms = min(1000 * expires_s, now_ms + VERIFIED_MS_MAX)
     return Identity(EXTERNAL_PREFIX + user, roles=roles, principal=principal, expires_ms=expires_ms)
 
 
-def _map_roles(claim: Any, mappings: tuple[tuple[str, str], ...]) -> tuple[str, ...]:
-    """Return the roles for a list of names, an object keyed by names, or a string that is one name or several."""
+def _map_roles(claim: Any, mappings: tuple[tuple[str, str], ...], *, is_word_list: bool) -> tuple[str, ...]:
+    """Return the roles for a list of names, an object keyed by names, or a string."""
     if isinstance(claim, dict):
         groups = [name for name, value in claim.items() if value is not None and value is not False]
-    elif isinstance(claim, str) and claim not in dict(mappings):
+    elif is_word_list and isinstance(claim, str) and claim not in dict(mappings):
         groups = claim.split()
     else:
         groups = _as_list(claim)

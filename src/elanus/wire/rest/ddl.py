@@ -88,11 +88,9 @@ async def has_collection(caller: RestCaller, body: b.CollectionBody) -> Any:
 async def describe_collection(caller: RestCaller, body: b.CollectionBody) -> Any:
     named = _collection(caller, body)
     reply = await caller.describe(body)
-    vector = next(iter(reply.schema.vector_fields), None)
     notes: list[str] = []
     state = await _if_known(caller, "GetLoadState", PartitionsRequest(**named), notes)
-    index = IndexRequest(**named, field=vector.name if vector else "")
-    indexes = await _if_known(caller, "DescribeIndex", index, notes) or ()
+    indexes = await _if_known(caller, "DescribeIndex", IndexRequest(**named), notes) or ()
     data = {
         "collectionName": reply.name,
         "collectionID": caller.id_of(reply.collection_id),

@@ -31,7 +31,7 @@ from elanus.wire.rest.caller import RestCaller, RestResponse
 from elanus.wire.rest.docs_page import PAGE, POLICY
 from elanus.wire.rest.elanus_paths import ELANUS_PATHS, ELANUS_PREFIX
 from elanus.wire.rest.openapi import document
-from elanus.wire.rest.origin_check import refusal
+from elanus.wire.rest.origin_check import OriginCheck
 from elanus.wire.rest.own_members import OwnMembers, check_query
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS, UNSERVED
@@ -69,14 +69,14 @@ class RestDispatcher:
         self._calls = calls
         self._version = version
         self._allowed = allowed
+        self._origins = OriginCheck(calls, allowed)
         self._logged_members: LruCache[tuple[str, str], bool] = LruCache(LOGGED_MEMBERS_MAX)
         self.console_workers = WorkerPool(runtime) if has_console else None
         """Runs the jobs of the web console; None if there is no console."""
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
         headers = dict(request.headers)
-        reason = refusal(headers, request.peer, self._allowed, has_logins=self._calls.gate is not None)
-        if reason:
+        if reason := await self._origins.find_refusal(headers, request.peer):
             return _error_response(403, 65535, reason)
         shared = self._cors_headers(headers)
         if request.method == "OPTIONS":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -16,6 +17,8 @@ from elanus.model.types import DataType
 from elanus.rows.json_paths import STEPS_MAX, Steps
 
 _EXAMPLE: Final = 'meta["key"][0]'
+_MEANT_AS_PATH: Final = re.compile(r"""\s*[$\w.]+\[(\s*["']|[\s\d:*+-]*[:*]|\s*[+-]?\d+\s*\]|.*\]\[)""")
+"""A name that is followed by a quoted key, an index, a slice or two brackets, unlike `size [cm]` and `price[usd]`."""
 
 
 def split_paths(schema: CollectionSchema, values: Mapping[str, Any]) -> tuple[dict[str, Any], tuple[PathValue, ...]]:
@@ -36,12 +39,15 @@ def _resolve_path(schema: CollectionSchema, name: str) -> tuple[str, Steps] | No
     root = name.partition("[")[0].strip()
     steps = _parse_steps(name)
     types = {field.struct_name or field.name: field.data_type for field in schema.fields}
-    if root not in types and steps is None:
+    if root not in types and steps is None and not _MEANT_AS_PATH.match(name):
         return None
     if root in types and types[root] is not DataType.JSON:
         raise BadParameterError(f"cannot set {name}: {root} is not a JSON field, so set its whole value")
     if steps is None or len(steps) >= STEPS_MAX:
-        raise BadParameterError(f"cannot set {name}: write a path as in a filter, such as {_EXAMPLE}")
+        raise BadParameterError(
+            f"cannot set {name}: write a path as in a filter, such as {_EXAMPLE}, with indexes from 0; for a dynamic "
+            f'key with brackets in its name, write {DYNAMIC_FIELD_NAME}["name"]'
+        )
     if root not in types:
         if DYNAMIC_FIELD_NAME not in types:
             raise BadParameterError(f"cannot set {name}: the collection has no field {root}, and no dynamic field")

@@ -30,7 +30,7 @@ from elanus.nodes.protocols.codec import encode_error
 from elanus.quotas.rates import Quota
 from elanus.wire.auth.authenticate import caller_of
 from elanus.wire.dispatch import RpcDispatcher
-from elanus.wire.rest.origin_check import refusal
+from elanus.wire.rest.origin_check import OriginCheck
 from elanus.wire.rest.own_members import OwnMembers
 from elanus.wire.rpc_spec import Call, RequiredPrivilege, needs
 
@@ -76,7 +76,7 @@ class BackupDispatcher:
         """Create the dispatcher. `allowed` has the permitted web origins and host names; see `rest.origin_check`."""
         self._clock = runtime.clock
         self._calls = calls
-        self._allowed = allowed
+        self._origins = OriginCheck(calls, allowed)
         self._rows = {name: _row(name, path, getattr(backups, name)) for name, path in PATHS.items()}
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
@@ -85,10 +85,7 @@ class BackupDispatcher:
         if row is None or request.method != "POST":
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
         try:
-            reason = refusal(
-                dict(request.headers), request.peer, self._allowed, has_logins=self._calls.gate is not None
-            )
-            if reason:
+            if reason := await self._origins.find_refusal(dict(request.headers), request.peer):
                 raise CallerError(reason)
             argument = row.decode(request.body, "")
             sender = caller_of(request.headers, request.peer, self._clock.monotonic_s())

@@ -48,6 +48,7 @@ from elanus.model.schema import (
     CollectionSchema,
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.model.schema_limits import HIGHEST_LIMITS
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES, KEEPS_ROW_IDENTITY
 from elanus.nodes.coordinator.api import describe
@@ -306,7 +307,7 @@ class CollectionDdl(Service):
         async with self.ddl.exclusive():
             record = self.leader.catalog.collection(request).record
             change = request.change
-            schema = changed_schema(record.schema, change, record.properties)
+            schema = changed_schema(record.schema, change, record.properties, HIGHEST_LIMITS)
             index = None
             if isinstance(change, AddFunctionField | AddIndexedField):
                 index = index_of(schema, change, (await self.leader.ids.allocate(1)).first)

@@ -92,7 +92,7 @@ class CollectionDdl:
         zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         fields = tuple([await self._resolve_field(field) for field in request.schema.fields])
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
-        checked = await self._pin_models(checked_creation(request, zone))
+        checked = await self._pin_models(checked_creation(request, zone, self._services.limits))
         await self._try_functions(checked.schema, checked.properties)
         await self._check_row_security(checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
@@ -182,7 +182,9 @@ class CollectionDdl:
     async def add_field(self, request: AddFieldRequest) -> None:
         check_collection(request)
         entry = await self._cache.get(request)
-        field = validate_added_field(entry.schema, await self._resolve_field(request.field), entry.timezone)
+        field = validate_added_field(
+            entry.schema, await self._resolve_field(request.field), entry.timezone, entry.limits
+        )
         await self._coordinator.add_field(resolve_database(msgspec.structs.replace(request, field=field)))
 
     async def change_function(self, request: ChangeFunctionRequest) -> None:
@@ -208,7 +210,7 @@ class CollectionDdl:
             pinned = msgspec.structs.replace(request.change, function=await self._pin_model(request.change.function))
             request = msgspec.structs.replace(request, change=pinned)
         checked = checked_change(entry, request)
-        schema = changed_schema(entry.schema, checked.change, entry.view.description.properties)
+        schema = changed_schema(entry.schema, checked.change, entry.view.description.properties, entry.limits)
         comes = isinstance(checked.change, AddFunctionField)
         if comes:
             await self._try_functions(schema, entry.view.description.properties)

@@ -12,6 +12,7 @@ from elanus.model.errors import RequestError
 from elanus.model.properties import DESCRIPTION_PROPERTY, is_enabled
 from elanus.model.requests import CreateCollectionRequest
 from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, CollectionSchema
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.proxy.ddl.isolation import check_isolation
 from elanus.nodes.proxy.ddl.names import check_collection_name
@@ -22,7 +23,9 @@ from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY, with_stored_default
 PARTITION_KEY_PARTITION_COUNT: Final = 16
 
 
-def checked_creation(request: CreateCollectionRequest, zone: str) -> CreateCollectionRequest:
+def checked_creation(
+    request: CreateCollectionRequest, zone: str, limits: SchemaLimits = DEFAULT_LIMITS
+) -> CreateCollectionRequest:
     """Return the validated request with field ids, shard and partition counts and time zone (default `zone`) set."""
     schema = request.schema
     check_collection_name(schema.name)
@@ -37,7 +40,7 @@ def checked_creation(request: CreateCollectionRequest, zone: str) -> CreateColle
     )
     properties.pop(DYNAMIC_FIELD_PROPERTY, None)
     check_isolation(request.properties, schema)
-    check_schema(schema)
+    check_schema(schema, limits)
     check_expiry(request.properties, schema)
     schema = with_outputs_marked(schema)
     level = ConsistencyLevel.named(properties.pop(CONSISTENCY_PROPERTY, ""))

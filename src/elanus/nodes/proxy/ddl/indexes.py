@@ -46,7 +46,7 @@ def checked_change(entry: CollectionEntry, request: ChangeSchemaRequest) -> Chan
         raise BadParameterError(f"field {change.field.name} needs an index of its own: name its index_type")
     check_index_name(change.index_name)
     if isinstance(change, AddIndexedField):
-        field = indexed = validate_added_field(entry.schema, change.field, entry.timezone)
+        field = indexed = validate_added_field(entry.schema, change.field, entry.timezone, entry.limits)
     else:
         field, indexed = change.field, msgspec.structs.replace(change.field, is_function_output=True)
     params = _checked_params(entry, indexed, change.index_params)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from elanus.base.limits import ARRAY_CAPACITY_MAX, VARCHAR_BYTES_MAX
+from elanus.base.limits import ARRAY_CAPACITY_MAX
 from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, CollectionLoadedError, UnsupportedError
 from elanus.model.history import check_history
@@ -168,7 +168,7 @@ def check_field_alteration(request: AlterPropertiesRequest, entry: CollectionEnt
     is_text = field is not None and (field.data_type.is_string or field.element_type.is_string)
     if "max_length" in request.properties and not is_text:
         raise BadParameterError("can not modify the maxlength for non-string types")
-    _check_bound(request, "max_length", VARCHAR_BYTES_MAX if field is None else field.max_length_allowed)
+    _check_bound(request, "max_length", entry.limits.max_length_allowed(field))
     _check_bound(request, "max_capacity", ARRAY_CAPACITY_MAX)
 
 

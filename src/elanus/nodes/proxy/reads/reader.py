@@ -26,7 +26,7 @@ from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter
 from elanus.functions.chains import Stage
-from elanus.functions.rankers import MAX, MmrRanker
+from elanus.functions.rankers import MAX, Decay, MmrRanker, ModelRanker
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
 from elanus.model.columns import Column, Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
@@ -53,7 +53,7 @@ from elanus.nodes.proxy.reads.outputs import outgoing
 from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, round_scores
-from elanus.nodes.proxy.reads.rerank import check_model, deepen_for_mmr, rank
+from elanus.nodes.proxy.reads.rerank import check_model, deepen, deepen_for_mmr, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, read_of_ids, spread, with_vectors
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, is_plain_search, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import ShardFanOut
@@ -67,6 +67,7 @@ from elanus.search.grouping.collapse import BEST, collapse_elements
 from elanus.search.merging.order_by import ordered_hits
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
+from elanus.search.ranking.runs import cut_hits, join_runs, list_run_starts
 from elanus.search.recall import recalls_of
 from elanus.search.sizing import HIT_BYTES, SMALL_ROWS, SORTING_BYTES
 
@@ -111,6 +112,7 @@ class Reader:
             hits, recalls = await self._search_hits(entry, request, plan, (), plan.calculates_recall)
         else:
             hits, recalls = await self._search_and_rerank(entry, request, plan)
+            plan = msgspec.structs.replace(plan, offset=0, order=())
         with stage("reply"):
             reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
         return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
@@ -118,6 +120,7 @@ class Reader:
     async def _search_and_rerank(
         self, entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan
     ) -> tuple[Hits, np.ndarray | None]:
+        """Return the requested page in its final order, and the recalls."""
         ranker = None
         if request.function_score is not None:
             ranker = ranker_of(request.function_score, entry.schema, query_count_of(request))
@@ -132,15 +135,30 @@ class Reader:
         chain = checked_chains(entry, plan, request).get(Stage.WHOLE)
         further = () if ranker is None else (ranker.input_field_id,)
         further_ids = further if chain is None else tuple(chain.field_ids.values())
-        hits, recalls = await self._search_hits(entry, request, plan, further_ids, plan.calculates_recall)
-        if ranker is not None:
-            order = None if plan.grouping is None else GroupOrder(plan.grouping.size, MAX)
-            hits = collapse_elements(hits, BEST, larger_is_better=plan.larger_is_better)
-            hits = await rank(entry, self.compute, [hits], [Metric(plan.metric)], ranker, order)
-        elif chain is not None:
+
+        async def reorder(hits: Hits) -> Hits:
+            if ranker is not None:
+                order = None if plan.grouping is None else GroupOrder(plan.grouping.size, MAX)
+                rows = collapse_elements(hits, BEST, larger_is_better=plan.larger_is_better)
+                return await rank(entry, self.compute, [rows], [Metric(plan.metric)], ranker, order)
+            if chain is None:
+                return hits
             with stage("rerank", ranker="function chain"):
-                hits = await chained_hits(entry, self.compute, hits, chain)
-        return hits, recalls
+                return await chained_hits(entry, self.compute, hits, chain)
+
+        # MMR has runs of its own, and the other rankers keep the order of a single search.
+        if not plan.offset or (chain is None and not isinstance(ranker, Decay | ModelRanker)):
+            hits, recalls = await self._search_hits(entry, request, plan, further_ids, plan.calculates_recall)
+            hits = await reorder(hits)
+            return await run_or_offload(self.compute, merging_us([hits]), _cut_page, plan, hits), recalls
+        limit, starts = plan.limit, list_run_starts(plan.limit, plan.offset)
+        deeper = deepen(plan, starts[-1] + limit)
+        hits, recalls = await self._search_hits(entry, request, deeper, further_ids, plan.calculates_recall)
+        cost_us, cut = merging_us([hits]), partial(cut_hits, hits, by_best_element=ranker is not None)
+        runs = [
+            await reorder(await run_or_offload(self.compute, cost_us, cut, start, start + limit)) for start in starts
+        ]
+        return await run_or_offload(self.compute, cost_us, join_runs, runs, limit, plan.offset), recalls
 
     async def search_hits(
         self, entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
@@ -469,8 +487,12 @@ def page_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchRe
 
     Only the rows within offset + limit are sorted, so pages of different depths need not be consecutive.
     """
+    return search_reply(entry, plan, _cut_page(plan, hits))
+
+
+def _cut_page(plan: SearchPlan, hits: Hits) -> Hits:
     hits = ordered_hits(hits, plan.order) if plan.order else hits
-    return search_reply(entry, plan, page_of(hits, plan.limit, plan.offset) if plan.offset else hits)
+    return page_of(hits, plan.limit, plan.offset) if plan.offset else hits
 
 
 def with_ttl_at(entry: CollectionEntry, read: ShardRead, at_ms: int) -> ShardRead:

@@ -12,9 +12,9 @@ import numpy as np
 
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
-from elanus.search.grouping.reduce import group_positions, merge_searched
+from elanus.search.grouping.reduce import merge_searched
 from elanus.search.merging.query_results import merge_query_results
-from elanus.search.merging.reduce import position_in_run, take_hits
+from elanus.search.ranking.runs import cut_hits
 
 
 def reduce_hits(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
@@ -24,10 +24,7 @@ def reduce_hits(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
 
 def page_of(hits: Hits, limit: int, offset: int) -> Hits:
     """Return each query's hits in [offset, offset + limit). In a grouped search the range counts groups."""
-    queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
-    positions = group_positions(hits) if hits.groups is not None else position_in_run(queries)
-    inside = (positions >= offset) & (positions < offset + limit)
-    return hits if inside.all() else take_hits(hits, queries, np.flatnonzero(inside))
+    return cut_hits(hits, offset, offset + limit)
 
 
 def round_scores(scores: np.ndarray, decimals: int) -> np.ndarray:

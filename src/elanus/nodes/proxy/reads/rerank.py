@@ -31,9 +31,13 @@ def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
 def deepen_for_mmr(plan: SearchPlan, ranker: MmrRanker) -> tuple[SearchPlan, MmrRanker]:
     """Return the plan that finds the ranker's candidates, and the ranker that picks the plan's page from them."""
     ranker = fit_to_window(ranker, plan.offset + plan.limit, is_grouped=plan.grouping is not None, offset=plan.offset)
+    return deepen(plan, ranker.candidates), ranker
+
+
+def deepen(plan: SearchPlan, hit_count: int) -> SearchPlan:
+    """Return the plan that finds this many hits, or groups, for each query."""
     replace = msgspec.structs.replace
-    vector, read = replace(plan.vector, k=ranker.candidates), replace(plan.read, limit=ranker.candidates)
-    return replace(plan, vector=vector, read=read), ranker
+    return replace(plan, vector=replace(plan.vector, k=hit_count), read=replace(plan.read, limit=hit_count))
 
 
 async def rank(

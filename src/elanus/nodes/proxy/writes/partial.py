@@ -318,6 +318,7 @@ class Patch:
                     self.victims,
                     _arrays(field, current, positions),
                     self.sent.get(field.name) or missing_subfield(self.entry.schema, field, self.sent),
+                    self.entry.limits,
                 )
             elif field.name in self.sent:
                 columns[field.field_id] = self.sent[field.name]

@@ -110,7 +110,9 @@ class _Update(Patch):
             field = self.entry.fields[path.field]
             payload = Column(pa.repeat(pa.scalar(path.value, pa.large_binary()), len(keys)))
             current = columns[field.field_id]
-            columns[field.field_id] = with_values(field, path.steps, keys, current, payload, creates_objects=True)
+            columns[field.field_id] = with_values(
+                field, path.steps, keys, current, payload, creates_objects=True, limits=self.entry.limits
+            )
         return Batch(len(keys), columns)
 
 

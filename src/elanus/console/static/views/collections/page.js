@@ -89,7 +89,8 @@ async function content(context, collection, tab) {
  */
 function notLoaded({ can }, collection) {
   const title = "This collection is not loaded";
-  if (collection.fields.some(isVector) && !collection.described.indexes.length) {
+  const indexed = new Set(collection.described.indexes.map((index) => index.fieldName));
+  if (collection.fields.some((field) => isVector(field) && !indexed.has(field.name))) {
     const link = h(
       "a",
       { class: "button primary", href: collectionHref(collection.target, "schema") },

@@ -1,0 +1,51 @@
+"""Cuts a search's hits into runs of `limit`, which a ranker reorders one by one, and a page out of the results.
+
+A run does not depend on the offset, so no row is on two pages. In a grouped search, positions count groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from elanus.model.columns import Mask
+from elanus.model.reads import Hits
+from elanus.search.grouping.reduce import group_positions
+from elanus.search.merging.reduce import concatenate_hits, key_ranks, position_in_run, queries_of, take_hits
+
+
+def list_run_starts(limit: int, offset: int) -> range:
+    """Return the first positions of the one or two runs that a page overlaps."""
+    return range(offset - offset % limit, offset + limit, limit)
+
+
+def cut_hits(hits: Hits, start: int, stop: int, *, by_best_element: bool = False) -> Hits:
+    """Return each query's hits at the positions from `start` to below `stop`.
+
+    With `by_best_element`, a row belongs only to the range that has its best element.
+    """
+    queries = queries_of([hits], len(hits.counts))
+    positions = position_in_run(queries) if hits.groups is None else group_positions(hits)
+    is_inside = (positions >= start) & (positions < stop)
+    if by_best_element and hits.elements is not None and hits.groups is None:
+        is_inside &= _is_first_of_row(hits)
+    return hits if is_inside.all() else take_hits(hits, queries, np.flatnonzero(is_inside))
+
+
+def join_runs(runs: Sequence[Hits], limit: int, offset: int) -> Hits:
+    """Return the page, given the reordered runs of `list_run_starts`. A run may have lost hits."""
+    starts = list_run_starts(limit, offset)
+    parts = [cut_hits(run, offset - start, offset + limit - start) for run, start in zip(runs, starts, strict=True)]
+    parts = [part for part in parts if len(part.scores)] or parts[:1]
+    if len(parts) == 1:
+        return parts[0]
+    queries = queries_of(parts, len(parts[0].counts))
+    return take_hits(concatenate_hits(parts), queries, np.argsort(queries, kind="stable"))
+
+
+def _is_first_of_row(hits: Hits) -> Mask:
+    pairs = np.stack([queries_of([hits], len(hits.counts)), key_ranks(hits.keys.values)], axis=1)
+    is_first = np.zeros(len(pairs), np.bool_)
+    is_first[np.unique(pairs, axis=0, return_index=True)[1]] = True
+    return is_first

@@ -289,6 +289,27 @@ def errors() -> str:
     return "\n\n".join((tables[0], "## Internal errors", intro, tables[1]))
 
 
+def declared_properties() -> str:
+    """List the properties of each level. Neighbours with the same default and effect share a row."""
+
+    def cells(declared: properties.Property) -> tuple[str, str]:
+        default = str(declared.default).lower() if isinstance(declared.default, bool) else declared.default
+        effect = declared.effect + (" Needs the collection released." if declared.needs_release else "")
+        return "" if default in (None, "") else f"`{default}`", effect
+
+    sections = []
+    for level, title, call in (
+        (properties.Level.COLLECTION, "Collections", "alter_collection_properties"),
+        (properties.Level.DATABASE, "Databases", "alter_database_properties"),
+        (properties.Level.FIELD, "Fields", "alter_collection_field"),
+        (properties.Level.INDEX, "Indexes", "alter_index_properties"),
+    ):
+        of_level = (declared for declared in properties.PROPERTIES.values() if level in declared.levels)
+        rows = ((names(declared.key for declared in group), *shared) for shared, group in groupby(of_level, cells))
+        sections += f"## {title}", f"Set them with `{call}`.", table(("Property", "Default", "Effect"), rows)
+    return "\n\n".join(sections)
+
+
 def rejected_properties() -> str:
     """List the property keys that are rejected."""
     return names(properties.REJECTED)
@@ -379,6 +400,7 @@ PARTS: dict[str, Callable[[], str]] = {
         metrics,
         errors,
         fixed_limits,
+        declared_properties,
         rejected_properties,
         harmless_options,
         calls,

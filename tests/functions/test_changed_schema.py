@@ -7,10 +7,11 @@ import pytest
 
 from elanus.functions.schema_changes import changed_schema
 from elanus.model.errors import BadParameterError, FieldNameError
+from elanus.model.properties import DEFAULT_TIMEZONE
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema, StructSchema
 from elanus.model.schema_changes import AddFunctionField, AddStruct
 from elanus.model.types import DataType
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, with_stored_defaults
+from elanus.rows.time_and_geometry import with_stored_defaults
 
 TEXT = FieldSchema(101, "text", DataType.VARCHAR, type_params={"max_length": "99", "enable_analyzer": "true"})
 PLACE = FieldSchema(102, "place", DataType.GEOMETRY, nullable=True, default="POINT (1 2)")

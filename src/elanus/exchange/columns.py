@@ -22,12 +22,13 @@ import pyarrow as pa
 
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type, to_arrow
 from elanus.model.elements import element_vectors, non_null_vector_mask, vector_bytes
+from elanus.model.properties import DEFAULT_TIMEZONE
 from elanus.model.requests import IncomingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.from_arrow import SPARSE_TYPE
 from elanus.rows.from_json import SPARSE_ENTRY
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_timestamps
+from elanus.rows.time_and_geometry import stored_timestamps
 
 
 def arrow_schema(fields: Sequence[FieldSchema]) -> pa.Schema:

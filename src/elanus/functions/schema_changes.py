@@ -16,6 +16,7 @@ from elanus.functions.changes import function_named
 from elanus.functions.schema import with_outputs_marked
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.index import IndexDefinition
+from elanus.model.properties import DEFAULT_TIMEZONE
 from elanus.model.schema import FIRST_USER_FIELD_ID, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.schema_changes import (
     AddFunctionField,
@@ -31,7 +32,7 @@ from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.rows.names import SYSTEM_FIELD_NAMES
 from elanus.rows.schema import check_schema
 from elanus.rows.structs import counting_subfield
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, with_shown_defaults
+from elanus.rows.time_and_geometry import with_shown_defaults
 from elanus.text.fields import analyzer_selector_field
 
 CAPACITY: Final = "max_capacity"

@@ -16,11 +16,10 @@ from elanus.meta.backup_manifest import CollectionBackupManifest
 from elanus.meta.records import Collection, PastDefinition
 from elanus.model.errors import BadParameterError
 from elanus.model.history import format_time
-from elanus.model.properties import ROW_SECURITY_PROPERTIES
+from elanus.model.properties import ROW_SECURITY_PROPERTIES, TIMEZONE_PROPERTY
 from elanus.model.segment import Manifest
 from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY, has_ttl
-from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY
 
 _READ_PROPERTIES: Final = (TTL_PROPERTY, TTL_FIELD_PROPERTY, TIMEZONE_PROPERTY)
 """The properties that decide which rows a read returns."""

@@ -13,6 +13,17 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from elanus.model.errors import BadParameterError
+from elanus.model.properties import (
+    DELETE_RATE_PROPERTY,
+    IMPORT_RATE_PROPERTY,
+    INSERT_RATE_PROPERTY,
+    QUERY_RATE_PROPERTY,
+    SEARCH_RATE_PROPERTY,
+    UPSERT_RATE_PROPERTY,
+    parse_limit,
+)
+
 
 class Quota(StrEnum):
     """The request classes that can be rate limited."""
@@ -70,12 +81,12 @@ _LEVELS: Final[Mapping[str, tuple[QuotaLevel, ...]]] = {
 """The levels at which DDL and maintenance classes can be limited. Writes and reads can be limited at every level."""
 
 _PROPERTIES: Final[Mapping[Quota, str]] = {
-    Quota.INSERT: "collection.insertRate.max.mb",
-    Quota.UPSERT: "collection.upsertRate.max.mb",
-    Quota.DELETE: "collection.deleteRate.max.mb",
-    Quota.IMPORT: "collection.bulkLoadRate.max.mb",
-    Quota.SEARCH: "collection.searchRate.max.vps",
-    Quota.QUERY: "collection.queryRate.max.qps",
+    Quota.INSERT: INSERT_RATE_PROPERTY,
+    Quota.UPSERT: UPSERT_RATE_PROPERTY,
+    Quota.DELETE: DELETE_RATE_PROPERTY,
+    Quota.IMPORT: IMPORT_RATE_PROPERTY,
+    Quota.SEARCH: SEARCH_RATE_PROPERTY,
+    Quota.QUERY: QUERY_RATE_PROPERTY,
 }
 """Milvus's per-collection rate limit properties."""
 RATE_LIMIT_PROPERTIES: Final = frozenset(_PROPERTIES.values())
@@ -104,9 +115,10 @@ def rate_of_property(quota: Quota, properties: Mapping[str, str]) -> float | Non
 
 def limit_of(properties: Mapping[str, str], key: str) -> float | None:
     """Return a property's numeric limit, or None. As in Milvus, a negative or non-numeric value means no limit."""
-    text = properties.get(key)
-    limit = None if text is None else _number(text)
-    return None if limit is None or limit < 0 else limit
+    try:
+        return parse_limit(key, properties[key]) if key in properties else None
+    except BadParameterError:
+        return None
 
 
 def _number(text: str) -> float | None:

@@ -11,15 +11,15 @@ from typing import Final, TypeAlias
 import msgspec
 
 from elanus.base.limits import MIB
+from elanus.model.properties import COLLECTION_QUOTA_PROPERTY, DATABASE_QUOTA_PROPERTY, PARTITION_QUOTA_PROPERTY
 from elanus.quotas.rates import QuotaLevel, limit_of
 
 StorageQuotas: TypeAlias = Mapping[QuotaLevel, float]
 """The quota at each level that has one."""
 
-_DATABASE_PROPERTY: Final = "database.diskQuota.mb"
 _COLLECTION_PROPERTIES: Final[Mapping[QuotaLevel, str]] = {
-    QuotaLevel.COLLECTION: "collection.diskProtection.diskQuota.mb",
-    QuotaLevel.PARTITION: "partition.diskProtection.diskQuota.mb",
+    QuotaLevel.COLLECTION: COLLECTION_QUOTA_PROPERTY,
+    QuotaLevel.PARTITION: PARTITION_QUOTA_PROPERTY,
 }
 
 
@@ -34,7 +34,7 @@ class StoredSize(msgspec.Struct, frozen=True):
 
 def quotas_of(settings: StorageQuotas, database: Mapping[str, str], collection: Mapping[str, str]) -> StorageQuotas:
     """Return the quotas that apply to a collection, given the settings and its database's and own properties."""
-    configured = {QuotaLevel.DATABASE: limit_of(database, _DATABASE_PROPERTY)}
+    configured = {QuotaLevel.DATABASE: limit_of(database, DATABASE_QUOTA_PROPERTY)}
     configured.update((level, limit_of(collection, key)) for level, key in _COLLECTION_PROPERTIES.items())
     return {**settings, **{level: quota for level, quota in configured.items() if quota is not None}}
 

@@ -7,12 +7,15 @@ from typing import Final, TypeAlias
 
 from elanus.base.lru import LruCache
 from elanus.model.columns import Column
-from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
+from elanus.model.properties import (
+    ALLOW_INSERT_AUTO_ID_PROPERTY,
+    DEFAULT_TIMEZONE,
+    SUPPLIED_OUTPUTS_PROPERTY,
+    TIMEZONE_PROPERTY,
+    is_enabled,
+)
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
-
-ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
 
 LAYOUTS_MAX: Final = 64
 """Sets of column names cached for one schema."""
@@ -49,7 +52,7 @@ class RowRules:
         self.dynamic = schema.dynamic
         self.partition_key = schema.partition_key
         self.timezone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
-        self.allows_provided_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
+        self.allows_provided_ids = is_enabled(properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
         self.computed_names = computed_names(schema, properties)
         self.layouts: LruCache[object, Layout] = LruCache(LAYOUTS_MAX)
         """Cache of `validate_request`: a layout for each set of column names that writes have sent."""

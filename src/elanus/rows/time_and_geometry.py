@@ -21,13 +21,12 @@ from elanus.expr.operators import geometry, time_zones
 from elanus.expr.operators.timestamps import TIME_FORM, zone_of
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.properties import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 
 _CONVERTED_TYPES: Final = frozenset({DataType.GEOMETRY, DataType.TIMESTAMPTZ})
-TIMEZONE_PROPERTY: Final = "timezone"
-DEFAULT_TIMEZONE: Final = "UTC"
 
 
 class TimeForm(NamedTuple):

@@ -37,11 +37,12 @@ from elanus.model.columns import (
 from elanus.model.elements import element_vectors, is_nan, non_null_mask, vector_bytes, with_nulls
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.nesting import first_too_deep
+from elanus.model.properties import DEFAULT_TIMEZONE
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
 from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits, advise_raising
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_geometries, stored_timestamps
+from elanus.rows.time_and_geometry import stored_geometries, stored_timestamps
 
 Numbers = npt.NDArray[Any]
 _ANY_JSON: Final = msgspec.json.Decoder(msgspec.Raw)

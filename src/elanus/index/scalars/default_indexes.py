@@ -47,7 +47,7 @@ def define_default_indexes(
     schema: CollectionSchema, requested: Sequence[IndexDefinition], properties: Mapping[str, str]
 ) -> tuple[IndexDefinition, ...]:
     """Return the definitions for the fields that the `requested` indexes do not cover. JSON fields have priority."""
-    if not is_enabled(properties, DEFAULT_INDEXES_PROPERTY, default=True):
+    if not is_enabled(properties, DEFAULT_INDEXES_PROPERTY):
         return ()
     fields = [field for field in schema.fields if _is_eligible(field)]
     fields = [field for field in fields if not any(_covers(index, field) for index in requested)]

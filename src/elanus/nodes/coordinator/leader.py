@@ -131,7 +131,7 @@ class Leader:
         """Whether orphaned files are found shard by shard, rather than by one listing at the start."""
         self._limits = limits
         self.channels = ChannelAssigner(context, peers, self.term, (), self._adopts)
-        self.catalog = Catalog(context.meta, self._note_catalog_change)
+        self.catalog = Catalog(context.meta, self._note_catalog_change, context.events)
         self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard, context.events)
         self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
         self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)

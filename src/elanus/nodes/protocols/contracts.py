@@ -27,6 +27,7 @@ from elanus.model.columns import Batch, Column
 from elanus.model.file_resources import FileResource
 from elanus.model.history import LeaseReply, LeaseRequest
 from elanus.model.index import IndexDefinition, Warmup
+from elanus.model.properties import DENIABLE, DENIAL_PROPERTY, is_enabled
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import (
     AliasReply,
@@ -277,14 +278,9 @@ class ShardRoute(msgspec.Struct, frozen=True):
     followers: tuple[int, ...] = ()
 
 
-DENIAL_PROPERTY: Final = "database.force.deny."
-DENIABLE: Final = ("reading", "writing", "ddl", "collectionDDL", "partitionDDL", "index", "flush", "compaction")
-"""The operations that a `DENIAL_PROPERTY` can deny. `ddl` covers all entries after it."""
-
-
 def denials(properties: Mapping[str, str]) -> tuple[str, ...]:
     """Return the entries of `DENIABLE` that a database's properties deny."""
-    return tuple(what for what in DENIABLE if properties.get(DENIAL_PROPERTY + what, "").lower() == "true")
+    return tuple(what for what in DENIABLE if is_enabled(properties, DENIAL_PROPERTY + what))
 
 
 class CollectionView(msgspec.Struct, frozen=True, kw_only=True):

@@ -44,7 +44,7 @@ _DENIED_BY: Final[Mapping[Quota, tuple[str, ...]]] = {
     Quota.FLUSH: ("ddl", "flush"),
     Quota.COMPACTION: ("ddl", "compaction"),
 }
-"""The entries of `contracts.DENIABLE` that deny each quota class.
+"""The entries of `properties.DENIABLE` that deny each quota class.
 
 Database calls, which can lift a denial, never are.
 """

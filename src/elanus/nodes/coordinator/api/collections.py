@@ -22,6 +22,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.properties import (
     DELETION_PROTECTION_PROPERTY,
     DESCRIPTION_PROPERTY,
+    MAX_COLLECTIONS,
     ROW_SECURITY_PROPERTIES,
     STABLE_KEYS_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
@@ -76,7 +77,6 @@ from elanus.nodes.coordinator.metadata.ddl_intents import (
 from elanus.nodes.protocols.contracts import CollectionView
 
 PARTITION_KEY_PARTITIONS: Final = 16
-MAX_COLLECTIONS: Final = "database.max.collections"
 """The database property that limits its number of collections."""
 
 

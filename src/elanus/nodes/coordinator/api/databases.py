@@ -11,6 +11,7 @@ from elanus.model.errors import (
     DatabaseNotFoundError,
     RequestError,
 )
+from elanus.model.properties import normalize_denials
 from elanus.model.protections import check_spelling
 from elanus.model.requests import (
     DatabaseReply,
@@ -45,7 +46,7 @@ class DatabaseDdl(Service):
                 database_id=(await leader.ids.allocate(1)).first,
                 name=request.database,
                 created_timestamp=await leader.oracle.next(),
-                properties=request.properties,
+                properties=normalize_denials(request.properties),
             )
             await self.ddl.commit(create(database))
 
@@ -86,7 +87,9 @@ class DatabaseDdl(Service):
             catalog = self.leader.catalog
             stored = catalog.database(request.database)
             check_spelling(request.properties.keys() - stored.record.properties.keys())
-            properties = alter_properties(stored.record.properties, request.properties, request.delete_keys)
+            properties = alter_properties(
+                stored.record.properties, normalize_denials(request.properties), request.delete_keys
+            )
             changed = replace(stored, msgspec.structs.replace(stored.record, properties=properties))
             validate(changed.compares, changed.operations)  # before any load is changed
             inside = catalog.in_database(stored.record.database_id)

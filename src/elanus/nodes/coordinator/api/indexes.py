@@ -17,6 +17,7 @@ from elanus.model.errors import (
     RequestError,
 )
 from elanus.model.index import NESTED, IndexDefinition, unflatten_params
+from elanus.model.properties import Level, list_keys
 from elanus.model.requests import (
     AlterPropertiesRequest,
     CreateIndexRequest,
@@ -124,12 +125,18 @@ def is_same_index(record: Collection, requested: IndexDefinition) -> bool:
     for index in record.indexes:
         same_position = index.field_id == requested.field_id and index.path == requested.path
         if index.name == requested.name:
-            if same_position and {**index.params, NESTED: ""} == {**requested.params, NESTED: ""}:
+            if same_position and _identity(index) == _identity(requested):
                 return True
             raise RequestError("CreateIndex failed: at most one distinct index is allowed per field")
         if same_position:
             raise RequestError("CreateIndex failed: creating multiple indexes on same field is not supported")
     return False
+
+
+def _identity(index: IndexDefinition) -> dict[str, str]:
+    """Return the parameters that make an index another one, which are those that cannot be altered."""
+    ignored = list_keys(Level.INDEX) | {NESTED}
+    return {key: value for key, value in index.params.items() if key not in ignored}
 
 
 def matching_indexes(record: Collection, request: IndexRequest) -> list[IndexDefinition]:

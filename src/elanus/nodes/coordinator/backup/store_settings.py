@@ -17,9 +17,9 @@ from elanus.meta.catalog import replace
 from elanus.meta.records import LoadRecord
 from elanus.meta.store import Transaction
 from elanus.model.file_resources import FileResource
+from elanus.model.properties import DENIAL_PROPERTY
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP
 from elanus.nodes.coordinator.leader import Leader
-from elanus.nodes.protocols.contracts import DENIAL_PROPERTY
 from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, list_sizes
 

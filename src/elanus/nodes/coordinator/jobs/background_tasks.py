@@ -167,7 +167,7 @@ class BackgroundTasks:
 
     def compacts(self, collection: Collection) -> bool:
         """Return whether the collection is compacted automatically."""
-        return self.limits.compacts and is_enabled(collection.properties, AUTO_COMPACTION_PROPERTY, default=True)
+        return self.limits.compacts and is_enabled(collection.properties, AUTO_COMPACTION_PROPERTY)
 
     def retained_from_ms(self, collection: Collection) -> int:
         """Return when the retention period starts. Only a reader with a lease sees the rows that died earlier."""

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import msgspec
 
+from elanus.model.properties import CAPACITY_PROPERTY, FIELD_DESCRIPTION_PROPERTY
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema, StructSchema
 from elanus.model.types import DataType
 
-FIELD_DESCRIPTION_PROPERTY: Final = "field.description"
-CAPACITY_PROPERTY: Final = "max_capacity"
 FieldOrStruct = TypeVar("FieldOrStruct", FieldSchema, StructSchema)
 
 

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.meta.catalog import StoredRecord
 from elanus.meta.catalog import stored as decoded
 from elanus.meta.records import (
@@ -35,6 +36,8 @@ from elanus.meta.store import Item, MetaStore
 from elanus.model.channel import pchannel_of
 from elanus.model.errors import AliasNotFoundError, CollectionNotFoundError, DatabaseNotFoundError
 from elanus.model.history import history_ms
+from elanus.model.properties import Level
+from elanus.model.protections import list_ineffective
 from elanus.model.requests import CollectionRequest
 from elanus.model.resource_groups import DEFAULT_GROUP_CONFIG, DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.schema import DEFAULT_DATABASE
@@ -52,11 +55,15 @@ _KINDS: Final[Mapping[str, type[CatalogRecord]]] = {
 class Catalog:
     """Cached database, collection, alias and load records.
 
-    `changed` gets the id of each collection whose own record, load record or database has changed.
+    `changed` gets the id of each collection whose own record, load record or database has changed. `events` gets a
+    warning when a record that is read or changed brings a protective property without effect.
     """
 
-    def __init__(self, meta: MetaStore, changed: Callable[[int], None] = lambda _: None) -> None:
+    def __init__(
+        self, meta: MetaStore, changed: Callable[[int], None] = lambda _: None, events: Events = QUIET
+    ) -> None:
         self._meta = meta
+        self._events = events
         self._changed = changed
         self.databases: dict[str, StoredRecord[Database]] = {}
         self.collections: dict[int, StoredRecord[Collection]] = {}
@@ -107,6 +114,23 @@ class Catalog:
         for stored in (*removed, *added.values()):
             for collection_id in self._list_concerned(stored.record):
                 self._changed(collection_id)
+        replaced = {old.record.key: old.record for old in removed}
+        for key, new in added.items():
+            self._log_ineffective(new.record, replaced.get(key))
+
+    def _log_ineffective(self, record: CatalogRecord, replaced: CatalogRecord | None) -> None:
+        if isinstance(record, Database):
+            level, database, collection = Level.DATABASE, record.name, ""
+        elif isinstance(record, Collection) and (database := self.database_of(record.collection_id)):
+            level, collection = Level.COLLECTION, record.name
+        else:
+            return
+        old_properties = replaced.properties if isinstance(replaced, Database | Collection) else {}
+        new_properties = {key: text for key, text in record.properties.items() if old_properties.get(key) != text}
+        for key, advice in list_ineffective(new_properties, level):
+            self._events.warning(
+                "property.ineffective", database=database, collection=collection, property=key, advice=advice
+            )
 
     def _list_concerned(self, record: CatalogRecord) -> Iterable[int]:
         if isinstance(record, Collection | LoadRecord):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from elanus.meta.records import Collection
 from elanus.model.history import format_time
-from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled
-from elanus.model.protections import COLLECTION_PROTECTIONS, find_intended
+from elanus.model.properties import ROW_SECURITY_PROPERTY, Level
+from elanus.model.protections import list_ineffective
 from elanus.model.status import StatusWarning
 from elanus.nodes.coordinator.allocators import CLOCK_WAIT_MS_MAX
 from elanus.nodes.coordinator.leader import Leader
@@ -16,10 +16,7 @@ from elanus.nodes.coordinator.leader import Leader
 def warn_of_protections(leader: Leader, records: Iterable[Collection]) -> Iterator[StatusWarning]:
     """Yield warnings about ineffective properties, row policies that are off, and a clock that was set back."""
     for name, stored in leader.catalog.databases.items():
-        yield from _misspelt(stored.record.properties, name, "")
-        for key in COLLECTION_PROTECTIONS:
-            if is_enabled(stored.record.properties, key):
-                yield _ineffective(key, "Set it on each collection instead.", name, "")
+        yield from _warn_of_properties(stored.record.properties, name, "")
     for record in records:
         yield from warn_of_collection(record, leader.catalog.database_name(record.database_id))
     gaps = leader.oracle.clock_gaps()
@@ -33,7 +30,7 @@ def warn_of_protections(leader: Leader, records: Iterable[Collection]) -> Iterat
 
 def warn_of_collection(record: Collection, database: str) -> Iterator[StatusWarning]:
     """Yield the warnings about one collection's protections."""
-    yield from _misspelt(record.properties, database, record.name)
+    yield from _warn_of_properties(record.properties, database, record.name)
     if record.row_policies and not record.schema.is_protected:
         yield StatusWarning(
             kind="policies_not_enforced",
@@ -44,18 +41,13 @@ def warn_of_collection(record: Collection, database: str) -> Iterator[StatusWarn
         )
 
 
-def _misspelt(keys: Iterable[str], database: str, collection: str) -> Iterator[StatusWarning]:
-    for key in keys:
-        if intended := find_intended(key):
-            yield _ineffective(key, f"Drop it, and set {intended}.", database, collection)
-
-
-def _ineffective(key: str, advice: str, database: str, collection: str) -> StatusWarning:
+def _warn_of_properties(properties: Mapping[str, str], database: str, collection: str) -> Iterator[StatusWarning]:
     owner = collection or f"the database {database}"
-    return StatusWarning(
-        kind="property_ineffective",
-        message=f"the property {key} of {owner} has no effect",
-        advice=advice,
-        database=database,
-        collection=collection,
-    )
+    for key, advice in list_ineffective(properties, Level.COLLECTION if collection else Level.DATABASE):
+        yield StatusWarning(
+            kind="property_ineffective",
+            message=f"the property {key} of {owner} has no effect",
+            advice=advice,
+            database=database,
+            collection=collection,
+        )

@@ -18,8 +18,10 @@ from elanus.model.errors import (
     DeniedError,
 )
 from elanus.model.properties import (
+    DEFAULT_TIMEZONE,
     ROW_SECURITY_PROPERTIES,
     SKIP_FUNCTION_CHECK_PROPERTY,
+    TIMEZONE_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
     is_enabled,
 )
@@ -62,7 +64,7 @@ from elanus.nodes.proxy.ddl.properties import (
 from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.quotas.rates import Quota
 from elanus.rows.schema import validate_added_field
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, with_shown_defaults
+from elanus.rows.time_and_geometry import with_shown_defaults
 from elanus.text.fields import uses_unicode_analyzer
 
 

@@ -9,7 +9,7 @@ import msgspec
 from elanus.base.limits import SHARD_COUNT_MAX
 from elanus.functions.schema import with_outputs_marked
 from elanus.model.errors import RequestError
-from elanus.model.properties import DESCRIPTION_PROPERTY, is_enabled
+from elanus.model.properties import DESCRIPTION_PROPERTY, TIMEZONE_PROPERTY, is_enabled
 from elanus.model.requests import CreateCollectionRequest
 from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, CollectionSchema
 from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
@@ -18,7 +18,7 @@ from elanus.nodes.proxy.ddl.isolation import check_isolation
 from elanus.nodes.proxy.ddl.names import check_collection_name
 from elanus.nodes.proxy.ddl.properties import check_collection_properties, check_expiry
 from elanus.rows.schema import assign_field_ids, check_schema
-from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY, with_stored_defaults
+from elanus.rows.time_and_geometry import with_stored_defaults
 
 PARTITION_KEY_PARTITION_COUNT: Final = 16
 

@@ -10,13 +10,13 @@ from elanus.model.errors import (
     RequestError,
     UnsupportedError,
 )
-from elanus.model.properties import OFF_VALUES, ROW_SECURITY_PROPERTIES
+from elanus.model.properties import DENIABLE, DENIAL_PROPERTY, OFF_VALUES, ROW_SECURITY_PROPERTIES
 from elanus.model.requests import (
     DatabaseReply,
     DatabaseRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.nodes.protocols.contracts import DENIABLE, DENIAL_PROPERTY, Coordinator
+from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.ddl.names import (
     check_database_name,
     resolve_database,

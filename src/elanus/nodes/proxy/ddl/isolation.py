@@ -10,10 +10,10 @@ from typing import Final
 
 from elanus.expr.binding.bound_tree import And, Compare, Filter, Not, OperandKind, Or, Tree, operands
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.properties import ISOLATION_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema
 from elanus.nodes.proxy.collection_info import CollectionEntry
 
-ISOLATION_PROPERTY: Final = "partitionkey.isolation"
 _INDEX_TYPES: Final = ("HNSW", "AUTOINDEX")
 _UNPINNED: Final = "partition key not found in expr or the expr is invalid when validating partition key isolation"
 
@@ -25,7 +25,7 @@ class IsolatedIndexError(RequestError):
 
 
 def is_isolated(properties: Mapping[str, str]) -> bool:
-    return properties.get(ISOLATION_PROPERTY, "false").lower() == "true"
+    return is_enabled(properties, ISOLATION_PROPERTY)
 
 
 def check_isolation(properties: Mapping[str, str], schema: CollectionSchema) -> None:

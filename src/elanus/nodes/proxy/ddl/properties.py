@@ -1,4 +1,4 @@
-"""Validation of collection and field properties. `model.properties` lists the keys that are rejected."""
+"""Validates changes of properties against their table (`model.properties`), and against the collection."""
 
 from __future__ import annotations
 
@@ -8,109 +8,38 @@ from typing import Final
 from elanus.base.limits import ARRAY_CAPACITY_MAX
 from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, CollectionLoadedError, UnsupportedError
-from elanus.model.history import check_history
-from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
+from elanus.model.index import MMAP, WARMUP
 from elanus.model.properties import (
-    AUTO_COMPACTION_PROPERTY,
-    DEFAULT_INDEXES_PROPERTY,
-    DELETION_PROTECTION_PROPERTY,
-    LARGE_TOP_K,
-    QUERY_MODE_PROPERTY,
-    REJECTED,
-    ROW_SECURITY_PROPERTIES,
-    SKIP_FUNCTION_CHECK_PROPERTY,
-    STABLE_KEYS_PROPERTY,
-    SUPPLIED_OUTPUTS_PROPERTY,
-    UNIQUE_KEYS_PROPERTY,
-)
-from elanus.model.recall import TARGET_RECALL, parse_target
-from elanus.model.requests import AlterPropertiesRequest
-from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, CollectionSchema
-from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY, ttl_ms
-from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
-from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY, check_timezone
-
-TTL_S_MAX: Final = 3_155_760_000
-BOOLEANS: Final = ("true", "false")
-_BOOLEAN_KEYS: Final = (
-    "mmap.enabled",
-    "lazyload.enabled",
     ALLOW_INSERT_AUTO_ID_PROPERTY,
-    "partitionkey.isolation",
-    *ROW_SECURITY_PROPERTIES,
-    AUTO_COMPACTION_PROPERTY,
-    DEFAULT_INDEXES_PROPERTY,
-    DELETION_PROTECTION_PROPERTY,
-    DYNAMIC_FIELD_PROPERTY,
-    SKIP_FUNCTION_CHECK_PROPERTY,
-    SUPPLIED_OUTPUTS_PROPERTY,
-    UNIQUE_KEYS_PROPERTY,
-    STABLE_KEYS_PROPERTY,
+    CAPACITY_PROPERTY,
+    LENGTH_PROPERTY,
+    PROPERTIES,
+    REJECTED,
+    Level,
+    check_values,
+    is_enabled,
+    list_keys,
 )
-_COUNT_KEYS: Final = ("collection.replica.number", "database.replica.number", "database.max.collections")
-_CIPHER_KEYS: Final = frozenset({"cipher.enabled", "cipher.ezID", "cipher.key"})
-_FIELD_KEYS: Final = ("max_length", "max_capacity", "mmap.enabled", "field.description")
-_INDEX_KEYS: Final = ("mmap.enabled", "indexoffsetcache.enabled", "warmup")
-_HELD_KEYS: Final = ("mmap.enabled", "lazyload.enabled")
+from elanus.model.requests import AlterPropertiesRequest
+from elanus.model.schema import DYNAMIC_FIELD_PROPERTY, CollectionSchema
+from elanus.model.ttl import TTL_FIELD_PROPERTY, ttl_ms
+from elanus.model.types import DataType
+from elanus.nodes.proxy.collection_info import CollectionEntry
+
+_CIPHER_KEYS: Final = frozenset(key for key in REJECTED if key.startswith("cipher."))
 
 
 def check_collection_properties(properties: Mapping[str, str]) -> None:
     """Reject invalid values and unsupported properties."""
-    for key in _BOOLEAN_KEYS:
-        _check_boolean(key, properties)
-    check_any_properties(properties)
-    _check_query_mode(properties)
-    if TTL_PROPERTY in properties:
-        _check_ttl(properties[TTL_PROPERTY])
-    if TARGET_RECALL in properties:
-        parse_target(properties[TARGET_RECALL])
-    for key in WARMUP_DEFAULTS:
-        _check_warmup(key, properties)
-    level = properties.get(CONSISTENCY_PROPERTY, "Strong")
-    if ConsistencyLevel.named(level) is None:
-        raise BadParameterError(f"invalid consistency level: {level}")
+    check_any_properties(properties, Level.COLLECTION)
 
 
-def check_any_properties(properties: Mapping[str, str]) -> None:
-    """Apply the checks that collection and database properties share."""
-    for key in _COUNT_KEYS:
-        count = parse_int64(properties.get(key, "0"))
-        if count is None or count < 0:
-            raise BadParameterError(f"invalid {key} value: {properties[key]}, expected: a whole number")
+def check_any_properties(properties: Mapping[str, str], level: Level = Level.DATABASE) -> None:
+    """Reject the invalid values and unsupported properties of a database or a collection."""
+    check_values(properties, level)
     for key, accepted in REJECTED.items():
         if properties.get(key, "").lower() not in accepted:
             raise UnsupportedError(f"property {key}={properties[key]}")
-    check_history(properties)
-    if TIMEZONE_PROPERTY in properties:
-        check_timezone(properties[TIMEZONE_PROPERTY])
-
-
-def _check_query_mode(properties: Mapping[str, str]) -> None:
-    for key, value in properties.items():
-        if key.lower() == QUERY_MODE_PROPERTY and (key != QUERY_MODE_PROPERTY or value not in ("", LARGE_TOP_K)):
-            raise BadParameterError(f"invalid property {key}={value}, expected: {QUERY_MODE_PROPERTY}={LARGE_TOP_K}")
-
-
-def _check_boolean(key: str, properties: Mapping[str, str]) -> None:
-    value = properties.get(key, "true")
-    if value.lower() not in BOOLEANS:
-        raise BadParameterError(f"invalid {key} value: {value}, expected: true, false")
-
-
-def _check_warmup(key: str, properties: Mapping[str, str]) -> None:
-    if key in properties and not is_warmup(properties[key]):
-        raise BadParameterError(f"invalid {key} value: {properties[key]}, expected: {', '.join(Warmup)}")
-
-
-def _check_ttl(text: str) -> None:
-    try:
-        seconds = int(text)
-    except ValueError:
-        raise BadParameterError(f"collection TTL is not a valid positive integer, but got {text}") from None
-    if not -1 <= seconds <= TTL_S_MAX:
-        raise BadParameterError(f"collection TTL is out of range, expect [-1, {TTL_S_MAX}], but got {seconds}")
 
 
 def check_expiry(properties: Mapping[str, str], schema: CollectionSchema) -> None:
@@ -158,18 +87,17 @@ def check_field_alteration(request: AlterPropertiesRequest, entry: CollectionEnt
     if not is_struct and (field is None or field.is_dynamic):
         raise BadParameterError(f"field {request.field} does not exist in collection {entry.name}")
     for key in request.properties:
-        if key not in _FIELD_KEYS and not key.startswith("warmup"):
+        if key not in list_keys(Level.FIELD) and not key.startswith(WARMUP):
             raise BadParameterError(f"{key} does not allow update in collection field param")
     for key in request.delete_keys:
-        if key != "mmap.enabled" and not key.startswith("warmup"):
+        if key != MMAP and not key.startswith(WARMUP):
             raise BadParameterError(f"{key} is not allowed to drop in collection field param")
-    _check_boolean("mmap.enabled", request.properties)
-    _check_warmup(WARMUP, request.properties)
+    check_values(request.properties, Level.FIELD)
     is_text = field is not None and (field.data_type.is_string or field.element_type.is_string)
-    if "max_length" in request.properties and not is_text:
+    if LENGTH_PROPERTY in request.properties and not is_text:
         raise BadParameterError("can not modify the maxlength for non-string types")
-    _check_bound(request, "max_length", entry.limits.max_length_allowed(field))
-    _check_bound(request, "max_capacity", ARRAY_CAPACITY_MAX)
+    _check_bound(request, LENGTH_PROPERTY, entry.limits.max_length_allowed(field))
+    _check_bound(request, CAPACITY_PROPERTY, ARRAY_CAPACITY_MAX)
 
 
 def _check_bound(request: AlterPropertiesRequest, key: str, largest: int) -> None:
@@ -195,8 +123,7 @@ def check_change(request: AlterPropertiesRequest, entry: CollectionEntry) -> Non
             key: value for key, value in entry.view.description.properties.items() if key not in request.delete_keys
         }
         check_expiry(retained | request.properties, entry.schema)
-        provided = request.properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false")
-        if provided.lower() == "true" and not entry.schema.primary.auto_id:
+        if is_enabled(request.properties, ALLOW_INSERT_AUTO_ID_PROPERTY) and not entry.schema.primary.auto_id:
             raise BadParameterError(f"the value for {ALLOW_INSERT_AUTO_ID_PROPERTY} must be false when autoID is false")
     if request.index_name:
         _check_index_keys(request)
@@ -205,7 +132,7 @@ def check_change(request: AlterPropertiesRequest, entry: CollectionEntry) -> Non
                 entry.name, prefix="can't alter index on loaded collection, please release the collection first"
             )
     touched = (*request.properties, *request.delete_keys)
-    held = [key for key in touched if key in _HELD_KEYS or key.startswith("warmup")]
+    held = [key for key in touched if key.startswith(WARMUP) or (key in PROPERTIES and PROPERTIES[key].needs_release)]
     if entry.is_loaded and held:
         raise CollectionLoadedError(entry.name, prefix=f"can not {_holding(request, held[0])} if collection loaded")
 
@@ -213,15 +140,13 @@ def check_change(request: AlterPropertiesRequest, entry: CollectionEntry) -> Non
 def _holding(request: AlterPropertiesRequest, key: str) -> str:
     if request.field:
         return "alter collection field properties"
-    if request.delete_keys and key != "mmap.enabled":
+    if request.delete_keys and key != MMAP:
         return f"delete {key} properties"
     return f"{'delete' if request.delete_keys else 'alter'} mmap properties"
 
 
 def _check_index_keys(request: AlterPropertiesRequest) -> None:
     for key in (*request.properties, *request.delete_keys):
-        if key not in _INDEX_KEYS:
+        if key not in list_keys(Level.INDEX):
             raise BadParameterError(f"{key} is not a configable index property")
-    _check_warmup(WARMUP, request.properties)
-    for key in ("mmap.enabled", "indexoffsetcache.enabled"):
-        _check_boolean(key, request.properties)
+    check_values(request.properties, Level.INDEX)

@@ -25,6 +25,7 @@ from elanus.app.commands import (
     fork_args,
     history_args,
     keys_args,
+    leases_args,
     migrate_args,
     table_args,
     tune_args,
@@ -130,6 +131,7 @@ def parser() -> argparse.ArgumentParser:
     history_args.add(commands)
     keys_args.add(commands)
     erase_args.add(commands)
+    leases_args.add(commands)
     check_args.add(commands)
     table_args.add(commands)
     explain_args.add(commands)

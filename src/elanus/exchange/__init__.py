@@ -3,7 +3,7 @@
 It runs in the user's process and uses only Milvus's protocol, so it works with any Milvus server.
 """
 
-from elanus.exchange.reading import Split, read, splits
+from elanus.exchange.reading import Split, Splits, read, splits
 from elanus.exchange.writing import Written, write
 
-__all__ = ["Split", "Written", "read", "splits", "write"]
+__all__ = ["Split", "Splits", "Written", "read", "splits", "write"]

@@ -34,9 +34,10 @@ from elanus.exchange.proposal import (
 from elanus.exchange.stored_state import embedding_functions, enabled_property
 from elanus.exchange.table_detection import RowFault
 from elanus.exchange.writing import last_of_each, write
-from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
+from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
+from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 
 _METRICS: Final = {DataType.SPARSE_FLOAT_VECTOR: "IP", DataType.BINARY_VECTOR: "HAMMING"}
 

@@ -10,28 +10,34 @@ quantiles of a sample, so they do not depend on the segments.
 from __future__ import annotations
 
 import json
+import secrets
 import time
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import chain, pairwise, zip_longest
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self, SupportsIndex
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.errors import InvariantError
 from elanus.base.limits import MIB
-from elanus.exchange.client import MilvusServer, key_values, refuse
+from elanus.exchange.client import MilvusServer, call_errors, key_values, refuse
 from elanus.exchange.columns import arrow_schema, record_batch
 from elanus.model.durations import parse_duration_ms
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.history import (
     AS_OF_PARAMETER,
+    HOLD_PARAMETER,
     LEASE_MS_MAX,
     LEASE_PARAMETER,
+    RELEASE_PARAMETER,
+    derive_hold_id,
     format_as_of,
     format_time,
     parse_time,
@@ -89,6 +95,32 @@ class Split:
     after: int | str | None = None
     through: int | str | None = None
     lease_ms: int = 0
+    hold_id: str = ""
+    """Lets a reader renew the splits' hold on the timestamp, but not give it back."""
+
+
+class Splits(list[Split]):
+    """The list that `elanus.splits` returns. Its copies and pickles are plain lists, which cannot be closed."""
+
+    def __init__(self, splits: Iterable[Split], release: Callable[[], None]) -> None:
+        super().__init__(splits)
+        self._release = release
+
+    def close(self) -> None:
+        """Give back the hold on the timestamp, so that dead rows can be purged. Raises MilvusException."""
+        self._release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            self.close()
+        except call_errors() as error:  # The rows have been read, and the hold lapses by itself.
+            warnings.warn(f"the splits' lease could not be given back: {error}", stacklevel=2)
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[type[list[Split]], tuple[list[Split]]]:
+        return list, (list(self),)
 
 
 def splits(
@@ -102,13 +134,15 @@ def splits(
     keep_for: timedelta | str | float = 0,
     rls_principal: str = "",
     skip_rls: bool = False,
-) -> list[Split]:
+) -> Splits:
     """Divide the present state of a collection into `count` ranges of keys of similar size, for `elanus.read`.
 
     The splits are small, can be pickled, and hold no rights: each reader needs its own. There are fewer if there are
     fewer rows. They share a lease, which any page renews. It lapses after the retention period, and at least five
     minutes, without a page. For workers that start later, pass `keep_for`: seconds, a `timedelta` or a duration such as
-    "2h", up to a day. The other arguments are those of `elanus.read`. Raises MilvusException.
+    "2h", up to a day. When all are read, call the list's `close()`, or use it in a `with` statement, to give the lease
+    back; reading or closing a single split ends nothing. The other arguments are those of `elanus.read`.
+    Raises MilvusException.
     """
     if not 1 <= count <= SPLITS_MAX:
         refuse(BadParameterError.code, f"the number of splits must be from 1 to {SPLITS_MAX}, not {count}")
@@ -117,10 +151,13 @@ def splits(
     schema, collection_id = server.describe(collection)
     selection = _Selection(filter, tuple(partitions), (schema.primary.name,), rls_principal, skip_rls)
     pages = _Pages(server, collection, collection_id, schema.primary, selection)
-    if as_of is not None:
-        pages.pin_time(_time_ms(as_of))
-    timestamp = pages.take_lease(lease_ms)
-    keys = pages.sample_keys(max(SAMPLE_KEYS_MIN, SAMPLE_KEYS_PER_SPLIT * count))
+    secret = secrets.token_hex()
+    hold_id, release = derive_hold_id(secret), partial(pages.release_hold, secret)
+    with ExitStack() as on_failure:
+        on_failure.callback(_release_quietly, release)
+        timestamp = pages.take_lease(lease_ms, hold_id, None if as_of is None else _time_ms(as_of))
+        keys = pages.sample_keys(max(SAMPLE_KEYS_MIN, SAMPLE_KEYS_PER_SPLIT * count))
+        on_failure.pop_all()
     ends = sorted({len(keys) * number // count for number in range(1, count)} - {0})
     bounds = [None, *(keys[end - 1].as_py() for end in ends), None]
     whole = Split(
@@ -130,8 +167,14 @@ def splits(
         filter=filter,
         partitions=tuple(partitions),
         lease_ms=lease_ms,
+        hold_id=hold_id,
     )
-    return [replace(whole, after=after, through=through) for after, through in pairwise(bounds)]
+    return Splits((replace(whole, after=after, through=through) for after, through in pairwise(bounds)), release)
+
+
+def _release_quietly(release: Callable[[], None]) -> None:
+    with suppress(*call_errors()):  # The caller is about to get the error that matters.
+        release()
 
 
 def _lease_ms(keep_for: timedelta | str | float) -> int:
@@ -279,13 +322,30 @@ class _Pages:
         self._timestamp, self._last = split.timestamp, split.after
         if split.lease_ms:
             self._params[LEASE_PARAMETER] = split.lease_ms
+        if split.hold_id:
+            self._params[HOLD_PARAMETER] = split.hold_id
 
-    def take_lease(self, lease_ms: int) -> int:
-        """Have the server keep the rows of the timestamp, which is the present one unless it is pinned. Return it."""
-        self._timestamp = self._fetch_page(1, (), {LEASE_PARAMETER: str(lease_ms)}).session_timestamp
+    def take_lease(self, lease_ms: int, hold_id: str, time_ms: int | None) -> int:
+        """Have the server keep the rows as of a time (None: now) for all pages. Return the timestamp."""
+        self._params |= {LEASE_PARAMETER: lease_ms, HOLD_PARAMETER: hold_id}
+        if time_ms is None:
+            self._timestamp = self._fetch_page(1, ()).session_timestamp
+        else:
+            self.pin_time(time_ms)
         if not self._timestamp:
             refuse(UnsupportedError.code, "this server returns no read timestamp, so its splits could not share one")
         return self._timestamp
+
+    def release_hold(self, secret: str) -> None:
+        """Give back the hold of `take_lease`. A server without holds takes this for a query, and its lease lapses."""
+        request = messages().QueryRequest(
+            collection_name=self._collection,
+            rls_principal=self._selection.rls_principal,
+            skip_rls=self._selection.skip_rls,
+            query_params=key_values({RELEASE_PARAMETER: secret, "limit": 1}),
+            use_default_consistency=True,
+        )
+        self._server.call("Query", request.SerializeToString())
 
     def sample_keys(self, count: int) -> pa.Array:
         """Return about `count` of the keys at random, or all if there are fewer than twice as many, in order."""

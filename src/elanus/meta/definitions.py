@@ -1,7 +1,8 @@
 """A collection's names and definition at an earlier timestamp, for reads, forks and restores.
 
 Its record lists what each change has replaced, and from when these lists are complete. Fields and row policies have no
-past here: the drop of a field starts a new history (`Collection.history_from`), and today's policies always apply.
+past here: the drop of a field starts a new history (`Collection.history_from`), a read is refused if a name has
+changed its meaning (`Collection.name_changes`), and today's policies always apply.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def reads_changed_at(record: Collection) -> int:
     for past, (before, after) in zip(record.past_definitions, pairwise(_versions(record)), strict=True):
         if _effect_on_reads(before) != _effect_on_reads(after):
             changed_at = past.replaced_at
-    return changed_at
+    return max(changed_at, record.name_changes.last_changed_at)
 
 
 def gained_ttl(record: Collection, after: int, through: int) -> bool:

@@ -26,6 +26,7 @@ from elanus.model.erasure import ErasurePoint
 from elanus.model.history import ClockGap, ReaderLease
 from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition
+from elanus.model.name_changes import NameChanges
 from elanus.model.requests import PartitionInfo, PartitionRemovals
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.row_policies import RowPolicy, Tags
@@ -326,6 +327,7 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     """The timestamp of each dropped field's drop, by field id."""
     origin_id: int = 0
     """If it is a fork or was restored: the id of the first collection in that line."""
+    name_changes: NameChanges = NameChanges()
 
     @property
     def has_row_security(self) -> bool:

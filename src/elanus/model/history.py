@@ -5,6 +5,7 @@ Times are Unix milliseconds. The state as of a time has the writes of all earlie
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -23,6 +24,12 @@ TIME_PREFIX: Final = "@"
 LEASE_PARAMETER: Final = "lease_ms"
 """Of a query iterator: its lease lasts at least this long after the page, and a first page fails without one."""
 LEASE_MS_MAX: Final = 24 * 3600 * 1000
+HOLD_PARAMETER: Final = "lease_hold"
+"""Of a query iterator: the id of its own hold on the timestamp, which its first page starts. See `derive_hold_id`."""
+RELEASE_PARAMETER: Final = "lease_release"
+"""Of a query: it reads nothing, and gives back the hold that has this secret."""
+HOLD_ID_LENGTH: Final = 32
+ANY_HOLD: Final = "*"
 AS_OF_PARAMETER: Final = "as_of"
 """The parameter by which the first query of an iterator asks for an earlier time."""
 RANGES_SHOWN_MAX: Final = 5
@@ -58,11 +65,20 @@ class ClockGap(msgspec.Struct, frozen=True):
 
 
 class ReaderLease(msgspec.Struct, frozen=True):
-    """Keeps a collection readable at the timestamps from `first` to `last`, until `expires_ms`."""
+    """Keeps a collection readable at the timestamps from `first` to `last`, until `expires_ms`.
+
+    `hold_id` names the reader that can give it back. The iterators that name none share one with an empty id. One that
+    was joined from several, with `ANY_HOLD`, serves every reader, and none can give it back.
+    """
 
     first: int
     last: int
     expires_ms: int
+    hold_id: str = ""
+
+    def serves(self, timestamp: int, hold_id: str) -> bool:
+        """Return whether this is the lease that such a reader renews."""
+        return self.covers(timestamp) and self.hold_id in (hold_id, ANY_HOLD)
 
     def covers(self, timestamp: int) -> bool:
         return self.first <= timestamp <= self.last
@@ -75,6 +91,7 @@ class LeaseRequest(msgspec.Struct, frozen=True, kw_only=True):
     timestamp: int
     period_ms: int
     may_start: bool
+    hold_id: str = ""
 
 
 class LeaseReply(msgspec.Struct, frozen=True):
@@ -90,6 +107,11 @@ class HistoryReply(msgspec.Struct, frozen=True, kw_only=True):
     ranges: tuple[HistoryRange, ...]
     history_s: int
     clock_gaps: tuple[ClockGap, ...] = ()
+
+
+def derive_hold_id(secret: str) -> str:
+    """Return the id by which a hold is renewed. Only the reader that knows the secret can give it back."""
+    return hashlib.sha256(secret.encode()).hexdigest()[:HOLD_ID_LENGTH]
 
 
 def history_ms(collection: Mapping[str, str], database: Mapping[str, str]) -> int:
@@ -166,8 +188,8 @@ def unretained_timestamp(timestamp: int) -> ReadTimeoutError:
     """Return the error for a read without a lease that could return rows whose retention period is over."""
     return ReadTimeoutError(
         f"timestamp {timestamp} is older than what is kept: rows that it sees were deleted or expired before the "
-        "retention period, and it has no lease, because its reader paused or an erasure came; begin again, and for "
-        f"longer pauses raise the property {HISTORY_PROPERTY}"
+        "retention period, and it has no lease, because its reader paused, the lease was ended or an erasure came; "
+        f"begin again, and for longer pauses raise the property {HISTORY_PROPERTY}"
     )
 
 

@@ -596,6 +596,13 @@ class QueryReply(msgspec.Struct, frozen=True, kw_only=True):
     element_places: Column | None = None
 
 
+class EndLeaseRequest(CollectionRequest, frozen=True, kw_only=True):
+    """Ends one reader's hold, or else all holds of the lease whose first timestamp is `lease_id`."""
+
+    hold_id: str = ""
+    lease_id: int = 0
+
+
 # --- flush and compaction -------------------------------------------------------------------------------------------
 class FlushRequest(Request, frozen=True, kw_only=True):
     """Seals everything written so far in these collections, or in the whole database if none is named."""

@@ -36,6 +36,9 @@ class LeaseStatus(StatusValue, frozen=True, kw_only=True):
     as_of: str
     age_s: float
     expires_in_s: float
+    id: str = ""
+    holds_space: bool = False
+    """Whether it sees rows that have since been deleted or replaced, or have expired."""
 
 
 class OverdueErasure(StatusValue, frozen=True, kw_only=True):

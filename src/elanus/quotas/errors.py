@@ -14,8 +14,9 @@ class DiskQuotaError(ElanusError):
 
     code = 9
 
-    def __init__(self) -> None:
-        super().__init__("quota exceeded[reason=disk quota exceeded, please allocate more resources]")
+    def __init__(self, note: str = "") -> None:
+        refusal = "quota exceeded[reason=disk quota exceeded, please allocate more resources]"
+        super().__init__(f"{refusal}; {note}" if note else refusal)
 
 
 class RateLimitError(ElanusError):

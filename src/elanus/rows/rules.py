@@ -7,8 +7,8 @@ from typing import Final, TypeAlias
 
 from elanus.base.lru import LruCache
 from elanus.model.columns import Column
+from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY as ALLOW_INSERT_AUTO_ID_PROPERTY
 from elanus.model.properties import (
-    ALLOW_INSERT_AUTO_ID_PROPERTY,
     DEFAULT_TIMEZONE,
     SUPPLIED_OUTPUTS_PROPERTY,
     TIMEZONE_PROPERTY,

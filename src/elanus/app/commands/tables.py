@@ -268,14 +268,16 @@ class _BadRows:
 @_os_errors_reported()
 def run_export(args: argparse.Namespace) -> None:
     """Run `elanus export`."""
-    with Connection.from_args(args, args.place).require_store().client(args.database) as client:
+    with Connection.from_args(args, args.place).require_store().client(args.database) as client, ExitStack() as leases:
         schema, _ = MilvusServer(client).describe(args.collection)
         columns, as_of = args.columns.split(",") if args.columns else None, args.as_of
         caller = _row_security(args)
         if (jobs := getattr(args, "jobs", 1)) == 1:
             reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of, **caller)
         else:
-            parts = splits(client, args.collection, jobs, filter=args.filter, as_of=as_of, **caller)
+            parts = leases.enter_context(
+                splits(client, args.collection, jobs, filter=args.filter, as_of=as_of, **caller)
+            )
             reader = interleave([read(client, split, columns=columns, **caller) for split in parts])
         is_whole = not (args.filter or as_of or args.principal)
         total = int(client.get_collection_stats(args.collection)["row_count"]) if is_whole else None

@@ -224,6 +224,7 @@ def between(operand: Operand, lower: Term, upper: Term, lower_inclusive: bool, u
     """Bind `lower < operand < upper`."""
     if isinstance(lower, TimeTerm) and isinstance(upper, TimeTerm):
         after = _compare_time(operand, ">=" if lower_inclusive else ">", lower.microseconds)
+        before = _compare_time(operand, "<=" if upper_inclusive else "<", upper.microseconds)
         return Predicate(conjunction([after, before]))
     if not isinstance(lower, Constant):
         raise FilterError("lowerbound cannot be a non-const expression")

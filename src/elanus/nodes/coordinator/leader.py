@@ -59,6 +59,7 @@ from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.jobs.imports import ImportJobRunner
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.nodes.coordinator.jobs.read_only_imports import withdraw_announcements
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
@@ -210,6 +211,8 @@ class Leader:
             self.set_rebalancing(not balancing.record.is_suspended)
         await self.oracle.start()
         await self.background.leases.load()
+        if not limits.runs_jobs:
+            await withdraw_announcements(context, self.catalog, self.guard)
         await self.dormancy.prepare()
         await self._load_idle()
 

@@ -27,6 +27,7 @@ from elanus.model.columns import Batch, Column
 from elanus.model.file_resources import FileResource
 from elanus.model.history import LeaseReply, LeaseRequest
 from elanus.model.index import IndexDefinition, Warmup
+from elanus.model.name_changes import NameChanges
 from elanus.model.properties import DENIABLE, DENIAL_PROPERTY, is_enabled
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import (
@@ -87,7 +88,7 @@ from elanus.model.write_ids import WriteId
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
 from elanus.nodes.protocols.balancing import BalanceControl
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
-from elanus.nodes.protocols.data_management import Erasures, ImportJobs, ImportTasks, SchemaChanges, Snapshots
+from elanus.nodes.protocols.data_management import Erasures, ImportJobs, ImportTasks, Leases, SchemaChanges, Snapshots
 from elanus.nodes.protocols.dormancy import CollectionWaking, ShardUseSource
 from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
@@ -101,7 +102,7 @@ __all__ = ["Hits", "QueryResult", "SegmentRead", "ShardChange", "ShardRead", "Ve
 
 
 # --- client-facing calls --------------------------------------------------------------------------------------------
-class DdlCalls(Erasures, ImportJobs, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
+class DdlCalls(Erasures, ImportJobs, Leases, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
     """DDL calls on collections, partitions, indexes and so on.
 
     A proxy validates and forwards them to the coordinator.
@@ -305,6 +306,9 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     erased_timestamp: int = 0
     reads_changed_at: int = 0
     """A read at a lower timestamp needs the definition of its own time."""
+    name_changes: NameChanges = NameChanges()
+    quota_note: str = ""
+    """If a disk quota is reached: the lease that holds space, for the error."""
 
     def retained_from(self, now_ms: int) -> int:
         """Return the timestamp at which the retention period starts."""

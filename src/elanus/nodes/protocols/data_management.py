@@ -19,7 +19,7 @@ from elanus.model.imports import (
     ImportTask,
     KeyCheckTask,
 )
-from elanus.model.requests import AddFieldRequest, ChangeFunctionRequest, CollectionRequest
+from elanus.model.requests import AddFieldRequest, ChangeFunctionRequest, CollectionRequest, EndLeaseRequest
 from elanus.model.schema_changes import ChangeSchemaRequest
 from elanus.model.snapshots import (
     CreateSnapshotRequest,
@@ -33,6 +33,7 @@ from elanus.model.snapshots import (
     SnapshotRequest,
     SnapshotRestoreReply,
 )
+from elanus.model.status import LeaseStatus
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 
 
@@ -149,4 +150,18 @@ class Erasures(Protocol):
     @idempotent
     async def erasure_state(self, request: CollectionRequest) -> ErasureState:
         """Return the progress of the last erasure, which this call resumes after a failover. Raises its error."""
+        ...
+
+
+class Leases(Protocol):
+    """Lists and ends the leases of long reads."""
+
+    @reads
+    async def list_leases(self, request: CollectionRequest) -> tuple[LeaseStatus, ...]:
+        """Return the collection's leases, oldest first."""
+        ...
+
+    @idempotent
+    async def end_lease(self, request: EndLeaseRequest) -> bool:
+        """End a hold or a lease, and return whether it existed."""
         ...

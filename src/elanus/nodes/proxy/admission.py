@@ -138,7 +138,7 @@ def _refusal(quota: Quota, request: CollectionRequest, entry: CollectionEntry) -
     named = entry.partitions.get(request.partition or DEFAULT_PARTITION)
     # With a partition key, some rows may fit until all partitions are full.
     has_capacity = named not in full if named is not None else len(full) < len(entry.partitions)
-    return None if has_capacity else DiskQuotaError()
+    return None if has_capacity else DiskQuotaError(entry.view.quota_note)
 
 
 def is_denied(quota: Quota, denied: Sequence[str]) -> bool:

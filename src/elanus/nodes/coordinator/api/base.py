@@ -87,7 +87,7 @@ class DdlRunner:
         changed = msgspec.structs.replace(stored.record, **changes)
         async with AsyncExitStack() as stack:
             if changes_definition(stored.record, changed):
-                await stack.enter_async_context(leader.background.leases.lock)
+                await stack.enter_async_context(leader.background.leases.lock_of(collection_id))
                 timestamp = await self.timestamp_after_reads(stored.record)
             else:
                 timestamp = await leader.oracle.next()

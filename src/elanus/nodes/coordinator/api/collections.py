@@ -329,9 +329,11 @@ class CollectionDdl(Service):
             await snapshot_before(leader, record, "the drop of a field")
         newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
         intent_id = (await leader.ids.allocate(1)).first
-        change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index, properties)
-        check_size(with_schema(record, change))
-        await leader.ddl.begin(intent_id, change)
+        async with leader.background.leases.lock_of(record.collection_id):
+            timestamp = await self.ddl.timestamp_after_reads(record)
+            change = AlterSchema(record.collection_id, newer, timestamp, index, properties)
+            check_size(with_schema(record, change))
+            await leader.ddl.begin(intent_id, change)
         await self.ddl.changed(record.collection_id)
 
     @uninterrupted

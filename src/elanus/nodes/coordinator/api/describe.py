@@ -11,6 +11,7 @@ from elanus.model.requests import (
 )
 from elanus.model.types import SegmentStatus
 from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.coordinator.status.leases import name_space_holder
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute, denials
 
 
@@ -40,8 +41,9 @@ def reply(leader: Leader, record: Collection) -> CollectionReply:
 def view(leader: Leader, record: Collection) -> CollectionView:
     """Build the view of a collection that proxies cache."""
     load = leader.catalog.loads.get(record.collection_id)
+    description = reply(leader, record)
     return CollectionView(
-        description=reply(leader, record),
+        description=description,
         shards=tuple(_shard(leader, vchannel) for vchannel in record.vchannels),
         indexes=record.indexes,
         loaded_partition_ids=loaded_partition_ids(leader, record),
@@ -54,6 +56,8 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         retention_ms=leader.background.retention_ms(record),
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,
         reads_changed_at=reads_changed_at(record),
+        name_changes=record.name_changes,
+        quota_note=name_space_holder(leader, record) if description.full_partition_ids else "",
     )
 
 

@@ -7,9 +7,11 @@ from msgspec.structs import replace
 from elanus.meta.backup_manifest import CollectionBackupManifest
 from elanus.meta.definitions import gained_ttl, reads_changed_at, rewind_definition
 from elanus.model.history import LeaseReply, LeaseRequest, unretained_timestamp
-from elanus.model.requests import CollectionRequest
+from elanus.model.requests import CollectionRequest, EndLeaseRequest
+from elanus.model.status import LeaseStatus
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import Service, confirmed
+from elanus.nodes.coordinator.status.leases import describe_leases
 from elanus.nodes.protocols.contracts import CollectionView
 
 
@@ -26,6 +28,24 @@ class PinnedReads(Service):
             lease = await leader.background.leases.renew(record, request, leader.background.retention_ms(record))
         # The renewal has waited for a change that was dated before the oracle reached the timestamp.
         return LeaseReply(lease, reads_changed_at(leader.catalog.collection(collection).record))
+
+    @confirmed
+    async def list_leases(self, request: CollectionRequest) -> tuple[LeaseStatus, ...]:
+        return tuple(describe_leases(self.leader, self.leader.catalog.collection(request).record))
+
+    @confirmed
+    async def end_lease(self, request: EndLeaseRequest) -> bool:
+        leader = self.leader
+        record = leader.catalog.collection(request).record
+        if request.hold_id:
+            has_ended = await leader.background.leases.end_hold(record, request.hold_id)
+        else:
+            has_ended = await leader.background.leases.end_lease(record, request.lease_id)
+        if has_ended:
+            leader.background.replan(record.collection_id)
+            # A proxy that misses this counts on the lease for a while. Shards refuse its reads once rows are purged.
+            await self.ddl.announce(record.collection_id)
+        return has_ended
 
     @confirmed
     async def describe_as_of(self, collection_id: int, timestamp: int) -> CollectionView:

@@ -22,6 +22,7 @@ from elanus.meta.records import CollectionState, Database, LoadRecord, RestoreRe
 from elanus.meta.store import Transaction
 from elanus.model.channel import vchannel_name
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.name_changes import NameChanges
 from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
@@ -189,6 +190,7 @@ def _complete(
         state=CollectionState.CREATED,
         past_definitions=(),
         definitions_from=0,
+        name_changes=NameChanges(),
         past_names=(),
         names_from=created,
     )

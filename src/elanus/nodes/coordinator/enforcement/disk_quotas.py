@@ -69,6 +69,13 @@ class DiskQuotas:
         ids = (partition.partition_id for partition in collection.partitions)
         return tuple(one for one in ids if is_whole or is_full({QuotaLevel.PARTITION: stored[one]}, quotas))
 
+    def shares_full_quota(self, collection: Collection, other: Collection) -> bool:
+        """Return whether the other's bytes count towards a database's or the cluster's quota that is reached."""
+        quotas = quotas_of(self._quotas, self._catalog.database_properties(collection.database_id), {})
+        if other.database_id != collection.database_id:
+            return is_full({QuotaLevel.CLUSTER: self._total_bytes}, quotas)
+        return is_full(self._above(collection.database_id), quotas)
+
     def _above(self, database_id: int) -> dict[QuotaLevel, int]:
         """Return the bytes stored in the database and in the whole cluster."""
         return {QuotaLevel.CLUSTER: self._total_bytes, QuotaLevel.DATABASE: self._databases[database_id]}

@@ -16,7 +16,7 @@ import msgspec
 from elanus.meta.records import Collection
 from elanus.model.erasure import REWRITE_SHARE_MAX, REWRITE_SHARE_MIN
 from elanus.model.segment import SegmentEntry
-from elanus.model.timestamp import physical_ms
+from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import expiry_of_rows, ttl_ms
 from elanus.nodes.coordinator.jobs.compaction_policy import LiveDefinitions
 
@@ -46,6 +46,23 @@ class ErasurePolicy(msgspec.Struct, frozen=True):
         expired_ms = max(self._expired_ms(entry), physical_ms(entry.timestamp_min))
         return min([expired_ms, *deleted_ms])
 
+    def due_through(self, entry: SegmentEntry) -> int:
+        """Return the timestamp from which no read sees the dead rows that have made the segment due; 0 if none have.
+
+        A dropped field and a requested erasure do not count: no lease holds back either.
+        """
+        due_ms = self.purge_ms - 1000 * _deadline_share(entry.segment_id) * self.deadline_s
+        deleted = (oldest or newest for oldest, newest in self._deleted_rows(entry))
+        timestamps = [timestamp for timestamp in deleted if physical_ms(timestamp) + 1 <= due_ms]
+        expired_ms = self._expired_ms(entry)
+        if max(expired_ms, physical_ms(entry.timestamp_min)) <= due_ms:
+            timestamps.append(compose(max(0, int(expired_ms))))
+        return max(timestamps, default=0)
+
+    def has_expired_rows(self, entry: SegmentEntry, by_ms: int) -> bool:
+        """Return whether a row of the segment has expired by this time."""
+        return self._expired_ms(entry) <= by_ms
+
     def is_requested(self, entry: SegmentEntry) -> bool:
         """Return whether the segment may hold something that the last requested erasure covers."""
         point = self.collection.erasure
@@ -73,12 +90,15 @@ class ErasurePolicy(msgspec.Struct, frozen=True):
 
     def _deletes(self, entry: SegmentEntry) -> Iterator[tuple[int, int]]:
         """Yield the oldest (0: not recorded) and newest timestamp of each set of deletes and each dropped field."""
+        yield from self._deleted_rows(entry)
+        for field_id in self._dropped_field_ids(entry):
+            yield self.collection.fields_dropped_at.get(field_id, 0), self.collection.history_from
+
+    def _deleted_rows(self, entry: SegmentEntry) -> Iterator[tuple[int, int]]:
         if entry.deleted_count:
             yield entry.deleted_since, entry.deleted_until
         for vector in entry.deletion_vectors:
             yield vector.timestamp_min, vector.timestamp_max
-        for field_id in self._dropped_field_ids(entry):
-            yield self.collection.fields_dropped_at.get(field_id, 0), self.collection.history_from
 
     def _expired_ms(self, entry: SegmentEntry) -> float:
         """Return the time by which the segment's first row has expired, or infinity."""

@@ -273,8 +273,8 @@ class Merges:
         self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
     ) -> _MergeResult:
         erasure = self.erasure_policy(collection)
-        if any(erasure.due_in_s(entry) <= 0 for entry in merge.inputs):
-            await self._tasks.leases.end_before(collection, self._tasks.retained_from(collection))
+        if due_through := max(map(erasure.due_through, merge.inputs)):
+            await self._tasks.leases.end_before(collection, due_through)
         purge_ms = self._tasks.purge_ms(collection)
         ttl = self._tasks.purge_ttl(collection)
         ids = await self._ids.allocate(merge.output_count(merge.inputs))

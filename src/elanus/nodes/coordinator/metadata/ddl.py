@@ -534,6 +534,7 @@ def with_schema(collection: Collection, change: AlterSchema) -> Collection:
         indexes=indexes if change.index is None else (*indexes, change.index),
         properties=collection.properties if change.properties is None else change.properties,
         updated_timestamp=change.timestamp,
+        name_changes=collection.name_changes.after(collection.schema, change.schema, change.timestamp),
         fields_dropped_at=collection.fields_dropped_at | dropped,
         history_from=change.timestamp if drops_field(collection.schema, change.schema) else collection.history_from,
     )

@@ -15,8 +15,9 @@ from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.status import CollectionSummary, JobSummary, SegmentSummary, StatusWarning
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.backfills import BackfillStatus
+from elanus.nodes.coordinator.status.leases import oldest_lease, warn_of_lease
 from elanus.nodes.coordinator.status.plugins import plugin_warnings
-from elanus.nodes.coordinator.status.retention import first_death_ms, oldest_lease, overdue_erasure, warn_of_erasure
+from elanus.nodes.coordinator.status.retention import first_death_ms, overdue_erasure, warn_of_erasure
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage
 
 
@@ -175,10 +176,11 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield a warning if an index build has failed, and those of plug-ins, backfills and erasure."""
+        """Yield a warning if an index build has failed, and those of plug-ins, backfills, erasure and leases."""
         yield from plugin_warnings(self._record, self.summary.database)
         yield from self._backfills.warnings()
         yield from warn_of_erasure(self.summary)
+        yield from warn_of_lease(self._leader, self._record, self.summary.oldest_lease)
         if self.summary.unindexed_rows and (failure := self._build_failure()):
             yield StatusWarning(
                 kind="index_failed",

@@ -1,4 +1,4 @@
-"""What keeps a collection's dead rows beyond its retention period: readers' leases, and what delays their erasure."""
+"""Finds what delays the erasure of a collection's dead rows."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from elanus.meta.records import Collection
-from elanus.model.history import format_time
 from elanus.model.segment import Manifest
-from elanus.model.status import CollectionSummary, LeaseStatus, OverdueErasure, StatusWarning
+from elanus.model.status import CollectionSummary, OverdueErasure, StatusWarning
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.leader import Leader
 
@@ -22,17 +21,6 @@ _CAUSES: Final = {
     "backlog": ("its rewrites wait for other background work", "Add cores or data nodes."),
 }
 """For each cause of an overdue erasure, its description and the advice."""
-
-
-def oldest_lease(leader: Leader, record: Collection) -> LeaseStatus | None:
-    """Return the lease with the lowest timestamp, or None if the collection has none."""
-    leases = leader.background.leases.active(record)
-    if not leases:
-        return None
-    now_ms = leader.context.runtime.clock.now_ms()
-    as_of_ms = physical_ms(leases[0].first)
-    age_s = max(0, now_ms - as_of_ms) / 1000
-    return LeaseStatus(as_of=format_time(as_of_ms), age_s=age_s, expires_in_s=(leases[0].expires_ms - now_ms) / 1000)
 
 
 def first_death_ms(leader: Leader, record: Collection, manifest: Manifest) -> float:

@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from elanus.base.runtime.interfaces import Runtime
-from elanus.model.history import AS_OF_PARAMETER
+from elanus.model.history import AS_OF_PARAMETER, RELEASE_PARAMETER, derive_hold_id
 from elanus.model.requests import (
+    EndLeaseRequest,
     HybridSearchRequest,
     QueryReply,
     QueryRequest,
@@ -63,15 +64,22 @@ class ReadDispatcher:
         return await self._search_and_highlight(request, self._hybrid.search)
 
     async def query(self, request: QueryRequest) -> QueryReply:
-        if AS_OF_PARAMETER in request.params:
-            check_collection(request)
-            request = await pin_to_time(self._cache, request)
         check_collection(request)
+        if RELEASE_PARAMETER in request.params:
+            return await self._release_hold(request)
+        if is_as_of := AS_OF_PARAMETER in request.params:
+            request = await pin_to_time(self._cache, request)
         if "iterator" in request.params and boolean(
             request.params, {}, "iterator", "value for iterator field is invalid"
         ):
-            return await self._pinned.read_page(request, self._reader.query_entry)
+            return await self._pinned.read_page(request, self._reader.query_entry, is_as_of=is_as_of)
         return await self._reader.query(request)
+
+    async def _release_hold(self, request: QueryRequest) -> QueryReply:
+        entry = await self._cache.get(request)
+        hold_id = derive_hold_id(request.params[RELEASE_PARAMETER])
+        await self._cache.coordinator.end_lease(EndLeaseRequest(collection_id=entry.collection_id, hold_id=hold_id))
+        return QueryReply(collection=entry.name, primary_field=entry.primary.name, fields=(), output_fields=())
 
     async def _search_and_highlight(
         self, request: AnySearch, search: Callable[[AnySearch], Awaitable[SearchReply]]

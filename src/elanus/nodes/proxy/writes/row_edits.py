@@ -232,7 +232,8 @@ class RowEditor:
         async def run(entry: AdmittedEntry) -> T:
             if not edit.request.is_undelete or not edit.listed_at:
                 return await step(edit, entry)
-            async with self._pinned.pin(entry, edit.listed_at, is_first_page=edit.last_key is None) as pinned:
+            is_first_page, text = edit.last_key is None, edit.request.filter
+            async with self._pinned.pin(entry, edit.listed_at, is_first_page=is_first_page, filter=text) as pinned:
                 return await step(edit, pinned)
 
         return await self._routes.with_entry(edit.source_request, run, row_action=RowAction.QUERY)

@@ -1,0 +1,32 @@
+"""The implementation of `elanus leases`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from typing import Any
+
+from elanus.app.commands.explain import connected
+from elanus.app.commands.status_text import table
+
+
+def run(args: argparse.Namespace) -> None:
+    """Run `elanus leases`."""
+    body = {"collectionName": args.collection}
+    with connected(args) as client:
+        if args.end is None:
+            reply = client._post("/elanus/leases/list", body)
+        else:
+            reply = client._post("/elanus/leases/end", {**body, "leaseId": args.end})
+    sys.stdout.write((json.dumps(reply, indent=2) if args.json else _format(reply["leases"])) + "\n")
+
+
+def _format(leases: list[dict[str, Any]]) -> str:
+    if not leases:
+        return "No reader holds a lease."
+    rows = [
+        (lease["id"], lease["asOf"], f"{lease['expiresInS']:,.0f} s", "yes" if lease["holdsSpace"] else "no")
+        for lease in leases
+    ]
+    return table(("ID", "AS OF", "ENDS IN", "HOLDS SPACE"), rows)

@@ -134,7 +134,7 @@ def test_forms_of_the_roles_claim() -> None:
         (["x", "ops"], ("admin",)),
         ({"ops": {"1": "acme"}}, ("admin",)),
         ({"ops": False}, "no_role"),
-        ("openid ops", ("admin",)),
+        ("printer ops", "no_role"),
         ("night ops", ("reader",)),
         (["day ops"], "no_role"),
         ("cn=a,ou=b", ("reader", "writer")),
@@ -145,6 +145,34 @@ def test_forms_of_the_roles_claim() -> None:
         assert verify(claims, oidc_roles=table, oidc_roles_claim="k8s.io.a.b") == roles
     assert verify({}, oidc_roles="ops=admin,*=public") == ("public",)
     assert verify({}) == ()
+
+
+def test_only_a_scope_is_a_list_of_words_unless_a_setting_says_so(server: LocalServer, issuer: str) -> None:
+    for claim in ("scope", "scp", "groups"):
+        claims, settings = {claim: "printer ops"}, {"oidc_roles": "ops=admin", "oidc_roles_claim": claim}
+        assert verify(claims, **settings) == ("no_role" if claim == "groups" else ("admin",))
+        assert verify(claims, **settings, oidc_split_roles=True) == ("admin",)
+    refusal = post(server, "collections/list", sign(issuer, realm={"roles": "printer ops"}))
+    assert "access.oidc_split_roles" in refusal["message"]
+
+
+def test_keys_are_fetched_through_the_proxy_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    tunnels = []
+
+    class RefusingProxy(SimpleHTTPRequestHandler):
+        def do_CONNECT(self) -> None:
+            tunnels.append(self.path)
+            self.send_error(403)
+
+    _, fetch_keys = read_oidc_settings(AccessSettings(oidc_issuer="https://issuer.invalid", oidc_audience="elanus"))
+    with ThreadingHTTPServer(("127.0.0.1", 0), RefusingProxy) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=(0.05,), daemon=True).start()
+        monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{proxy.server_port}")
+        monkeypatch.setenv("no_proxy", "localhost")
+        with pytest.raises(UnavailableError, match="403"):
+            fetch_keys()
+        proxy.shutdown()
+    assert tunnels == ["issuer.invalid:443"]
 
 
 def test_required_claims_match_exactly() -> None:

@@ -65,6 +65,7 @@ def test_help_explains_every_option() -> None:
     (commands,) = (action for action in parser()._actions if isinstance(action, argparse._SubParsersAction))
     assert set(commands.choices) == {
         "milvus",
+        "leases",
         *("check", "repair", "explain", "why-not", "tune", "ui", "stop", "fork", "history", "keys", "erase"),
         "search",
         "query",

@@ -99,6 +99,30 @@ def test_keep_for_lengthens_the_lease_and_an_export_reads_in_parallel(
 
 
 @pytest.mark.extended
+def test_only_the_list_gives_its_hold_back_and_an_operator_ends_any(client: MilvusClient, server: LocalServer) -> None:
+    def list_leases(*flags: str) -> list[dict[str, Any]]:
+        process = run_command("leases", "split_held", "--from", server.uri, "--json", *flags)
+        assert process.returncode == 0, process.stderr
+        return json.loads(process.stdout)["leases"]
+
+    fill(client, "split_held", list(range(200)))
+    with elanus.splits(client, "split_held", 2, keep_for="1d") as splits:
+        copies = pickle.loads(pickle.dumps(splits))
+        assert type(copies) is list and copies == splits
+        elanus.read(client, splits[0]).close()
+        assert [key for split in splits for key in read_keys(client, split)] == list(range(200))
+        assert list_leases()[0]["expiresInS"] > 80_000
+    assert list_leases() == []
+    elanus.splits(client, "split_held", 2, keep_for="1d")
+    with pytest.raises(MilvusException):
+        elanus.splits(client, "split_held", 2, keep_for="1d", filter="id ==")
+    (lease,) = list_leases()
+    assert lease["id"] in run_command("leases", "split_held", "--from", server.uri).stdout
+    assert "has no lease 7" in run_command("leases", "split_held", "--from", server.uri, "--end", "7").stderr
+    assert list_leases("--end", lease["id"]) == []
+
+
+@pytest.mark.extended
 @pytest.mark.soak
 def test_eight_readers_outlast_ten_retention_periods_changes_and_a_failover(tmp_path: Path) -> None:
     retention_s, rng = 3, random.Random(0)

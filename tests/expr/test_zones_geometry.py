@@ -141,3 +141,24 @@ def test_invalid_geometries() -> None:
             geometry.shape_of(text)
         assert geometry.from_texts(texts(["POINT (1 1)", text]), None).wrong == 1
     assert geometry.from_bytes(pa.array([b"\x01", b""], pa.large_binary()), None).wrong == 0
+
+
+def test_the_distance_to_a_line_or_an_area_is_that_to_its_nearest_point() -> None:
+    rng = np.random.default_rng(0)
+    for _ in range(200):
+        x, y = rng.choice([rng.uniform(-180, 180), 179.999, -179.999]), rng.uniform(-85, 85)
+        size = 10 ** rng.uniform(-2, 0)
+        left = (x + rng.uniform(-3, 3) * size + 180) % 360 - 180
+        corners = np.array([left, y + rng.uniform(-3, 3) * size]) + rng.uniform(0, size, (3, 2))
+        corners[:, 0] -= max(0, corners[:, 0].max() - 180)
+        shape = rng.choice([shapely.LineString, shapely.Polygon, shapely.MultiPoint])(corners)
+        is_points = isinstance(shape, shapely.MultiPoint)
+        outline = corners if is_points else shapely.get_coordinates(shapely.segmentize(shape, size / 5000))
+        longitudes, latitudes = np.radians(outline - [x, 0]).T
+        latitude = math.radians(y)
+        cosines = np.sin(latitudes) * math.sin(latitude) + np.cos(latitudes) * math.cos(latitude) * np.cos(longitudes)
+        metres = geometry.EARTH_RADIUS_M * math.acos(min(1, cosines.max()))
+        shapes = geometry.Shapes(np.array([shape, None, shapely.Polygon()]), 0)
+        assert geometry.WithinDistance(x, y, 1.01 * metres + 1).matches(shapes).tolist() == [True, False, False]
+        is_inside = shape.intersects(shapely.Point(x, y))
+        assert geometry.WithinDistance(x, y, max(0, 0.99 * metres - 1)).matches(shapes)[0] == is_inside

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from elanus.model.requests import Consistency
+from elanus.model.requests import Consistency, QueryRequest
 from elanus.testing.client import STRONG, Client, python_values
 
 
@@ -15,6 +15,7 @@ class Pages:
     client: Client
     timestamp: int = 0
     last_key: int = -1
+    params: dict[str, str] = field(default_factory=dict)
 
     async def next(self, limit: int = 1000) -> dict[int, int]:
         values = await self._read(self.last_key, limit)
@@ -27,9 +28,14 @@ class Pages:
 
     async def _read(self, after: int, limit: int) -> dict[int, int]:
         consistency = Consistency(guarantee_timestamp=self.timestamp) if self.timestamp else STRONG
-        reply = await self.client.query(
-            f"id > {after}", ("id", "value"), consistency=consistency, iterator=True, limit=limit
+        request = QueryRequest(
+            collection=self.client.name,
+            filter=f"id > {after}",
+            output_fields=("id", "value"),
+            consistency=consistency,
+            params={"iterator": "True", "limit": str(limit), **self.params},
         )
+        reply = await self.client.proxy.query(request)
         self.timestamp = self.timestamp or reply.session_timestamp
-        columns = {field.field.name: python_values(field.column) for field in reply.fields}
+        columns = {output.field.name: python_values(output.column) for output in reply.fields}
         return dict(zip(columns["id"], columns["value"], strict=True))

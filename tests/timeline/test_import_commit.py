@@ -7,9 +7,12 @@ import json
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from elanus.app.config.settings import Settings, StorageSettings
 from elanus.app.server.store_metrics import store_metrics
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
+from elanus.nodes.coordinator.backup import capture
 from elanus.nodes.data.node import DataNode
 from elanus.objects.posix import open_posix
 from elanus.testing.client import Client, row, rows
@@ -91,6 +94,37 @@ def test_writes_by_key_apply_to_staged_rows_and_writes_by_filter_spare_them(is_f
             await settle_files(world, client)
 
     play(scenario, CODEC)
+
+
+class ReadOnly(Options, frozen=True, kw_only=True):
+    """Options under which the roles start no jobs."""
+
+    def settings(self) -> Settings:
+        return replace(super().settings(), storage=StorageSettings(free_bytes_min=0, read_only=True))
+
+
+@pytest.mark.parametrize("write_mode", ["append", "upsert"])
+def test_a_read_only_store_waits_for_no_commit(write_mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(10)))
+        is_announced = asyncio.Event()
+
+        async def stall(*_: Any, **__: Any) -> None:
+            is_announced.set()
+            await world.sleep(3600)
+
+        monkeypatch.setattr(world.process.leader.placement, "flush_deletes", stall)
+        await begin_import(world, rows(range(5, 30), 1), write_mode=write_mode)
+        await is_announced.wait()
+        world.options = ReadOnly()
+        await world.crash()
+        assert await Pages(client).read_all() == dict.fromkeys(range(10), 0)
+        leader = world.process.leader
+        await capture.take(leader, capture.collections_of(leader))
+
+    play(scenario)
 
 
 def test_the_ttl_of_staged_rows_starts_at_the_commit() -> None:

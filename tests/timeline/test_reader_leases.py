@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -10,18 +11,24 @@ import pytest
 from elanus.app.config.settings import CompactionSettings
 from elanus.app.server.store_metrics import store_metrics
 from elanus.base.errors import ElanusError
+from elanus.meta.catalog import run
 from elanus.meta.records import READER_LEASES
+from elanus.meta.store import MetaStore, Transaction
 from elanus.model.erasure import REWRITE_SHARE_MAX, REWRITE_SHARE_MIN
 from elanus.model.errors import ReadTimeoutError
-from elanus.model.history import LeaseRequest
+from elanus.model.history import HOLD_PARAMETER, LEASE_PARAMETER, RELEASE_PARAMETER, LeaseRequest, derive_hold_id
+from elanus.model.requests import DatabaseRequest, EndLeaseRequest, InsertRequest, QueryRequest
 from elanus.model.timestamp import compose
-from elanus.nodes.coordinator.jobs import reader_leases
+from elanus.nodes.coordinator.jobs import erasure_policy, reader_leases
+from elanus.quotas.errors import DiskQuotaError
+from elanus.quotas.rates import Quota
 from elanus.testing.client import Client, rows
 from elanus.testing.harness import cluster
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, play
 from tests.backup.test_history import C, alter
 from tests.erasure.test_erasure import LEASE_LAPSE_S, erase
+from tests.row_security.reference import Server
 from tests.timeline.pages import Pages
 
 SHORT = Options(retention_ms=10_000, codec=True)
@@ -105,6 +112,154 @@ def test_a_reader_that_never_stops_does_not_postpone_an_erasure_that_is_due() ->
         assert await count_stored_rows(client) == 20
 
     play(scenario, Options(retention_ms=10_000, erasure_deadline_s=400))
+
+
+@pytest.mark.parametrize("has_ttl", [False, True])
+def test_a_due_erasure_ends_only_the_readers_that_see_the_due_rows(
+    has_ttl: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        erasure_policy, "_deadline_share", lambda segment_id: 0.5
+    )  # A row is due 210 s after its death.
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(properties={"collection.ttl.seconds": "500"} if has_ttl else {})
+        await client.insert(rows([100]))
+        await world.sleep(400)
+        await client.insert(rows(range(20)))
+        await client.flush()
+        earlier, later = Pages(client), Pages(client)
+        await earlier.next(1)
+        # Without a TTL, the later reader gets the timestamp of the delete itself.
+        await (world.sleep(101) if has_ttl else client.delete_ids([100]))
+        await client.flush()
+        await later.next(1)
+        await world.sleep(100)
+        await client.delete_ids([0])
+        await client.flush()
+        for _ in range(35):
+            assert await later.read_all() == ORIGINAL
+            with suppress(ReadTimeoutError):
+                await earlier.read_all()
+            await world.sleep(5)
+        assert await count_stored_rows(client) == 20
+        with pytest.raises(ReadTimeoutError):
+            await earlier.read_all()
+
+    play(scenario, Options(retention_ms=10_000, erasure_deadline_s=400))
+
+
+async def hold(client: Client, secret: str) -> Pages:
+    """Return an iterator with a hold of its own, for a day."""
+    pages = Pages(client, params={HOLD_PARAMETER: derive_hold_id(secret), LEASE_PARAMETER: "86400000"})
+    await pages.next(1)
+    return pages
+
+
+async def release(client: Client, secret: str) -> None:
+    await client.proxy.query(QueryRequest(collection=client.name, params={RELEASE_PARAMETER: secret}))
+
+
+async def replace_rows(client: Client) -> None:
+    await client.upsert(rows(range(20), 1))
+    await client.flush()
+    await client.world.sleep(60)
+    await client.compact(major=True)
+
+
+@pytest.mark.parametrize("is_other_named", [False, True])
+def test_a_lease_lasts_while_one_hold_remains(is_other_named: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(20)))
+        mine = await hold(client, "mine")
+        other = await hold(client, "other") if is_other_named else Pages(client)
+        await other.next(1)
+        assert other.timestamp == mine.timestamp
+        await replace_rows(client)
+        await world.restart()
+        await release(client, derive_hold_id("other"))  # What a split knows gives nothing back.
+        for _ in range(2):
+            await release(client, "mine")
+        await world.sleep(30)
+        assert await other.read_all() == ORIGINAL and await count_stored_rows(client) == 40
+        await (release(client, "other") if is_other_named else world.sleep(LEASE_LAPSE_S))
+        await world.sleep(30)
+        assert await count_stored_rows(client) == 20 and await world.meta.range(READER_LEASES) == []
+        with pytest.raises(ReadTimeoutError, match="older than what is kept"):
+            await mine.read_all()
+
+    play(scenario, SHORT)
+
+
+def test_holds_that_were_joined_are_renewed_and_not_given_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader_leases, "LEASES_MAX", 1)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(20)))
+        await hold(client, "mine")
+        other = await hold(client, "other")
+        await release(client, "mine")
+        await replace_rows(client)
+        assert await other.read_all() == ORIGINAL
+        (lease,) = await world.proxy.list_leases(C)
+        assert lease.expires_in_s > 86_400
+
+    play(scenario, SHORT)
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["collection", "database"])
+def test_a_quota_and_the_status_name_the_lease_that_an_operator_then_ends(is_own: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await Client(world, "other").create()
+        await client.insert(rows(range(20)))
+        pages = await hold(client, "mine")
+        await world.sleep(60)
+        assert not (await world.proxy.status_report()).warnings
+        await replace_rows(client)
+        (lease,) = await world.proxy.list_leases(C)
+        (warning,) = (await world.proxy.status_report()).warnings
+        assert warning.kind == "lease_holds_space" and lease.id in warning.message and lease.id in warning.advice
+        await world.proxy.alter_database(DatabaseRequest(database="default", properties={"database.diskQuota.mb": "0"}))
+        insert = InsertRequest(collection="c" if is_own else "other")
+        with pytest.raises(DiskQuotaError, match=f"lease {lease.id} .*{'--end' if is_own else 'another collection'}"):
+            await world.proxy.admit(Quota.INSERT, insert)
+        assert not await world.proxy.end_lease(EndLeaseRequest(collection="c", lease_id=1))
+        assert await Server(world).post("/elanus/leases/end", leaseId=lease.id) == {"leases": []}
+        with pytest.raises(ReadTimeoutError, match="older than what is kept"):
+            await pages.read_all()
+        with pytest.raises(DiskQuotaError, match=r"more resources\]$"):
+            await world.proxy.admit(Quota.INSERT, insert)
+        await world.sleep(30)
+        assert await count_stored_rows(client) == 20
+
+    play(scenario, Options(retention_ms=10_000))
+
+
+def test_a_renewal_survives_the_late_commit_of_a_cancelled_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(20)))
+        late_commits = [True]
+
+        async def run_after_late_commit(meta: MetaStore, transaction: Transaction, guards: Any) -> int:
+            if late_commits and late_commits.pop():
+                await run(meta, transaction, guards)
+            return await run(meta, transaction, guards)
+
+        monkeypatch.setattr(reader_leases, "run", run_after_late_commit)
+        pages = await hold(client, "mine")
+        await replace_rows(client)
+        assert await pages.read_all() == ORIGINAL and not late_commits
+
+    play(scenario, SHORT)
 
 
 def test_a_lease_holds_expired_rows_and_only_its_own_collection() -> None:

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-import elanus
-from elanus.model.errors import BadParameterError, UnsupportedError
-from elanus.model.properties import HARMLESS, REJECTED
-from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, DatabaseRequest
+from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.properties import HARMLESS, PROPERTIES, REJECTED
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, DatabaseRequest, IndexRequest
 from elanus.nodes.protocols.contracts import denials
-from elanus.testing.harness.standalone import World
+from elanus.testing.harness.standalone import World, play
 from tests.nodes.node_calls import Client, refused, rows
 from tests.nodes.proxy.fake_roles import Bench
 from tests.nodes.proxy.requests import ID, VECTOR, collection, schema
+from tests.row_security.reference import Server
 
 _RATES = ("insertRate.%s.mb", "upsertRate.%s.mb", "deleteRate.%s.mb", "bulkLoadRate.%s.mb")
 _RATES += ("queryRate.%s.qps", "searchRate.%s.vps")
@@ -39,36 +38,31 @@ MILVUS_KEYS = {
 }
 """The property keys in Milvus's `pkg/common/common.go`."""
 
-HONOURED = {
-    "model/index.py": "mmap.enabled warmup warmup.scalarField warmup.scalarIndex warmup.vectorField warmup.vectorIndex",
-    "model/properties.py": "collection.autocompaction.enabled collection.description disable_func_runtime_check "
-    "collection.function.allowInsertNonBM25FunctionOutputs query_mode rls.enabled rls.force",
-    "model/schema.py": "consistency_level dynamicfield.enabled",
-    "model/ttl.py": "collection.ttl.seconds ttl_field",
-    "nodes/coordinator/api/collections.py": "database.max.collections",
-    "nodes/coordinator/metadata/alter.py": "field.description",
-    "nodes/proxy/ddl/isolation.py": "partitionkey.isolation",
-    "quotas/rates.py": " ".join(f"collection.{rate % 'max'}" for rate in _RATES),
-    "quotas/storage.py": "collection.diskProtection.diskQuota.mb database.diskQuota.mb "
-    "partition.diskProtection.diskQuota.mb",
-    "rows/rules.py": "allow_insert_auto_id",
-    "rows/time_and_geometry.py": "timezone",
-}
-"""The honoured keys, by the module that defines them for the code that acts on them."""
-COMPOSED = {f"{scope}.{key}" for scope in ("collection", "database") for key in ("replica.number", "resource_groups")}
-"""Honoured keys that `nodes/coordinator/api/loads.py` puts together from these parts."""
-SOURCE = Path(elanus.__file__).parent
+
+def test_every_key_of_milvus_is_declared_rejected_or_harmless() -> None:
+    assert {*PROPERTIES, *REJECTED, *HARMLESS} >= MILVUS_KEYS
+    assert REJECTED.keys().isdisjoint({*PROPERTIES, *HARMLESS}) and {*REJECTED, *HARMLESS} <= MILVUS_KEYS
+    assert [denials({f"database.force.deny.{what}": "true"}) for what in DENIED] == [(what,) for what in DENIED]
 
 
-def test_every_key_of_milvus_is_honoured_rejected_or_harmless() -> None:
-    for module, keys in HONOURED.items():
-        text = (SOURCE / module).read_text(encoding="utf-8")
-        assert [key for key in keys.split() if f'"{key}"' not in text] == [], module
-    denying = [f"database.force.deny.{what}" for what in DENIED if denials({f"database.force.deny.{what}": "true"})]
-    honoured = [*" ".join(HONOURED.values()).split(), *COMPOSED]
-    assert sorted([*honoured, *denying, *REJECTED, *HARMLESS]) == sorted(MILVUS_KEYS)
-    manual = (Path(__file__).parents[3] / "docs/reference/properties.md").read_text(encoding="utf-8")
-    assert [key for key in honoured if f"`{key}`" not in manual] == []
+def test_an_index_is_created_again_after_its_properties_have_changed() -> None:
+    async def scenario(world: World) -> None:
+        client, params = Client(world), {"index_type": "BITMAP", "mmap.enabled": "true"}
+        await client.create(load=False)
+        await client.index("value", params)
+        altered = {"mmap.enabled": "false", "indexoffsetcache.enabled": "true", "warmup": "async"}
+        await world.proxy.alter_collection(
+            AlterPropertiesRequest(collection="c", index_name="value", properties=altered)
+        )
+        await client.index("value", params)
+        (index,) = await world.proxy.describe_index(IndexRequest(collection="c", index_name="value"))
+        assert altered.items() <= index.params.items()
+        with pytest.raises(RequestError, match="at most one distinct index"):
+            await client.index("value", {"index_type": "STL_SORT"})
+        described = await Server(world).post("/v2/vectordb/collections/describe")
+        assert [index["fieldName"] for index in described["indexes"]] == ["vector", "value"]
+
+    play(scenario)
 
 
 @pytest.mark.parametrize("value", ["true", "TRUE", "1", "partition"])

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import urllib3
 
 from elanus.base.runtime.system import real_runtime
 from elanus.http.application import HttpRequest, Peer
 from elanus.wire.rest.dispatch import RestDispatcher
 from elanus.wire.rest.origin_check import refusal
+from tests.access.served import ROOT, call, serve_books
 
 HERE, THERE = Peer("127.0.0.1:5000"), Peer("192.0.2.7:5000")
 
@@ -52,6 +55,28 @@ def test_allowed_and_rejected_origins(
 def test_server_with_logins_is_reachable_under_any_name() -> None:
     headers = {b"host": b"db.example:19530", b"origin": b"http://db.example:19530"}
     assert refusal(headers, THERE, frozenset(), has_logins=True) == ""
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+def test_the_host_is_checked_only_while_root_has_the_default_password(tmp_path: Path) -> None:
+    with serve_books(tmp_path) as server:
+
+        def post_as(
+            token: str, path: str = "/v2/vectordb/collections/list", **headers: str
+        ) -> urllib3.BaseHTTPResponse:
+            headers |= {"Host": "db.example", "Authorization": f"Bearer {token}"}
+            return urllib3.request("POST", server.uri + path, body=b"{}", headers=headers)
+
+        for _ in range(2):
+            response = post_as(ROOT)
+            assert response.status == 403 and b"default password" in response.data
+        assert server.errors().count("rest.request_refused") == 1
+        call(server, "users/update_password", userName="root", password="Milvus", newPassword="a secret")
+        assert post_as("root:a secret").json()["data"] == ["books"]
+        assert post_as("root:a secret", Origin="http://db.example").status == 200
+        assert post_as("root:a secret", Origin="http://evil.example").status == 403
+        assert post_as(ROOT).status == 401
 
 
 def test_malformed_target_is_a_bad_request() -> None:

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from elanus.exchange.client import MilvusServer, call_errors, describe_error
 from elanus.exchange.copying import ROW_SECURITY_FAULT, TEMPORARY_PREFIX, CopyError
-from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled
+from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled, normalize_denials
 from elanus.wire.proto.messages import messages
 
 _TTL_PROPERTY: Final = "collection.ttl.seconds"
@@ -95,7 +95,8 @@ def _call_if_offered(client: Any, method: str, **fields: str) -> Any:
 
 
 def _read_properties(client: Any, database: str) -> dict[str, str]:
-    return {pair.key: pair.value for pair in _call_if_offered(client, "DescribeDatabase", db_name=database).properties}
+    pairs = _call_if_offered(client, "DescribeDatabase", db_name=database).properties
+    return normalize_denials({pair.key: pair.value for pair in pairs})  # As the target stores them.
 
 
 def copy_properties(target: Any, plan: DatabasePlan) -> None:

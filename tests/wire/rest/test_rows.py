@@ -147,7 +147,7 @@ def test_schema_created_over_rest_is_correct(rest: RestClient, grpc: MilvusClien
     described = rest.data("collections/describe", collectionName="both")
     assert [field["name"] for field in described["fields"]] == [name for name, _, _ in FIELDS]
     assert described["load"] == "LoadStateLoaded"
-    assert {index["fieldName"] for index in described["indexes"]} == {"dense"}
+    assert {index["fieldName"] for index in described["indexes"]} == {"dense", "half", "small", "sparse"}
 
 
 def test_arrays_of_structs(rest: RestClient, grpc: MilvusClient) -> None:

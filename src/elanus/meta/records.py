@@ -318,6 +318,7 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     """Oldest first; see `meta.definitions`."""
     definitions_from: int = 0
     """The definitions before this timestamp have been forgotten."""
+    name_changes: NameChanges = NameChanges()
     past_names: tuple[PastNames, ...] = ()
     names_from: int = 0
     """Likewise for its names; 0 until a release that records them creates or renames it."""
@@ -327,7 +328,6 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     """The timestamp of each dropped field's drop, by field id."""
     origin_id: int = 0
     """If it is a fork or was restored: the id of the first collection in that line."""
-    name_changes: NameChanges = NameChanges()
 
     @property
     def has_row_security(self) -> bool:

@@ -206,13 +206,13 @@ class Leader:
         self.channels.add(tuple(map(pchannel_name, range(count))))
         await self.catalog.refresh()
         await self._ensure_default_database()
+        if not limits.runs_jobs:
+            await withdraw_announcements(context, self.catalog, self.guard)
         await self.node_groups.learn()
         if (balancing := await fetch(context.meta, Balancing, BALANCING)) is not None:
             self.set_rebalancing(not balancing.record.is_suspended)
         await self.oracle.start()
         await self.background.leases.load()
-        if not limits.runs_jobs:
-            await withdraw_announcements(context, self.catalog, self.guard)
         await self.dormancy.prepare()
         await self._load_idle()
 

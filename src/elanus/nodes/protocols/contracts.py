@@ -296,9 +296,12 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     """The loaded fields, or empty if all are loaded."""
     denied: tuple[str, ...] = ()
     """Which of `DENIABLE` the database denies."""
+    quota_note: str = ""
+    """If a disk quota is reached: the lease that holds space, for the error."""
     replica_count: int = 0
     has_history: bool = False
     removals: PartitionRemovals = PartitionRemovals()
+    name_changes: NameChanges = NameChanges()
     released_at: dict[int, int] = {}
     """See `meta.records.LoadRecord`."""
     retention_ms: int | None = None
@@ -306,9 +309,6 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     erased_timestamp: int = 0
     reads_changed_at: int = 0
     """A read at a lower timestamp needs the definition of its own time."""
-    name_changes: NameChanges = NameChanges()
-    quota_note: str = ""
-    """If a disk quota is reached: the lease that holds space, for the error."""
 
     def retained_from(self, now_ms: int) -> int:
         """Return the timestamp at which the retention period starts."""

@@ -49,15 +49,15 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         loaded_partition_ids=loaded_partition_ids(leader, record),
         loaded_field_ids=() if load is None else load.record.field_ids,
         denied=denials(leader.catalog.database_properties(record.database_id)),
+        quota_note=name_space_holder(leader, record) if description.full_partition_ids else "",
         replica_count=0 if load is None else load.record.replica_count,
         has_history=bool(leader.catalog.history_ms(record)),
         removals=record.removals,
+        name_changes=record.name_changes,
         released_at={} if load is None else load.record.released_at,
         retention_ms=leader.background.retention_ms(record),
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,
         reads_changed_at=reads_changed_at(record),
-        name_changes=record.name_changes,
-        quota_note=name_space_holder(leader, record) if description.full_partition_ids else "",
     )
 
 

@@ -176,11 +176,11 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield a warning if an index build has failed, and those of plug-ins, backfills, erasure and leases."""
+        """Yield a warning if an index build has failed, and those of plug-ins, backfills and erasure."""
         yield from plugin_warnings(self._record, self.summary.database)
+        yield from warn_of_lease(self._leader, self._record, self.summary.oldest_lease)
         yield from self._backfills.warnings()
         yield from warn_of_erasure(self.summary)
-        yield from warn_of_lease(self._leader, self._record, self.summary.oldest_lease)
         if self.summary.unindexed_rows and (failure := self._build_failure()):
             yield StatusWarning(
                 kind="index_failed",

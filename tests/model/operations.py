@@ -247,6 +247,7 @@ def toggle_index(session: Session) -> None:
 @operation(2)
 def toggle_field(session: Session) -> None:
     state = session.state
+    session.allow_refusal("`extra` meant something else")
     if state.added:
         session.archive_history()
         session.client.drop_collection_field(NAME, field_name="extra")

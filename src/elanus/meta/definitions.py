@@ -1,7 +1,8 @@
 """A collection's names and definition at an earlier timestamp, for reads, forks and restores.
 
 Its record lists what each change has replaced, and from when these lists are complete. Fields and row policies have no
-past here: the drop of a field starts a new history (`Collection.history_from`), and today's policies always apply.
+past here: the drop of a field starts a new history (`Collection.history_from`), a read is refused if a name has
+changed its meaning (`Collection.name_changes`), and today's policies always apply.
 """
 
 from __future__ import annotations
@@ -16,11 +17,10 @@ from elanus.meta.backup_manifest import CollectionBackupManifest
 from elanus.meta.records import Collection, PastDefinition
 from elanus.model.errors import BadParameterError
 from elanus.model.history import format_time
-from elanus.model.properties import ROW_SECURITY_PROPERTIES
+from elanus.model.properties import ROW_SECURITY_PROPERTIES, TIMEZONE_PROPERTY
 from elanus.model.segment import Manifest
 from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY, has_ttl
-from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY
 
 _READ_PROPERTIES: Final = (TTL_PROPERTY, TTL_FIELD_PROPERTY, TIMEZONE_PROPERTY)
 """The properties that decide which rows a read returns."""
@@ -85,7 +85,7 @@ def reads_changed_at(record: Collection) -> int:
     for past, (before, after) in zip(record.past_definitions, pairwise(_versions(record)), strict=True):
         if _effect_on_reads(before) != _effect_on_reads(after):
             changed_at = past.replaced_at
-    return changed_at
+    return max(changed_at, record.name_changes.last_changed_at)
 
 
 def gained_ttl(record: Collection, after: int, through: int) -> bool:

@@ -26,6 +26,7 @@ from elanus.model.erasure import ErasurePoint
 from elanus.model.history import ClockGap, ReaderLease
 from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition
+from elanus.model.name_changes import NameChanges
 from elanus.model.requests import PartitionInfo, PartitionRemovals
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.row_policies import RowPolicy, Tags
@@ -328,6 +329,7 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     """Oldest first; see `meta.definitions`."""
     definitions_from: int = 0
     """The definitions before this timestamp have been forgotten."""
+    name_changes: NameChanges = NameChanges()
     past_names: tuple[PastNames, ...] = ()
     names_from: int = 0
     """Likewise for its names; 0 until a release that records them creates or renames it."""

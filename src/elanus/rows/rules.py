@@ -7,11 +7,15 @@ from typing import Final, TypeAlias
 
 from elanus.base.lru import LruCache
 from elanus.model.columns import Column
-from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
+from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY as ALLOW_INSERT_AUTO_ID_PROPERTY
+from elanus.model.properties import (
+    DEFAULT_TIMEZONE,
+    SUPPLIED_OUTPUTS_PROPERTY,
+    TIMEZONE_PROPERTY,
+    is_enabled,
+)
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
-
-ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
+from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 
 LAYOUTS_MAX: Final = 64
 """Sets of column names cached for one schema."""
@@ -29,13 +33,17 @@ class RowRules:
         "fields",
         "fillable",
         "layouts",
+        "limits",
         "partition_key",
         "primary",
         "schema",
         "timezone",
     )
 
-    def __init__(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
+    def __init__(
+        self, schema: CollectionSchema, properties: Mapping[str, str], limits: SchemaLimits = DEFAULT_LIMITS
+    ) -> None:
+        self.limits = limits
         self.schema = schema
         self.fields: Mapping[str, FieldSchema] = {field.name: field for field in schema.fields}
         self.fillable = tuple(field for field in schema.fields if field.nullable or field.default is not None)
@@ -44,7 +52,7 @@ class RowRules:
         self.dynamic = schema.dynamic
         self.partition_key = schema.partition_key
         self.timezone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
-        self.allows_provided_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
+        self.allows_provided_ids = is_enabled(properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
         self.computed_names = computed_names(schema, properties)
         self.layouts: LruCache[object, Layout] = LruCache(LAYOUTS_MAX)
         """Cache of `validate_request`: a layout for each set of column names that writes have sent."""

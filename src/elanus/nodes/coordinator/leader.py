@@ -59,6 +59,7 @@ from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.jobs.imports import ImportJobRunner
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.nodes.coordinator.jobs.read_only_imports import withdraw_announcements
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
@@ -132,7 +133,7 @@ class Leader:
         """Whether orphaned files are found shard by shard, rather than by one listing at the start."""
         self._limits = limits
         self.channels = ChannelAssigner(context, peers, self.term, (), self._adopts)
-        self.catalog = Catalog(context.meta, self._note_catalog_change)
+        self.catalog = Catalog(context.meta, self._note_catalog_change, context.events)
         self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard, context.events)
         self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
         self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)
@@ -209,6 +210,8 @@ class Leader:
         self.channels.add(tuple(map(pchannel_name, range(count))))
         await self.catalog.refresh()
         await self._ensure_default_database()
+        if not limits.runs_jobs:
+            await withdraw_announcements(context, self.catalog, self.guard)
         await self.node_groups.learn()
         if (balancing := await fetch(context.meta, Balancing, BALANCING)) is not None:
             self.set_rebalancing(not balancing.record.is_suspended)

@@ -27,6 +27,8 @@ from elanus.model.columns import Batch, Column
 from elanus.model.file_resources import FileResource
 from elanus.model.history import LeaseReply, LeaseRequest
 from elanus.model.index import IndexDefinition, Warmup
+from elanus.model.name_changes import NameChanges
+from elanus.model.properties import DENIABLE, DENIAL_PROPERTY, is_enabled
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import (
     AliasReply,
@@ -86,7 +88,7 @@ from elanus.model.write_ids import WriteId
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
 from elanus.nodes.protocols.balancing import BalanceControl
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
-from elanus.nodes.protocols.data_management import Erasures, ImportJobs, ImportTasks, SchemaChanges, Snapshots
+from elanus.nodes.protocols.data_management import Erasures, ImportJobs, ImportTasks, Leases, SchemaChanges, Snapshots
 from elanus.nodes.protocols.dormancy import CollectionWaking, ShardUseSource
 from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
@@ -100,7 +102,7 @@ __all__ = ["Hits", "QueryResult", "SegmentRead", "ShardChange", "ShardRead", "Ve
 
 
 # --- client-facing calls --------------------------------------------------------------------------------------------
-class DdlCalls(Erasures, ImportJobs, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
+class DdlCalls(Erasures, ImportJobs, Leases, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
     """DDL calls on collections, partitions, indexes and so on.
 
     A proxy validates and forwards them to the coordinator.
@@ -277,14 +279,9 @@ class ShardRoute(msgspec.Struct, frozen=True):
     followers: tuple[int, ...] = ()
 
 
-DENIAL_PROPERTY: Final = "database.force.deny."
-DENIABLE: Final = ("reading", "writing", "ddl", "collectionDDL", "partitionDDL", "index", "flush", "compaction")
-"""The operations that a `DENIAL_PROPERTY` can deny. `ddl` covers all entries after it."""
-
-
 def denials(properties: Mapping[str, str]) -> tuple[str, ...]:
     """Return the entries of `DENIABLE` that a database's properties deny."""
-    return tuple(what for what in DENIABLE if properties.get(DENIAL_PROPERTY + what, "").lower() == "true")
+    return tuple(what for what in DENIABLE if is_enabled(properties, DENIAL_PROPERTY + what))
 
 
 class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
@@ -299,9 +296,12 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     """The loaded fields, or empty if all are loaded."""
     denied: tuple[str, ...] = ()
     """Which of `DENIABLE` the database denies."""
+    quota_note: str = ""
+    """If a disk quota is reached: the lease that holds space, for the error."""
     replica_count: int = 0
     has_history: bool = False
     removals: PartitionRemovals = PartitionRemovals()
+    name_changes: NameChanges = NameChanges()
     released_at: dict[int, int] = {}
     """See `meta.records.LoadRecord`."""
     retention_ms: int | None = None

@@ -44,7 +44,7 @@ _DENIED_BY: Final[Mapping[Quota, tuple[str, ...]]] = {
     Quota.FLUSH: ("ddl", "flush"),
     Quota.COMPACTION: ("ddl", "compaction"),
 }
-"""The entries of `contracts.DENIABLE` that deny each quota class.
+"""The entries of `properties.DENIABLE` that deny each quota class.
 
 Database calls, which can lift a denial, never are.
 """
@@ -138,7 +138,7 @@ def _refusal(quota: Quota, request: CollectionRequest, entry: CollectionEntry) -
     named = entry.partitions.get(request.partition or DEFAULT_PARTITION)
     # With a partition key, some rows may fit until all partitions are full.
     has_capacity = named not in full if named is not None else len(full) < len(entry.partitions)
-    return None if has_capacity else DiskQuotaError()
+    return None if has_capacity else DiskQuotaError(entry.view.quota_note)
 
 
 def is_denied(quota: Quota, denied: Sequence[str]) -> bool:

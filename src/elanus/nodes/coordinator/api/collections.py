@@ -22,6 +22,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.properties import (
     DELETION_PROTECTION_PROPERTY,
     DESCRIPTION_PROPERTY,
+    MAX_COLLECTIONS,
     ROW_SECURITY_PROPERTIES,
     STABLE_KEYS_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
@@ -48,6 +49,7 @@ from elanus.model.schema import (
     CollectionSchema,
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.model.schema_limits import HIGHEST_LIMITS
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ENFORCES_ROW_POLICIES, KEEPS_ROW_IDENTITY
 from elanus.nodes.coordinator.api import describe
@@ -75,7 +77,6 @@ from elanus.nodes.coordinator.metadata.ddl_intents import (
 from elanus.nodes.protocols.contracts import CollectionView
 
 PARTITION_KEY_PARTITIONS: Final = 16
-MAX_COLLECTIONS: Final = "database.max.collections"
 """The database property that limits its number of collections."""
 
 
@@ -308,7 +309,7 @@ class CollectionDdl(Service):
         async with self.ddl.exclusive():
             record = self.leader.catalog.collection(request).record
             change = request.change
-            schema = changed_schema(record.schema, change, record.properties)
+            schema = changed_schema(record.schema, change, record.properties, HIGHEST_LIMITS)
             index = None
             if isinstance(change, AddFunctionField | AddIndexedField):
                 index = index_of(schema, change, (await self.leader.ids.allocate(1)).first)
@@ -330,9 +331,11 @@ class CollectionDdl(Service):
             await snapshot_before(leader, record, "the drop of a field")
         newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
         intent_id = (await leader.ids.allocate(1)).first
-        change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index, properties)
-        check_size(with_schema(record, change))
-        await leader.ddl.begin(intent_id, change)
+        async with leader.background.leases.lock_of(record.collection_id):
+            timestamp = await self.ddl.timestamp_after_reads(record)
+            change = AlterSchema(record.collection_id, newer, timestamp, index, properties)
+            check_size(with_schema(record, change))
+            await leader.ddl.begin(intent_id, change)
         await self.ddl.changed(record.collection_id)
 
     @uninterrupted

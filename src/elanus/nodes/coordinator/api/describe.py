@@ -12,6 +12,7 @@ from elanus.model.requests import (
 from elanus.model.types import SegmentStatus
 from elanus.nodes.coordinator.key_counter import draws_short_keys
 from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.coordinator.status.leases import name_space_holder
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute, denials
 
 
@@ -42,16 +43,19 @@ def reply(leader: Leader, record: Collection) -> CollectionReply:
 def view(leader: Leader, record: Collection) -> CollectionView:
     """Build the view of a collection that proxies cache."""
     load = leader.catalog.loads.get(record.collection_id)
+    description = reply(leader, record)
     return CollectionView(
-        description=reply(leader, record),
+        description=description,
         shards=tuple(_shard(leader, vchannel) for vchannel in record.vchannels),
         indexes=record.indexes,
         loaded_partition_ids=loaded_partition_ids(leader, record),
         loaded_field_ids=() if load is None else load.record.field_ids,
         denied=denials(leader.catalog.database_properties(record.database_id)),
+        quota_note=name_space_holder(leader, record) if description.full_partition_ids else "",
         replica_count=0 if load is None else load.record.replica_count,
         has_history=bool(leader.catalog.history_ms(record)),
         removals=record.removals,
+        name_changes=record.name_changes,
         released_at={} if load is None else load.record.released_at,
         retention_ms=leader.background.retention_ms(record),
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,

@@ -18,8 +18,10 @@ from elanus.model.errors import (
     DeniedError,
 )
 from elanus.model.properties import (
+    DEFAULT_TIMEZONE,
     ROW_SECURITY_PROPERTIES,
     SKIP_FUNCTION_CHECK_PROPERTY,
+    TIMEZONE_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
     is_enabled,
 )
@@ -62,7 +64,7 @@ from elanus.nodes.proxy.ddl.properties import (
 from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.quotas.rates import Quota
 from elanus.rows.schema import validate_added_field
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, with_shown_defaults
+from elanus.rows.time_and_geometry import with_shown_defaults
 from elanus.text.fields import uses_unicode_analyzer
 
 
@@ -92,7 +94,7 @@ class CollectionDdl:
         zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         fields = tuple([await self._resolve_field(field) for field in request.schema.fields])
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
-        checked = await self._pin_models(checked_creation(request, zone))
+        checked = await self._pin_models(checked_creation(request, zone, self._services.limits))
         await self._try_functions(checked.schema, checked.properties)
         await self._check_row_security(checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
@@ -182,7 +184,9 @@ class CollectionDdl:
     async def add_field(self, request: AddFieldRequest) -> None:
         check_collection(request)
         entry = await self._cache.get(request)
-        field = validate_added_field(entry.schema, await self._resolve_field(request.field), entry.timezone)
+        field = validate_added_field(
+            entry.schema, await self._resolve_field(request.field), entry.timezone, entry.limits
+        )
         await self._coordinator.add_field(resolve_database(msgspec.structs.replace(request, field=field)))
 
     async def change_function(self, request: ChangeFunctionRequest) -> None:
@@ -208,7 +212,7 @@ class CollectionDdl:
             pinned = msgspec.structs.replace(request.change, function=await self._pin_model(request.change.function))
             request = msgspec.structs.replace(request, change=pinned)
         checked = checked_change(entry, request)
-        schema = changed_schema(entry.schema, checked.change, entry.view.description.properties)
+        schema = changed_schema(entry.schema, checked.change, entry.view.description.properties, entry.limits)
         comes = isinstance(checked.change, AddFunctionField)
         if comes:
             await self._try_functions(schema, entry.view.description.properties)

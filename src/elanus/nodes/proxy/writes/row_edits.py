@@ -127,7 +127,9 @@ class _Update(Patch):
             field = self.entry.fields[path.field]
             payload = Column(pa.repeat(pa.scalar(path.value, pa.large_binary()), len(keys)))
             current = columns[field.field_id]
-            columns[field.field_id] = with_values(field, path.steps, keys, current, payload, creates_objects=True)
+            columns[field.field_id] = with_values(
+                field, path.steps, keys, current, payload, creates_objects=True, limits=self.entry.limits
+            )
         return Batch(len(keys), columns)
 
 
@@ -265,7 +267,8 @@ class RowEditor:
         async def run(entry: AdmittedEntry) -> T:
             if not edit.request.is_undelete or not edit.listed_at:
                 return await step(edit, entry)
-            async with self._pinned.pin(entry, edit.listed_at, is_first_page=edit.last_key is None) as pinned:
+            is_first_page, text = edit.last_key is None, edit.request.filter
+            async with self._pinned.pin(entry, edit.listed_at, is_first_page=is_first_page, filter=text) as pinned:
                 return await step(edit, pinned)
 
         return await self._routes.with_entry(edit.source_request, run, row_action=RowAction.QUERY)

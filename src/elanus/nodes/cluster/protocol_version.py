@@ -97,6 +97,8 @@ DORMANT_SHARDS: Final = 4
 """From this version, every delegator wakes a dormant collection, and every coordinator lets it."""
 RECORDS_POOLING: Final = 4
 """From this version, every node obeys the pooling and the length that a function records for its local model."""
+LISTS_LAKES: Final = 5
+"""From this version, an import reads Parquet without an extension, and may keep its listing in the object store."""
 
 
 class IncompatibleReleaseError(ElanusError):

@@ -14,7 +14,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.segment import FileRef
-from elanus.objects.store import CopyingStore, ObjectStore
+from elanus.objects.store import CopyingStore, FileVersion, ObjectStore, list_versions, read_version
 from elanus.wal.object_store.log import ObjectLog
 
 CLAIM_CHECK_S: Final = 1.0
@@ -42,6 +42,12 @@ class FencedObjects:
     async def delete(self, key: str) -> None:
         await self._claim.confirm()
         await self._bucket.delete(key)
+
+    async def read_version(self, key: str) -> FileVersion | None:
+        return await read_version(self._bucket, key)
+
+    async def list_versions(self, directory: str, count_max: int) -> dict[str, FileVersion]:
+        return await list_versions(self._bucket, directory, count_max)
 
     async def try_copy(self, file: FileRef, key: str) -> bool:
         return isinstance(self._bucket, CopyingStore) and await self._bucket.try_copy(file, key)

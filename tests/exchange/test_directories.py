@@ -36,13 +36,13 @@ def test_partition_column_has_one_type(tmp_path: Path, values: list[str], kind: 
 
 
 def test_links_are_followed_once_and_the_rest_is_named(tmp_path: Path) -> None:
-    for key, name in enumerate(["table/a", "elsewhere", "table/_temporary", "table/.old", "neighbour"]):
+    for key, name in enumerate(["table/a", "elsewhere", "table/_drafts", "table/.old", "neighbour"]):
         write_shard(tmp_path / name, key)
     for name, target in {"b": "../elsewhere", "latest": "a", "a/loop": "..", "upward": "..", "gone": "none"}.items():
         (tmp_path / "table" / name).symlink_to(target)
     outcome = outcome_of(tmp_path / "table")
     assert outcome.columns["id"] == [0, 1]
-    for name in ("_temporary", ".old", "latest", "a/loop", "upward", "gone"):
+    for name in ("_drafts", ".old", "latest", "a/loop", "upward", "gone"):
         assert name in outcome.notes
 
 

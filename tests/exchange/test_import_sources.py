@@ -85,14 +85,14 @@ def test_directories_below_a_prefix_become_columns(root: Any, lake: Path) -> Non
     table = lake / "run=1/out.parquet"
     put(table / "tenant=7/city=S%C3%A3o%20Paulo/part-0.snappy.parquet", encode([1]))
     put(table / "tenant=__HIVE_DEFAULT_PARTITION__/city=12/part-0.parquet", encode([2]))
-    for name in ("_SUCCESS", "README.md", ".part-0.parquet.crc", "_temporary/0/part-9.parquet"):
+    for name in ("_SUCCESS", "README.md", ".part-0.parquet.crc", "_drafts/part-9.parquet"):
         put(table / name, b"no rows")
     put(lake / "lines/tenant=8/rows.jsonl", json.dumps({"id": 3, "vector": [0, 1]}).encode())
     assert run_job(root, "columns", f"file://{table}/") == run_job(root, "columns", f"{lake}/lines/") == ""
     rows = root.query("columns", "id > 0", ["tenant", "city", "run"], consistency_level="Strong")
     expected = [
         {"id": 1, "tenant": 7, "city": "São Paulo"},
-        {"id": 2, "tenant": None, "city": 12},
+        {"id": 2, "tenant": None, "city": "12"},
         {"id": 3, "tenant": 8},
     ]
     assert list(rows) == expected
@@ -137,7 +137,7 @@ def test_a_prefix_whose_rows_could_go_unread_fails_the_job(root: Any, lake: Path
         }.items()
     ):
         put(lake / f"unread{number}/rows.parquet", encode([1]))
-        put(lake / f"unread{number}" / name)
+        put(lake / f"unread{number}" / name, b"rows")
         assert reason in run_job(root, "unread", f"file://{lake}/unread{number}")
     assert "no file to import below" in run_job(root, "unread", f"file://{lake}/nothing/")
 
@@ -181,9 +181,12 @@ def test_a_name_may_start_at_the_root_of_the_bucket(bucket: Any, tmp_path: Path)
             client.create_collection("docs", dimension=2)
             for key, directory in enumerate(("store/bulk", "lake/bulk", "private")):
                 bucket.put(f"{directory}/1.parquet", encode([key]))
+            bucket.put("store/athena/day=1/000000_0", encode([3]))
+            bucket.put("store/athena/day=1/.000000_0.crc", b"sum")
+            assert run_job(client, "docs", "athena/day=1/") == ""
             assert run_job(client, "docs", "store/bulk/1.parquet") == run_job(client, "docs", "lake/bulk/") == ""
             assert f"tried {home}/store/private/1.parquet" in run_job(client, "docs", "private/1.parquet")
-            assert [row["id"] for row in client.query("docs", "id >= 0", consistency_level="Strong")] == [0, 1]
+            assert [row["id"] for row in client.query("docs", "id >= 0", consistency_level="Strong")] == [0, 1, 3]
     finally:
         server.kill()
 

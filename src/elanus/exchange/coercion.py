@@ -19,7 +19,9 @@ from elanus.exchange.vector_inference import holds_numbers
 from elanus.model.columns import Mask
 from elanus.model.schema import DYNAMIC_FIELD_NAME
 from elanus.model.types import DataType
+from elanus.rows.engine_types import convert_decimals, is_list
 from elanus.rows.schema import INTEGER_RANGES
+from elanus.rows.spark_vectors import without_zeros
 
 _VALUE_SHOWN: Final = 60
 _KEYS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -57,7 +59,7 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
         if array is None:
             array = pa.nulls(rows, pa.large_string())
         if pa.types.is_decimal(array.type):  # Its digits are exact as a string, an integer or JSON.
-            parsed = _convert_decimals(field.data_type, array.cast(pa.large_string()))
+            parsed = _convert_decimals(field.data_type, convert_decimals(array, DataType.VARCHAR))
         elif field.data_type is DataType.JSON and chunk.is_verbatim:
             parsed = documents(array, is_any=True, is_verbatim=True)
         elif field.data_type is DataType.JSON:
@@ -78,8 +80,14 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
             faults += [_fault(file, chunk, source, position, problem) for position in np.flatnonzero(found).tolist()]
             is_valid &= ~is_wrong
     batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
-    batch = batch if is_valid.all() else batch.filter(pa.array(is_valid))
-    return CoercedChunk(_with_undeclared(batch, proposal), tuple(faults))
+    batch = _with_undeclared(batch if is_valid.all() else batch.filter(pa.array(is_valid)), proposal)
+    if any(field.undeclared for field in proposal.fields.values()):
+        is_long = _is(pc.greater, pc.binary_length(batch[DYNAMIC_FIELD_NAME]), JSON_BYTES_MAX)
+        problem = f"the columns of the dynamic field are longer than {JSON_BYTES_MAX} bytes together"
+        positions = np.flatnonzero(is_valid)[is_long].tolist()
+        faults += [_fault(file, chunk, DYNAMIC_FIELD_NAME, position, problem) for position in positions]
+        batch = batch.filter(pa.array(~is_long)) if positions else batch
+    return CoercedChunk(batch, tuple(faults))
 
 
 def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatch:
@@ -132,12 +140,12 @@ def _problems(
     elif kind.is_integer and kind is not DataType.INT64:
         low, high = INTEGER_RANGES[kind]
         found.append((_is(pc.less, values, low) | _is(pc.greater, values, high), f"not in {low} to {high}"))
-    elif kind is DataType.ARRAY and _is_list(values.type):
+    elif kind is DataType.ARRAY and is_list(values.type):
         lengths = pc.list_value_length(values)
         found.append((_is(pc.greater, lengths, field.max_capacity), f"more than {field.max_capacity} values"))
     elif kind is DataType.SPARSE_FLOAT_VECTOR and pa.types.is_struct(values.type):
         found += _number_problems(kind, pc.struct_field(values, "values"))
-    elif kind.is_vector and _is_list(values.type):
+    elif kind.is_vector and is_list(values.type):
         width = field.dim // 8 if kind is DataType.BINARY_VECTOR else field.dim
         lengths = np.asarray(pc.fill_null(pc.list_value_length(values), width))
         for length in np.unique(lengths[lengths != width]).tolist():
@@ -163,10 +171,6 @@ def _is(compare: Callable[[Any, int], Any], numbers: Any, limit: int) -> Mask:
     return np.asarray(pc.fill_null(compare(numbers, limit), False))
 
 
-def _is_list(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_large_list(kind) or pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind))
-
-
 def _convert_decimals(kind: DataType, digits: pa.Array) -> ParsedColumn:
     return _all_valid(digits) if kind is DataType.JSON else convert(kind, digits, ParseConventions())
 
@@ -180,8 +184,12 @@ def _convert_typed(field: FieldProposal, array: pa.Array, spelling: ParseConvent
     if pa.types.is_null(array.type):
         return _all_valid(array)
     is_dense = kind.is_vector and kind not in (DataType.SPARSE_FLOAT_VECTOR, DataType.ARRAY_OF_VECTOR)
-    if is_dense and not is_text and not (_is_list(array.type) and holds_numbers(array.type)):
+    if is_dense and not is_text and not (is_list(array.type) and holds_numbers(array.type)):
         array, is_text = pa.array([_document(value) for value in array.to_pylist()], pa.large_string()), True
+    if kind is DataType.SPARSE_FLOAT_VECTOR and is_list(array.type) and holds_numbers(array.type):
+        return _all_valid(without_zeros(array))
+    if kind is DataType.TIMESTAMPTZ and pa.types.is_integer(array.type):  # `require_columns` has checked their unit.
+        return _all_valid(array.cast(pa.int64()).cast(pa.timestamp("us", "UTC")))
     if kind.is_string and not is_text:
         texts = array.cast(pa.large_string()) if not pa.types.is_nested(array.type) else None
         return _all_valid(texts or pa.array([_document(value) for value in array.to_pylist()], pa.large_string()))

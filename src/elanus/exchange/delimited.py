@@ -20,6 +20,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.exchange.legacy_encodings import guess_encoding
 from elanus.exchange.table_detection import EMPTY_STRING, SAMPLE_ROWS, Block
+from elanus.rows.csv_escapes import BACKSLASH_ADVICE, has_backslash_escapes
 
 VALUE_BYTES_MAX: Final = 16 * MIB
 """Size limit of a value. Without it, an unclosed quote would swallow the rest of the file."""
@@ -56,6 +57,8 @@ class Dialect(NamedTuple):
     has_hint: bool = False
     is_verbatim: bool = False
     """The file is in the format of `elanus export`, which quotes every string and leaves nulls empty."""
+    has_backslashes: bool = False
+    """Its beginning has quotes that are escaped as by Spark."""
 
 
 def open_bytes(path: str) -> BinaryIO:
@@ -125,7 +128,9 @@ def find_dialect(path: str, encoding: str = "", separator: str = "") -> Dialect:
     csv.field_size_limit(VALUE_BYTES_MAX)
     hint = _HINT.match(text)
     separator = separator or (hint[1] if hint else _separator_of(text))
-    return Dialect(encoding, separator, separator != "\t" or _closes_quotes(text), hint is not None)
+    has_quotes = separator != "\t" or _closes_quotes(text)
+    has_backslashes = has_backslash_escapes(memoryview(text.encode()), separator)
+    return Dialect(encoding, separator, has_quotes, hint is not None, has_backslashes=has_backslashes)
 
 
 def _separator_of(text: str) -> str:
@@ -164,6 +169,8 @@ def blocks_of(path: str, dialect: Dialect) -> Iterator[Block]:
                 line = reader.line_num + 1
         except csv.Error as error:
             advice = "A quote within a quoted value is written twice; one may be missing"
+            if dialect.has_backslashes:
+                advice = f"Its quotes are escaped with a backslash: {BACKSLASH_ADVICE}"
             raise UnreadableError(f"{path}, line {_last_line(path, dialect)}: {error}. {advice}") from None
         except UnicodeError as error:
             raise UnreadableError(f"{path}, from line {line} on: {error}. Specify its --encoding") from None

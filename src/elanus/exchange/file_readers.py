@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -21,6 +21,7 @@ import msgspec
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
+from elanus.base.platform import SYSTEM
 from elanus.exchange.array_files import ARRAY_EXTENSIONS, open_arrays
 from elanus.exchange.columnar_files import read_arrow, read_parquet
 from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
@@ -32,8 +33,12 @@ from elanus.exchange.shards import Shard, find_shards, has_shards, partition_typ
 from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
 from elanus.exchange.typed_columns import normalize_batch
 from elanus.exchange.workbooks import read_sheet
+from elanus.model.types import DataType
+from elanus.rows.csv_escapes import BACKSLASH_ADVICE
 from elanus.rows.from_json import WrittenValueError
+from elanus.rows.hive_partitions import fit_to_fields, parse_directories
 from elanus.rows.json_reader import json_objects_of
+from elanus.rows.table_listing import PARQUET_HEAD_BYTES, is_parquet
 
 _BATCH_ROWS: Final = 4096
 _HEAD_BYTES: Final = 4096
@@ -91,9 +96,15 @@ def _reading(path: str) -> Iterator[None]:
         raise UnreadableError(f"{path} cannot be read: {error or type(error).__name__}") from error
 
 
-def open_sources(paths: Sequence[str], choices: TextFileOptions) -> list[list[TableSource]]:
-    """Open each path, which may be a directory of shards. Rows that get numbers are numbered across all files."""
-    listings = [_list_shards(path) for path in paths]
+def open_sources(
+    paths: Sequence[str], choices: TextFileOptions, find_fields: Callable[[], Mapping[str, DataType]] = dict
+) -> list[list[TableSource]]:
+    """Open each path, which may be a directory of shards. Rows that get numbers are numbered across all files.
+
+    `find_fields` returns the target's fields that directories may fill. It is called only if one names a column.
+    """
+    find_fields = cache(find_fields)
+    listings = [_list_shards(path, find_fields) for path in paths]
     types = partition_types([shard for shards, _ in listings for shard in shards])
     groups: list[list[TableSource]] = []
     first_id = 0
@@ -114,11 +125,16 @@ def is_table_directory(path: str, excluded: Path | None = None) -> bool:
     return has_shards(path, _SHARDS, excluded)
 
 
-def _list_shards(path: str) -> tuple[list[Shard], list[str]]:
+def _list_shards(path: str, find_fields: Callable[[], Mapping[str, DataType]]) -> tuple[list[Shard], list[str]]:
     if not os.path.isdir(path) or stored_table(path) is not None:
         return [Shard(path, {})], []
     with _reading(path):
-        return find_shards(path, _SHARDS)
+        shards, notes = find_shards(path, _SHARDS)
+    outer = parse_directories(SYSTEM.absolute_path(path).split("/"))
+    if not outer and not any(shard.partition for shard in shards):
+        return shards, notes
+    fields = find_fields()
+    return [Shard(shard.path, fit_to_fields(outer, shard.partition, fields)) for shard in shards], notes
 
 
 def _with_partition(
@@ -140,9 +156,9 @@ def _with_partition(
 
 
 def open_source(path: str, choices: TextFileOptions, first_id: int = 0) -> TableSource:
-    """Open a file in the format that its extension names. Raises UnreadableError or OSError, also while it is read.
+    """Open a file as Parquet if it starts so, and else in the format that its extension names.
 
-    The rows of a lone matrix are numbered from `first_id`.
+    The rows of a lone matrix are numbered from `first_id`. Raises UnreadableError or OSError, also while it is read.
     """
     with _reading(path):
         source = _open(path, choices, first_id)
@@ -161,6 +177,8 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         return _typed_source(path, batches, notes)
     if not os.path.exists(path):
         raise UnreadableError(f"{path}: there is no such file")
+    if path.lower().endswith(_PARQUET) or _starts_as_parquet(path):
+        return _typed_source(path, partial(read_parquet, path), notes)._replace(origin=read_origin(path))
     if unsupported := _UNSUPPORTED.search(name):
         raise UnreadableError(f"{path}: {unsupported[0]} files are not supported; save it as {', '.join(_SHARDS)}")
     if name.endswith((*ARRAY_EXTENSIONS, *_PARQUET, *_ARROW, *_SHEETS)) and name != path.lower():
@@ -169,8 +187,6 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         table = open_arrays(path, first_id)
         source = _typed_source(path, table.batches, table.notes)
         return source._replace(metric=table.metric, array_rows=table.row_count)
-    if name.endswith(_PARQUET):
-        return _typed_source(path, partial(read_parquet, path), notes)._replace(origin=read_origin(path))
     if name.endswith(_ARROW):
         return _typed_source(path, partial(read_arrow, path), notes)
     if name.endswith(_OBJECTS):
@@ -186,6 +202,8 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         if dialect.encoding.startswith("utf-")
         else [f"read as {dialect.encoding}; if that is wrong, specify its --encoding"]
     )
+    if dialect.has_backslashes and not dialect.has_quotes:
+        notes.append(f"its quotes are kept as text, since some follow a backslash; {BACKSLASH_ADVICE}")
     return _text_source(
         path,
         lambda: blocks_of(path, dialect),
@@ -193,6 +211,13 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         has_commas=dialect.separator == ",",
         is_verbatim=dialect.is_verbatim,
     )
+
+
+def _starts_as_parquet(path: str) -> bool:
+    if not os.path.isfile(path):
+        return False
+    with open(path, "rb") as file:
+        return is_parquet(file.read(PARQUET_HEAD_BYTES))
 
 
 def _text_source(

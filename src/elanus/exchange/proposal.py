@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.errors import ElanusError
-from elanus.base.limits import JSON_BYTES_MAX
+from elanus.base.limits import FIELD_COUNT_MAX, JSON_BYTES_MAX
 from elanus.base.platform import SYSTEM
 from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice
 from elanus.exchange.file_readers import TableSource
@@ -204,6 +204,8 @@ def field_names(columns: Sequence[str]) -> dict[str, str]:
 
 FAULTS_SHOWN: Final = 10
 KEY_BYTES_MAX: Final = 512
+_DYNAMIC_VALUE_BYTES: Final = 1024
+"""A column with a longer value keeps its own field if it can, since the dynamic field's columns share one limit."""
 _WORDY_BYTES: Final = 12
 """Columns with a shorter mean length are labels, which are not worth a full-text index."""
 
@@ -311,10 +313,43 @@ def propose(
     for name in filter(None, (embedded, words)):
         fields[name] = msgspec.structs.replace(fields[name], nullable=False)
     proposal = Proposal(collection, fields, spelling.decimal, spelling.dates, words, embedded)
+    proposal = _limit_fields(proposal, found, keeps_names=not any(source.is_text for source in sources))
     if texts.analyzer and not words:
         raise ProposalError("--analyzer is for full-text search: name its column with --words")
     analyzer = texts.analyzer or (suggest_analyzers(proposal, found)[words] if words else STANDARD)
     return convert_proposal(msgspec.to_builtins(msgspec.structs.replace(proposal, analyzer=analyzer)))
+
+
+def _field_count(proposal: Proposal) -> int:
+    """Return the number of fields that the columns and the functions' outputs would take, each in its own."""
+    return len(proposal.fields.keys() - {DYNAMIC_FIELD_NAME}) + bool(proposal.words) + bool(proposal.embed)
+
+
+def _limit_fields(proposal: Proposal, found: SurveyResult, *, keeps_names: bool) -> Proposal:
+    """Move the last columns to the dynamic field while there are too many fields. Those with long values go last.
+
+    `keeps_names` is that of `adapt_proposal`, so that a later import uses the same keys.
+    """
+    surveys = _surveys(proposal, found)
+    movable = [
+        name
+        for name, field in reversed(proposal.fields.items())
+        if not (field.key or field.undeclared or field.data_type.is_vector or name in (proposal.words, proposal.embed))
+    ]
+    movable.sort(key=lambda name: surveys[name].longest > _DYNAMIC_VALUE_BYTES)
+    moved = movable[: max(0, _field_count(proposal) - FIELD_COUNT_MAX)]
+    fields = {}
+    for name, field in proposal.fields.items():
+        if name in moved:
+            field = msgspec.structs.replace(field, nullable=True, undeclared=True)
+            if keeps_names and field.source and field.source not in proposal.fields:
+                name, field = field.source, msgspec.structs.replace(field, source="")
+        fields[name] = field
+    return msgspec.structs.replace(proposal, fields=fields)
+
+
+def _dynamic_columns(proposal: Proposal) -> list[str]:
+    return [name for name, field in proposal.fields.items() if field.undeclared and name != DYNAMIC_FIELD_NAME]
 
 
 def is_exported(sources: Sequence[TableSource], column: ColumnSurvey) -> bool:
@@ -343,7 +378,7 @@ def has_proved(found: SurveyResult, proposal: Proposal, sources: Sequence[TableS
     if any(column.has_nulls or not column.vectors.is_regular for column in vectors):
         return False
     documents = [column for name, column in surveys if proposal.fields[name].data_type is DataType.JSON]
-    if any(pa.types.is_nested(kind) for column in documents for kind in column.types):
+    if _dynamic_columns(proposal) or any(pa.types.is_nested(kind) for column in documents for kind in column.types):
         return False  # Their size as JSON is not known yet.
     longest = max((column.longest for column in found.columns.values()), default=0)
     are_alike = len({source.is_text for source in sources}) == 1
@@ -351,7 +386,13 @@ def has_proved(found: SurveyResult, proposal: Proposal, sources: Sequence[TableS
 
 
 def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionSchema | None = None) -> None:
-    """Raise ProposalError if the files lack a field that the proposal, or the existing collection, requires."""
+    """Raise ProposalError if the files lack a field that the proposal, or the existing collection, requires.
+
+    Raises WrittenValueError if the integers for a time are not microseconds.
+    """
+    for name, column in _surveys(proposal, found).items():
+        if proposal.fields[name].data_type is DataType.TIMESTAMPTZ:
+            column.integer_times.check()
     for name, field in proposal.fields.items():
         if not field.auto and (reason := found.unsupported.get(field.source or name)):
             raise ProposalError(f"{name} cannot be imported, because {reason}; remove it from --schema")
@@ -360,6 +401,8 @@ def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionS
     if schema is not None:
         required = [field.struct_name or field.name for field in schema.fields if _is_required(field)]
     if missing := [name for name in dict.fromkeys(required) if name not in filled]:
+        if name := next((name for name in missing if name in found.unsupported), ""):
+            raise ProposalError(f"{name} is required, and cannot be imported, because {found.unsupported[name]}")
         raise ProposalError(
             f"{proposal.collection} requires {list_names(missing)}, but the columns are "
             f"{list_names(list(found.columns))}. Add or rename a column, or name it with `from` in --schema"
@@ -396,6 +439,11 @@ def notes_on(
     notes += [describe_generated(generated[name.lower()]) for name in left_out if name.lower() in generated]
     left_out = [name for name in left_out if name.lower() not in generated]
     notes += _describe_unsupported(found.unsupported)
+    if not is_there and _field_count(proposal) > FIELD_COUNT_MAX and (dynamic_columns := _dynamic_columns(proposal)):
+        notes.append(
+            f"a collection has at most {FIELD_COUNT_MAX} fields by default, so these columns go into the dynamic "
+            f"field: {list_names(dynamic_columns)}"
+        )
     notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
     for name, field in proposal.fields.items():
         column = surveys.get(name)

@@ -1,4 +1,4 @@
-"""Finds the files of a directory that together hold one table, as Spark, Hugging Face and DuckDB write them."""
+"""Lists a local directory whose files together hold one table. `rows.table_listing` decides which of them count."""
 
 from __future__ import annotations
 
@@ -6,19 +6,27 @@ import os
 import re
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import pyarrow as pa
 
 from elanus.exchange.array_files import npy_shape
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.json_tables import list_names
-from elanus.exchange.table_formats import refuse_table_format
-from elanus.rows.hive_partitions import INTEGER, parse_directories
-
-_MARKER: Final = re.compile(r"_SUCCESS|_(common_)?metadata|\..*\.crc|\.DS_Store")
-"""Files that are known to hold no rows."""
+from elanus.exchange.table_formats import describe_refusal, refuse_table_format
+from elanus.rows.hive_partitions import find_text_columns, parse_directories
+from elanus.rows.table_listing import (
+    PARQUET,
+    Omission,
+    TableFiles,
+    choose_files,
+    enclosing_directories,
+    heads_to_read,
+    is_hidden,
+    may_hold_log,
+)
 
 
 class Shard(NamedTuple):
@@ -31,74 +39,94 @@ class Shard(NamedTuple):
 def find_shards(directory: str, extensions: Sequence[str]) -> tuple[list[Shard], list[str]]:
     """Return the files of the format that has the most bytes, in natural order, and notes on the other files.
 
-    Raises UnreadableError if no file has one of `extensions` or they belong to a table format, and OSError if a
-    subdirectory cannot be read.
+    Raises UnreadableError if no file is Parquet or has one of `extensions`, or if only a log knows which of them count,
+    and OSError if a subdirectory cannot be read.
     """
     root = Path(directory)
-    ancestor = root.resolve()
-    while "=" in ancestor.name or ancestor.name == "data":  # a partition, or Iceberg's directory of files
-        ancestor = ancestor.parent
-        refuse_table_format(ancestor)
-    files, skipped = _list_files(root)
-    files.sort(key=lambda file: [int(one) if one.isdecimal() else one for one in re.split(r"(\d+)", str(file))])
-    sizes: Counter[str] = Counter()
-    for file in files:
-        sizes[_extension(file)] += (root / file).stat().st_size
-    chosen = next((extension for extension, _ in sizes.most_common() if extension in extensions), None)
-    if chosen is None:
-        raise UnreadableError(f"the directory {directory} has no file that ends in {', '.join(extensions)}")
-    tables = [file for file in files if _extension(file) == chosen]
-    notes = [f"read as one table: {list_names([file.as_posix() for file in tables])}"]
-    skipped[f"not {chosen} files"] = [file.as_posix() for file in files if _extension(file) != chosen]
+    for ancestor in enclosing_directories(f"{root.resolve().as_posix()}/"):
+        refuse_table_format(Path(ancestor))
+    sizes, skipped = _list_files(root)
+    table = _choose(root, sizes, extensions)
+    if table.refusal is not None:
+        raise UnreadableError(describe_refusal(root, table.refusal))
+    if not table.paths:
+        raise UnreadableError(
+            f"the directory {directory} has no file that ends in {', '.join(extensions)} and is not empty"
+        )
+    skipped |= {reason: table.left_out.get(reason, []) for reason in (Omission.HIDDEN, Omission.EMPTY)}
+    others = [*table.other_formats, *table.unreadable, *table.left_out.get(Omission.DOCUMENT, ())]
+    skipped[f"not .{table.format} files"] = sorted(others)
+    notes = [f"read as one table: {list_names(table.paths)}"]
     notes += [f"left out, because they are {reason}: {list_names(names)}" for reason, names in skipped.items() if names]
+    files = list(map(Path, table.paths))
     siblings: dict[Path, list[Path]] = {}
-    for file in tables:
+    for file in files:
         siblings.setdefault(file.parent, []).append(root / file)
-    if chosen == ".npy" and all(map(_are_columns, siblings.values())):
+    if table.format == "npy" and all(map(_are_columns, siblings.values())):
         return [Shard(str(root / parent), parse_directories(parent.parts)) for parent in siblings], notes
-    return [Shard(str(root / file), parse_directories(file.parent.parts)) for file in tables], notes
+    return [Shard(str(root / file), parse_directories(file.parent.parts)) for file in files], notes
 
 
 def has_shards(directory: str, extensions: Sequence[str], excluded: Path | None) -> bool:
-    """Return whether a file that is not below `excluded` has one of `extensions`.
+    """Return whether a file that is not below `excluded` is Parquet or has one of `extensions`."""
+    root = Path(directory)
+    sizes, _ = _list_files(root, excluded, skips_unreadable=True)
+    return bool(_choose(root, sizes, extensions).paths)
 
-    Raises UnreadableError for a table format.
-    """
-    files, _ = _list_files(Path(directory), excluded, skips_unreadable=True)
-    return any(_extension(file) in extensions for file in files)
+
+def _choose(root: Path, sizes: dict[str, int], extensions: Sequence[str]) -> TableFiles:
+    find_format = partial(_find_format, extensions)
+    heads = {}
+    for path, length in heads_to_read(sizes, find_format).items():
+        if os.access(root / path, os.R_OK):
+            with open(root / path, "rb") as file:
+                heads[path] = file.read(length)
+    return choose_files(sizes, heads, find_format)
+
+
+def _find_format(extensions: Sequence[str], name: str) -> str | None:
+    stem = name.lower().removesuffix(".gz")
+    extension = os.path.splitext(stem)[1]
+    if extension not in extensions:
+        return None
+    return PARQUET if extension == ".pq" else extension.removeprefix(".")
 
 
 def _list_files(
     root: Path, excluded: Path | None = None, *, skips_unreadable: bool = False
-) -> tuple[list[Path], dict[str, list[str]]]:
-    """Return the files below `root`, also through links, and the names of all other entries by why they are skipped."""
-    files: list[Path] = []
+) -> tuple[dict[str, int], dict[str, list[str]]]:
+    """Return the sizes of the entries below `root` in natural order, and the entries that are skipped, by why.
+
+    Links are followed. A directory's name ends in '/'.
+    """
+    sizes: dict[str, int] = {}
     skipped: dict[str, list[str]] = {}
     visited = {root.resolve(), excluded or root.resolve()}
     pending = [root]
     for directory in pending:
         if skips_unreadable and not os.access(directory, os.R_OK | os.X_OK):
             continue
-        refuse_table_format(directory)
         for path in sorted(directory.iterdir(), key=lambda path: (path.is_symlink(), path)):
-            if _MARKER.fullmatch(path.name):
+            relative = path.relative_to(root).as_posix()
+            if reason := _reason_to_skip(path, relative, visited):
+                skipped.setdefault(reason, []).append(relative)
                 continue
-            relative = path.relative_to(root)
-            if reason := _reason_to_skip(path, visited):
-                skipped.setdefault(reason, []).append(relative.as_posix())
-                continue
-            visited.add(path.resolve())
+            if not is_hidden(relative):  # A link may be the only name under which a hidden file counts.
+                visited.add(path.resolve())
             if path.is_dir():
                 pending.append(path)
+                sizes[f"{relative}/"] = 0
             else:
-                files.append(relative)
-    return files, skipped
+                sizes[relative] = path.stat().st_size
+    order = sorted(
+        sizes, key=lambda path: [int(part) if part.isdecimal() else part for part in re.split(r"(\d+)", path)]
+    )
+    return {path: sizes[path] for path in order}, skipped
 
 
-def _reason_to_skip(path: Path, visited: set[Path]) -> str:
-    names_column = "=" in path.name or path.suffix.lower() == ".npy"
-    if path.name.startswith(".") or (path.name.startswith("_") and not names_column):
-        return "hidden"
+def _reason_to_skip(path: Path, relative: str, visited: set[Path]) -> str:
+    if is_hidden(relative) and path.is_dir() and (path.is_symlink() or not may_hold_log(f"{relative}/")):
+        return "hidden directories"
     if not path.is_dir() and not path.is_file():
         return "broken links or special files"
     if path.resolve() in visited:
@@ -122,14 +150,5 @@ def _are_columns(files: Sequence[Path]) -> bool:
 
 def partition_types(shards: Sequence[Shard]) -> dict[str, pa.DataType]:
     """Return each partition column's type: an integer if all its values are, without leading zeros, or else text."""
-    types: dict[str, pa.DataType] = {}
-    for shard in shards:
-        for name, value in shard.partition.items():
-            types.setdefault(name, pa.int64())
-            if value is not None and not INTEGER.fullmatch(value):
-                types[name] = pa.large_string()
-    return types
-
-
-def _extension(file: Path) -> str:
-    return os.path.splitext(file.name.lower().removesuffix(".gz"))[1]
+    texts = find_text_columns(shard.partition for shard in shards)
+    return {name: pa.large_string() if name in texts else pa.int64() for shard in shards for name in shard.partition}

@@ -22,6 +22,7 @@ from elanus.exchange.value_parsing import ERROR_CELL, DateOrder, ParseConvention
 from elanus.exchange.vector_inference import VECTOR_NUMBERS_MIN as VECTOR_NUMBERS_MIN
 from elanus.exchange.vector_inference import VectorSurvey
 from elanus.model.types import DataType
+from elanus.rows.integer_times import IntegerTimes
 from elanus.rows.schema import INTEGER_RANGES
 
 EXAMPLES: Final = 3
@@ -100,6 +101,7 @@ class ColumnSurvey:
         self.sample: list[str] = []
         """The beginnings of some texts, from which their language is guessed."""
         self.vectors = VectorSurvey(name)
+        self.integer_times = IntegerTimes(name)
         self._quantity_count = 0
         self._first_quantity: AmbiguousValue | None = None
         self._first_error_cell: AmbiguousValue | None = None
@@ -131,6 +133,7 @@ class ColumnSurvey:
             self._see_texts(present, lines)
         if not is_text:
             self.types.add(array.type)
+            self.integer_times.see(present)
             numbers = present.flatten() if pa.types.is_large_list(array.type) else present
             if pa.types.is_large_binary(numbers.type) or pa.types.is_string(numbers.type):
                 self.longest = max(self.longest, pc.max(pc.binary_length(numbers)).as_py() or 0)

@@ -2,6 +2,9 @@
 
 These are null, booleans, integers, finite float32 and float64, decimals, large strings, timestamps in microseconds and
 UTC, large lists, sparse vectors (`SPARSE_TYPE`), and large binaries, which hold JSON documents.
+
+`rows.engine_types` decides what the engines' types mean. This module adds what only the command does: it replaces or
+leaves out, with a note, what no field can hold.
 """
 
 from __future__ import annotations
@@ -19,15 +22,24 @@ from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.json_tables import DOCUMENTS_KEY
 from elanus.exchange.table_detection import TableChunk
 from elanus.exchange.vector_inference import VECTOR_NAME, holds_numbers
-from elanus.rows.engine_types import encode_json, extension_name, is_json, unwrap_column
+from elanus.rows.engine_types import (
+    VariantError,
+    encode_json,
+    extension_name,
+    is_binary,
+    is_json,
+    is_list,
+    unwrap_column,
+    unwrap_scalars,
+    with_elements,
+)
 from elanus.rows.from_arrow import SPARSE_TYPE
+from elanus.rows.integer_times import YEAR_10000_S
 
 Note = Callable[[str], None]
 _STRINGS: Final = (pa.string(), pa.large_string(), pa.string_view())
-_BINARIES: Final = (pa.binary(), pa.large_binary(), pa.binary_view())
-_LISTS: Final = (pa.ListType, pa.LargeListType, pa.FixedSizeListType, pa.ListViewType, pa.LargeListViewType)
 _TICKS_PER_SECOND: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
-_YEAR_1_S, _YEAR_10000_S = -62_135_596_800, 253_402_300_800
+_YEAR_1_S: Final = -62_135_596_800
 _NOT_TEXT: Final = "it holds bytes that are not UTF-8 text"
 
 
@@ -57,35 +69,32 @@ def _normalize_field(field: pa.Field, array: pa.Array, note: Note) -> pa.Array:
     """Like `normalize_column`. Vectors that are stored as bytes become base64, and batches of one are unwrapped."""
     if extension_name(field, array) == "pandas.period":
         raise UnsupportedColumnError("it holds pandas periods; save it with to_timestamp() or astype(str)")
+
+    def note_column(text: str) -> None:
+        note(f"{field.name}: {text}")
+
     with _encoding_json():
-        array = unwrap_column(field, array)
+        array = unwrap_column(field, array, note=note_column)
     if is_json(array):
         return array.storage.cast(pa.large_binary())
     is_vector = VECTOR_NAME.search(field.name) is not None
-    if is_vector and _is_list(array.type) and _is_list(array.type.value_type):
+    if is_vector and is_list(array.type) and is_list(array.type.value_type):
         is_batch_of_one = pc.all(pc.equal(pc.list_value_length(array), 1)).as_py()
         if is_batch_of_one:
             array = pc.list_element(array, 0)
     try:
-        return normalize_column(array, lambda text: note(f"{field.name}: {text}"))
+        return normalize_column(array, note_column)
     except UnsupportedColumnError:
-        if not (is_vector and _is_binary(array.type)):
+        if not (is_vector and is_binary(array.type)):
             raise
     return pa.array([value and base64.b64encode(value) for value in array.to_pylist()], pa.large_string())
 
 
 def normalize_column(array: pa.Array, note: Note) -> pa.Array:
     """Return the values in one of the module's types. Raises UnsupportedColumnError if there is none."""
+    array = unwrap_scalars(array, note)
     kind = array.type
-    if pa.types.is_dictionary(kind):
-        return normalize_column(array.dictionary, note).take(array.indices)
-    if pa.types.is_run_end_encoded(kind):
-        return normalize_column(pc.run_end_decode(array), note)
     if isinstance(kind, pa.BaseExtensionType):
-        if kind.extension_name == "arrow.uuid":
-            return pa.array([value and str(value) for value in array.to_pylist()], pa.large_string())
-        if kind.extension_name == "arrow.bool8":
-            return array.storage.cast(pa.bool_())
         return normalize_column(array.storage, note)
     if kind in (pa.null(), pa.bool_()) or pa.types.is_integer(kind) or pa.types.is_decimal(kind) or _is_sparse(kind):
         return array
@@ -98,12 +107,12 @@ def normalize_column(array: pa.Array, note: Note) -> pa.Array:
         return array.cast(pa.large_string())
     if kind in _STRINGS or pa.types.is_time(kind):
         return array.cast(pa.large_string())
-    if _is_binary(kind):
+    if is_binary(kind):
         try:
             return array.cast(pa.large_binary()).cast(pa.large_string())
         except pa.ArrowInvalid:
             raise UnsupportedColumnError(_NOT_TEXT) from None
-    if _is_list(kind) and _is_plain_element(kind.value_type):
+    if is_list(kind) and _is_plain_element(kind.value_type):
         return _large_lists(array, note)
     if pa.types.is_nested(kind):
         with _encoding_json():
@@ -111,26 +120,18 @@ def normalize_column(array: pa.Array, note: Note) -> pa.Array:
     raise UnsupportedColumnError(f"no field type holds a {kind}")
 
 
-def _is_list(kind: pa.DataType) -> bool:
-    return isinstance(kind, _LISTS) and not pa.types.is_map(kind)
-
-
-def _is_binary(kind: pa.DataType) -> bool:
-    return kind in _BINARIES or bool(pa.types.is_fixed_size_binary(kind))
-
-
 def _is_sparse(kind: pa.DataType) -> bool:
     if not pa.types.is_struct(kind) or set(kind.names) != set(SPARSE_TYPE.names):
         return False
-    return all(_is_list(member.type) and holds_numbers(member.type) for member in kind)
+    return all(is_list(member.type) and holds_numbers(member.type) for member in kind)
 
 
 def _is_plain_element(kind: pa.DataType) -> bool:
     """Return whether lists of this type stay lists. The others become JSON."""
-    if _is_list(kind) or pa.types.is_dictionary(kind):
+    if is_list(kind) or pa.types.is_dictionary(kind):
         return _is_plain_element(kind.value_type)
     is_number = pa.types.is_integer(kind) or pa.types.is_floating(kind)
-    return bool(is_number) or kind in (pa.null(), pa.bool_(), *_STRINGS) or _is_binary(kind)
+    return bool(is_number) or kind in (pa.null(), pa.bool_(), *_STRINGS) or is_binary(kind)
 
 
 def _finite_floats(array: pa.Array, note: Note) -> pa.Array:
@@ -148,10 +149,8 @@ def _timestamps(array: pa.Array, note: Note) -> pa.Array:
     if pa.types.is_date(array.type):
         array = array.cast(pa.timestamp("ms"))
     ticks = array.cast(pa.int64()).fill_null(0).to_numpy()
-    if array.type.unit == "ns" and (ticks % 1000).any():
-        note("its times are cut to microseconds")
     seconds = ticks // _TICKS_PER_SECOND[array.type.unit]
-    is_in_range = (seconds >= _YEAR_1_S) & (seconds < _YEAR_10000_S)
+    is_in_range = (seconds >= _YEAR_1_S) & (seconds < YEAR_10000_S)
     if not is_in_range.all():
         note("times outside the years 1 to 9999 are read as null")
         array = pc.if_else(pa.array(is_in_range), array, None)
@@ -162,11 +161,7 @@ def _large_lists(array: pa.Array, note: Note) -> pa.Array:
     elements = normalize_column(array.flatten(), note)
     if elements.type == pa.large_string():
         elements = elements.cast(pa.string())
-    lengths = pc.list_value_length(array).fill_null(0).to_numpy()
-    offsets = np.concatenate(([0], np.cumsum(lengths, dtype=np.int64)))
-    return pa.LargeListArray.from_arrays(
-        pa.array(offsets), elements, mask=array.is_null() if array.null_count else None
-    )
+    return with_elements(array, elements)
 
 
 @contextmanager
@@ -176,5 +171,7 @@ def _encoding_json() -> Iterator[None]:
         yield
     except UnicodeDecodeError:
         raise UnsupportedColumnError(_NOT_TEXT) from None
+    except VariantError as error:
+        raise UnsupportedColumnError(str(error)) from None
     except ValueError as error:
         raise UnsupportedColumnError(f"it cannot be written as JSON ({error})") from None

@@ -19,7 +19,9 @@ from elanus.model.columns import Column, concatenate, to_arrow
 from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
+from elanus.rows.engine_types import unwrap_scalars
 from elanus.rows.from_arrow import table_columns
+from elanus.rows.integer_times import TimeColumns
 from elanus.rows.validate_column import validate_column_values
 from elanus.wire.convert.encode_fields import encode_fields
 from elanus.wire.proto import reader, writer
@@ -28,6 +30,8 @@ from elanus.wire.proto.messages import messages
 REQUEST_BYTES: Final = 4 * MIB
 REQUEST_ROWS_MAX: Final = 16_384
 INSERTS_IN_FLIGHT_MAX: Final = 3
+HELD_BYTES_MAX: Final = 512 * MIB
+"""How far a table is read ahead while all integers of a time column fall in 1970. Then they are refused."""
 _SENT_AS_TEXT: Final = (DataType.TIMESTAMPTZ, DataType.GEOMETRY)
 """Types that the server parses itself; timestamps need the collection's time zone."""
 _BASE, _FIELDS, _ROW_COUNT = 1, 5, 7
@@ -158,9 +162,12 @@ def _requests(schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *
     names = getattr(messages(), f"{method}Request")(**fields).SerializeToString()
     head = RequestHead(writer.integer(1, messages().enums["MsgType"][method]), names)
     start = 0
-    for chunk in split_chunks(batches_of(table, schema), needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
+    chunks = split_chunks(batches_of(table, schema), needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX)
+    times = TimeColumns(schema)
+    for chunk in _hold_doubtful(chunks, times):
         stop = start + chunk.num_rows
         try:
+            times.check()
             rows = last_of_each(chunk, schema.primary.name) if upsert else chunk
             yield _Request(start, stop, _encode(schema, rows, head))
         except ElanusError as error:
@@ -169,11 +176,25 @@ def _requests(schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *
         start = stop
 
 
+def _hold_doubtful(chunks: Iterable[pa.RecordBatch], times: TimeColumns) -> Iterator[pa.RecordBatch]:
+    """Show the chunks to `times`, and yield them only once later ones can no longer change its verdict on them."""
+    held: list[pa.RecordBatch] = []
+    held_bytes = 0
+    for chunk in chunks:
+        times.see(chunk)
+        held.append(chunk)
+        held_bytes += chunk.nbytes
+        if not times.are_doubtful or held_bytes > HELD_BYTES_MAX:
+            yield from held
+            held, held_bytes = [], 0
+    yield from held
+
+
 def last_of_each(chunk: pa.RecordBatch, key: str) -> pa.RecordBatch:
     """Keep only the last row of each key, because Milvus rejects duplicate keys in an upsert."""
     if key not in chunk.schema.names:
         return chunk
-    numbers = np.asarray(pc.fill_null(pc.dictionary_encode(chunk[key]).indices, -1))
+    numbers = np.asarray(pc.fill_null(pc.dictionary_encode(unwrap_scalars(chunk[key])).indices, -1))
     _, from_end = np.unique(numbers[::-1], return_index=True)
     return chunk if len(from_end) == len(numbers) else chunk.take(pa.array(np.sort(len(numbers) - 1 - from_end)))
 

@@ -529,6 +529,8 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
     listing: bytes = b""
     """Its files as they were when it started, by task (`jobs.import_files`); empty until they are recorded."""
     task_count: int = 0
+    notes: tuple[str, ...] = ()
+    """What the listing has left out."""
 
     @property
     def key(self) -> str:

@@ -83,6 +83,8 @@ class ImportJobReply(Request, frozen=True, kw_only=True):
     row_count: int = 0
     size_bytes: int = 0
     reason: str = ""
+    notes: tuple[str, ...] = ()
+    """What the job leaves out below its prefixes."""
 
 
 class ImportShard(msgspec.Struct, frozen=True):
@@ -117,6 +119,8 @@ class ImportTask(msgspec.Struct, frozen=True, kw_only=True):
     """The newest format in which segments may be written."""
     directory_columns: dict[str, dict[str, str | None]] = {}
     """By file, the values that its directories name. Unless the `files` are NumPy arrays, each is its own group."""
+    text_columns: tuple[str, ...] = ()
+    """The directories' columns that have a value other than an integer in some file of the job."""
 
 
 class KeyCheckTask(msgspec.Struct, frozen=True):

@@ -6,9 +6,9 @@ ever opened, and neither is a file of a store. A name that ends in '/' is a *pre
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from elanus.base.errors import StorageError
@@ -17,15 +17,21 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import ImportFailedError
 from elanus.objects import paths
 from elanus.objects.export_locations import OpenStore
+from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import (
     FileVersion,
     ObjectNotFoundError,
     ObjectStore,
+    UserKey,
     is_foreign_key,
+    is_key,
     list_versions,
     read_version,
+    with_extension,
 )
 from elanus.objects.transfers import RANGE_BYTES, TransferWindow
+
+T = TypeVar("T")
 
 LOCAL: Final = "file://"
 RANGES_AT_ONCE: Final = 8
@@ -36,13 +42,15 @@ _PROBE: Final = "x.parquet"
 class SourceConfig(NamedTuple):
     """URLs without a final '/': the `allowed` sources, the server's `own` object store, and its `private` directories.
 
-    `scratch_directory` holds a file while it is downloaded; without one, that goes to memory.
+    `scratch_directory` holds a file while it is downloaded; without one, that goes to memory. `queries` has
+    the query string with which a source is opened, if it has its own region or endpoint.
     """
 
     allowed: Sequence[str] = ()
     own: str = ""
     private: Sequence[str] = ()
     scratch_directory: str = ""
+    queries: Mapping[str, str] = {}
 
 
 class _Location(NamedTuple):
@@ -61,6 +69,11 @@ def is_own_name(name: str) -> bool:
     return paths.imported(name + _PROBE if name.endswith("/") else name) is not None and bool(name.strip("/"))
 
 
+def _is_users_file(name: str) -> bool:
+    """Return whether a path in the server's own store is well-formed and not reserved. It needs no extension."""
+    return paths.imported(name if is_key(name.lstrip("/")) else with_extension(name)) is not None
+
+
 class ImportSources:
     """The places that a process's bulk imports may read."""
 
@@ -76,6 +89,10 @@ class ImportSources:
         self._open_store = open_store
         self._stores = {"": own}
         self._has_cleared_scratch = False
+
+    async def offload(self, work: Callable[..., T], *arguments: object) -> T:
+        """Run work on a large listing in a thread. It may call `check`, which follows links."""
+        return await self._runtime.compute.run_io(work, *arguments)
 
     def check(self, name: str) -> None:
         """Raise ImportFailedError unless the name may be read. It makes no request."""
@@ -123,8 +140,39 @@ class ImportSources:
     async def list_versions(self, prefix: str, count_max: int) -> dict[str, FileVersion]:
         """Return the files below a prefix, by the rest of their names. May stop beyond `count_max`."""
         store, directory = await self._open(prefix)
-        versions = await list_versions(store, directory, count_max)
-        return {key.removeprefix(directory): version for key, version in versions.items()}
+        return await _list_below(store, directory, count_max)
+
+    async def list_if_permitted(self, prefix: str, subdirectory: str, count_max: int) -> dict[str, FileVersion]:
+        """Like `list_versions`, in one subdirectory of a prefix, which may be hidden. Return none if that is denied."""
+        store, directory = await self._open(prefix)
+        try:
+            versions = await _list_below(store, f"{directory}{subdirectory}/", count_max)
+        except StorageError as error:
+            if not _is_denial(error):
+                raise
+            return {}
+        return {f"{subdirectory}/{path}": version for path, version in versions.items()}
+
+    async def exists_if_permitted(self, name: str) -> bool:
+        """Return whether a file exists, or False if the store will not say."""
+        try:
+            return await self.read_version(name) is not None
+        except StorageError as error:
+            if not _is_denial(error):
+                raise
+            return False
+
+    async def read_head(self, name: str, length: int) -> bytes:
+        """Return a file's first bytes. Raises ImportFailedError if it does not exist, or may not be read."""
+        store, key = await self._open(name)
+        try:
+            return await store.get_range(key, 0, length)
+        except ObjectNotFoundError:
+            raise ImportFailedError(f"the object store has no file {name}") from None
+        except StorageError as error:
+            if not _is_denial(error):
+                raise
+            raise ImportFailedError(f"{name} may hold rows, and cannot be read: {error.message}") from error
 
     async def map(self, name: str) -> memoryview:
         """Return a file's content. Raises ImportFailedError if it does not exist."""
@@ -177,8 +225,9 @@ class ImportSources:
         if source not in self._stores:
             assert self._open_store is not None
             url = LOCAL + quote(source.removeprefix(LOCAL), safe="/:") if source.startswith(LOCAL) else source
-            self._stores[source] = await self._open_store(url, writes=False)
-        return self._stores[source], key
+            query = self._config.queries.get(source)
+            self._stores[source] = await self._open_store(f"{url}?{query}" if query else url, writes=False)
+        return self._stores[source], UserKey(key)
 
     def _locate(self, name: str) -> _Location:
         """Raises ImportFailedError."""
@@ -186,20 +235,22 @@ class ImportSources:
             probe = self._locate(name + _PROBE)
             return _Location(probe.source, probe.key.removesuffix(_PROBE))
         if not is_url(name):
-            key = paths.imported(name)
-            if key is None:
+            if not _is_users_file(name):
                 raise ImportFailedError(f"{name} is not a valid name for an import file")
-            return _Location("", key)
+            return _Location("", name.lstrip("/"))
         url = name.replace("s3a://", "s3://", 1)
-        source = next((source for source in self._config.allowed if _is_below(url, source)), None)
-        if source is None or not _is_below(_follow_links(url), _follow_links(source)):
+        target = _follow_links(url)
+        sources = [source for source in self._config.allowed if _is_below(url, source)]
+        source = max((source for source in sources if _is_below(target, _follow_links(source))), key=len, default=None)
+        if source is None:
             raise ImportFailedError(
                 f"{name.removesuffix(_PROBE)} is not below a source in the server's setting storage.import_sources"
             )
         key = url[len(source) + 1 :]
-        if not is_foreign_key(key):
-            raise ImportFailedError(f"{name} is not a valid name for an import file: it has a hidden or empty part")
-        if self._is_private(_follow_links(url)):
+        if not is_foreign_key(with_extension(key)):
+            fault = "a backslash" if "\\" in key else "a hidden or empty part"
+            raise ImportFailedError(f"{name} is not a valid name for an import file: it has {fault}")
+        if self._is_private(target):
             raise ImportFailedError(
                 f"{name.removesuffix(_PROBE)} belongs to a store or a backup, and cannot be imported"
             )
@@ -208,9 +259,23 @@ class ImportSources:
     def _is_private(self, url: str) -> bool:
         own = _follow_links(self._config.own)
         if own and _is_below(url, own):
-            return paths.imported(url[len(own) :]) is None
+            return not _is_users_file(url[len(own) :])
         is_local_state = any(_is_below(url, _follow_links(directory)) for directory in self._config.private)
         return is_local_state or paths.is_copied_file(url)
+
+
+async def _list_below(store: ObjectStore, directory: str, count_max: int) -> dict[str, FileVersion]:
+    """A bucket also lists the directory's own marker, without its final '/'."""
+    versions = await list_versions(store, directory, count_max)
+    return {
+        key[len(directory) :]: version
+        for key, version in versions.items()
+        if key.startswith(directory) and key != directory
+    }
+
+
+def _is_denial(error: StorageError) -> bool:
+    return isinstance(error, StoreRefusesError) or isinstance(error.__cause__, PermissionError)
 
 
 def _is_below(url: str, directory: str) -> bool:

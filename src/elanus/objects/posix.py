@@ -24,6 +24,7 @@ file lock makes the two steps atomic.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -42,6 +43,7 @@ from elanus.objects.store import (
     ObjectExistsError,
     ObjectInfo,
     ObjectNotFoundError,
+    UserKey,
     buffers,
     check_key,
     check_readable_key,
@@ -344,6 +346,8 @@ class PosixObjectStore:
             path = f"{self._root}/{key}"
             if len(key) <= KEY_LENGTH_MAX and (names := self._files.list(path)):
                 pending += (f"{key}/{name}" for name in names)
+            elif os.path.isdir(path):
+                versions[f"{key}/"] = FileVersion(0)
             else:
                 with suppress(FileNotFoundError):
                     versions[key] = FileVersion(self._files.size(path), str(modified_ns(self._files, path)))
@@ -375,6 +379,8 @@ class PosixObjectStore:
 
     def _path(self, key: str) -> str:
         check_readable_key(key)
+        if isinstance(key, UserKey):
+            return f"{self._root}/{key}"
         check(not key.endswith(_PLAIN_ENDING), f"object keys do not end in {_PLAIN_ENDING}: {key!r}")
         ending = "" if "." in key.rpartition("/")[2] else _PLAIN_ENDING
         return f"{self._root}/{key}{ending}"

@@ -119,10 +119,22 @@ def check_key(key: str) -> None:
         raise InvariantError(f"malformed object key {key!r}")
 
 
+class UserKey(str):
+    """The key of a file that another program wrote. A store reads it under exactly this name, also without a dot."""
+
+    __slots__ = ()
+
+
 def check_readable_key(key: str) -> None:
     """Raise InvariantError unless an object can be read under `key`."""
-    if not is_key(key) and not is_foreign_key(key):
+    if not is_key(key) and not is_foreign_key(with_extension(key) if isinstance(key, UserKey) else key):
         raise InvariantError(f"malformed object key {key!r}")
+
+
+def with_extension(name: str) -> str:
+    """Return a user's file name as `is_foreign_key` needs it."""
+    last = name.rpartition("/")[2]
+    return f"{name}.x" if last and "." not in last else name
 
 
 def is_foreign_key(key: str) -> bool:
@@ -226,7 +238,10 @@ class UserFileStore(Protocol):
     """An `ObjectStore` that can list what other programs wrote, under keys that Elanus would not write."""
 
     async def list_versions(self, directory: str, count_max: int) -> dict[str, FileVersion]:
-        """Return the files at any depth below `directory` ('' or ending in '/'). May stop beyond `count_max`."""
+        """Return the files at any depth below `directory` ('' or ending in '/'). May stop beyond `count_max`.
+
+        A directory may be listed too, with the size 0.
+        """
         ...
 
 

@@ -10,4 +10,6 @@ The proxy uses this package for requests, and data nodes for imported files. Not
 - `field_ops` and `write_conditions` define what a partial upsert does to existing rows, and to which.
 - `files` reads rows from files, using `json_reader` and `parquet`. `from_arrow` and `from_json` convert the values to
   columns.
+- `table_listing` and `hive_partitions` decide which files of a directory count, and which columns their paths name.
+  `engine_types`, `spark_vectors` and `integer_times` convert Arrow's types. `elanus import` uses the same rules.
 """

@@ -7,7 +7,7 @@ memory-mapped, so only the chunk being read takes up memory.
 from __future__ import annotations
 
 import csv
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from io import BytesIO, StringIO
 from itertools import islice
@@ -23,9 +23,11 @@ from elanus.base.limits import MIB
 from elanus.model.errors import ImportFailedError
 from elanus.model.requests import IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.rows.csv_escapes import BACKSLASH_ADVICE, has_backslash_escapes
 from elanus.rows.from_arrow import table_columns
 from elanus.rows.from_json import columns_of
-from elanus.rows.hive_partitions import INTEGER
+from elanus.rows.hive_partitions import DirectoryValues, find_text_columns
+from elanus.rows.integer_times import TimeColumns
 from elanus.rows.json_reader import CHUNK_BYTES, json_objects_of
 from elanus.rows.parquet import open_parquet, parquet_batches
 
@@ -83,7 +85,8 @@ class FileChunk(NamedTuple):
 
 def find_kind(name: str) -> FileKind | None:
     """Return the format that a file's extension names, if any."""
-    return _ENDINGS.get(name.rpartition(".")[2].lower())
+    _, dot, extension = name.rpartition(".")
+    return _ENDINGS.get(extension.lower()) if dot else None
 
 
 def kind_of(names: Sequence[str]) -> FileKind:
@@ -97,25 +100,38 @@ def kind_of(names: Sequence[str]) -> FileKind:
     return kind
 
 
+def listed_kind(names: Iterable[str]) -> FileKind:
+    """Return the format of a job's file group. A job lists a file of no known extension only if it is Parquet."""
+    return find_kind(next(iter(names))) or FileKind.PARQUET
+
+
 def read_file_chunks(
     schema: CollectionSchema,
     files: Mapping[str, memoryview],
     form: CsvFormat = PLAIN,
     threads: int = 1,
-    directory_columns: Mapping[str, str | None] | None = None,
+    directory_columns: DirectoryValues | None = None,
+    *,
+    text_columns: Collection[str] = (),
+    times: TimeColumns | None = None,
 ) -> Iterator[FileChunk]:
     """Yield the rows of a file group in order, reading with several threads if the format allows.
 
-    `directory_columns` are the values of all rows, by column, unless the file has such a column itself.
+    `directory_columns` are the values of all rows, by column, unless the file has such a column itself. Those
+    without a field are integers if they can be, except for the `text_columns`. The caller checks `times` at the end.
     Raises ImportFailedError, naming the file and row, if the data is invalid.
     """
     names = ", ".join(files)
     count = 0
-    constants = {name: _typed(schema, name, text) for name, text in (directory_columns or {}).items()}
+    constants = _type_directory_values(schema, directory_columns or {}, text_columns)
     try:
-        for rows in _READERS[kind_of(list(files))](schema, files, form, threads):
+        for rows in _READERS[listed_kind(files)](schema, files, form, threads):
             if not len(rows):
                 continue
+            if times is not None and isinstance(rows, pa.RecordBatch):
+                times.see(rows)
+                if not times.are_doubtful:
+                    times.check()
             chunk = _convert(schema, rows, constants)
             yield chunk
             count += chunk.row_count
@@ -125,10 +141,12 @@ def read_file_chunks(
         raise ImportFailedError(f"{names}, after {count} rows: {error or type(error).__name__}") from error
 
 
-def _typed(schema: CollectionSchema, name: str, text: str | None) -> str | int | None:
-    """Return a directory's value. That of a declared field stays text, which the field's type then parses."""
-    is_integer = text is not None and schema.field(name) is None and INTEGER.fullmatch(text)
-    return int(text or 0) if is_integer else text
+def _type_directory_values(
+    schema: CollectionSchema, values: DirectoryValues, text_columns: Collection[str]
+) -> dict[str, str | int | None]:
+    """The value of a declared field stays text, which the field's type then parses."""
+    texts = {*text_columns, *find_text_columns([values]), *(field.name for field in schema.fields)}
+    return {name: text if text is None or name in texts else int(text) for name, text in values.items()}
 
 
 def _convert(schema: CollectionSchema, rows: _Rows, constants: Mapping[str, str | int | None]) -> FileChunk:
@@ -144,7 +162,7 @@ def _convert(schema: CollectionSchema, rows: _Rows, constants: Mapping[str, str 
 
 def row_count_max(files: Mapping[str, memoryview]) -> int:
     """Return an upper bound on the row count of a file group, without reading the rows."""
-    kind = kind_of(list(files))
+    kind = listed_kind(files)
     name, data = next(iter(files.items()))
     try:
         if kind is FileKind.PARQUET:
@@ -254,6 +272,10 @@ def _csv_chunks(
     """Read every CSV value as a string, then convert it by its field's type."""
     (data,) = files.values()
     head = bytes(data[:_HEADER_BYTES_MAX]).decode("utf-8-sig", errors="ignore")
+    if len(data) <= _HEADER_BYTES_MAX and not head.strip():  # Spark's part without rows
+        return
+    if has_backslash_escapes(data, form.separator):
+        raise ValueError(f"its quotes are escaped with a backslash: {BACKSLASH_ADVICE}")
     names = next(islice(csv.reader(StringIO(head), delimiter=form.separator), 1), [])
     reader = pa_csv.open_csv(
         pa.BufferReader(pa.py_buffer(data)),

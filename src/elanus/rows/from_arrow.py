@@ -7,6 +7,8 @@ for arrays and vectors, and otherwise the text that JSON would use.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
@@ -19,7 +21,16 @@ from elanus.model.requests import IncomingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.defaults import filler
-from elanus.rows.engine_types import is_json, unwrap_column
+from elanus.rows.engine_types import (
+    convert_decimals,
+    encode_json,
+    is_json,
+    is_list,
+    to_json_values,
+    unwrap_column,
+    unwrap_scalars,
+    with_elements,
+)
 from elanus.rows.from_json import (
     SPARSE_ENTRY,
     WrittenValueError,
@@ -46,14 +57,15 @@ def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[Inco
     others: dict[str, pa.Array] = {}
     for arrow_field, array in zip(table.schema, table.columns, strict=True):
         name = arrow_field.name
-        array = _unwrap(arrow_field, array, fields.get(name))
-        values = array.storage if is_json(array) else array
-        if name in fields:
-            columns.append(table_column(fields[name], values))
-        elif name in structs:
-            columns += [_subfield(field, values) for field in schema.fields_of(name)]
-        elif not _PANDAS_INDEX.fullmatch(name):
-            others[name] = values if name == DYNAMIC_FIELD_NAME else array
+        with _naming_column(name):
+            array = _unwrap(arrow_field, array, fields.get(name, schema.dynamic))
+            values = array.storage if is_json(array) else array
+            if name in fields:
+                columns.append(table_column(fields[name], values))
+            elif name in structs:
+                columns += [_subfield(field, values) for field in schema.fields_of(name)]
+            elif not _PANDAS_INDEX.fullmatch(name):
+                others[name] = values if name == DYNAMIC_FIELD_NAME else array
     if schema.dynamic is None:
         reject_undeclared_keys(others)
     else:
@@ -67,31 +79,33 @@ def _unwrap(arrow_field: pa.Field, array: pa.Array, target: FieldSchema | None) 
     if is_sparse and pa.types.is_map(array.type) and pa.types.is_integer(array.type.key_type):
         parts = [pa.ListArray.from_arrays(array.offsets, part) for part in array.values.flatten()]
         return pa.StructArray.from_arrays(parts, SPARSE_TYPE.names, mask=array.is_null())
+    return unwrap_column(arrow_field, array, target)
+
+
+@contextmanager
+def _naming_column(name: str) -> Iterator[None]:
+    """Report the errors of `engine_types` as WrittenValueError."""
     try:
-        return unwrap_column(arrow_field, array)
-    except ValueError as error:
-        raise WrittenValueError(f"the maps of column {arrow_field.name} cannot be written as JSON: {error}") from None
+        yield
+    except (ValueError, TypeError, OverflowError) as error:
+        raise WrittenValueError(f"column {name} cannot be written: {error}") from None
 
 
 def _dynamic(others: dict[str, pa.Array], row_count: int) -> IncomingField:
     documents = others.get(DYNAMIC_FIELD_NAME)
     if len(others) == 1 and documents is not None and _is_text(documents.type):
         return dynamic_field(from_arrow(documents.cast(pa.large_string()).cast(pa.large_binary())))
-    values = {name: _python_values(array) for name, array in others.items()}
+    values = {}
+    for name, array in others.items():
+        with _naming_column(name):
+            values[name] = to_json_values(array, bytes_are_text=False)
     rows = [dict(zip(values, row, strict=True)) for row in zip(*values.values(), strict=True)] or [{}] * row_count
     return build_dynamic_field(rows, others.keys(), takes_meta=True)
 
 
-def _python_values(array: pa.Array) -> list[Any]:
-    if is_json(array):
-        return [None if text is None else msgspec.Raw(text) for text in array.storage.to_pylist()]
-    return list(array.to_pylist())
-
-
 def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
     """Convert one column to the field's type. Raises WrittenValueError if it does not fit."""
-    if pa.types.is_dictionary(array.type):
-        array = array.dictionary_decode()
+    array = unwrap_scalars(array)
     try:
         column = _column(field, array)
     except pa.ArrowException as error:
@@ -111,7 +125,10 @@ def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
 
 def _column(field: FieldSchema, array: pa.Array) -> Column | None:
     """Convert a column with vectorized operations; return None if it needs per-value conversion."""
-    kind, provided = field.data_type, array.type
+    kind = field.data_type
+    if pa.types.is_decimal(array.type) and (kind.is_number or kind.is_string):
+        array = convert_decimals(array, kind)
+    provided = array.type
     if pa.types.is_null(provided):
         return Column(filler(field, len(array)), np.zeros(len(array), np.bool_))
     if kind.is_integer and (pa.types.is_integer(provided) or pa.types.is_floating(provided)):
@@ -128,9 +145,9 @@ def _column(field: FieldSchema, array: pa.Array) -> Column | None:
         return _timestamps(array)
     if kind is DataType.JSON:
         return _documents(array)
-    if kind is DataType.ARRAY and _is_list(provided):
-        return from_arrow(array.cast(pa.large_list(arrow_type(field.element_type))))
-    if kind in NUMPY_DTYPES and kind.is_vector and (_is_list(provided) or _is_bytes(provided)):
+    if kind is DataType.ARRAY and is_list(provided):
+        return _arrays(field, array)
+    if kind in NUMPY_DTYPES and kind.is_vector and (is_list(provided) or _is_bytes(provided)):
         return _vectors(field, array)
     if kind is DataType.SPARSE_FLOAT_VECTOR and pa.types.is_struct(provided):
         return _sparse_vectors(field, array)
@@ -148,12 +165,6 @@ def _is_bytes(arrow_type: pa.DataType) -> bool:
         pa.types.is_binary(arrow_type)
         or pa.types.is_large_binary(arrow_type)
         or pa.types.is_fixed_size_binary(arrow_type)
-    )
-
-
-def _is_list(arrow_type: pa.DataType) -> bool:
-    return bool(
-        pa.types.is_list(arrow_type) or pa.types.is_large_list(arrow_type) or pa.types.is_fixed_size_list(arrow_type)
     )
 
 
@@ -177,14 +188,20 @@ def _documents(array: pa.Array) -> Column:
     """Convert to JSON documents. Strings are taken as JSON text; other values are encoded."""
     if _is_text(array.type):
         return from_arrow(array.cast(pa.large_string()).cast(pa.large_binary()))
-    documents = [None if value is None else msgspec.json.encode(value) for value in array.to_pylist()]
-    return from_arrow(pa.array(documents, pa.large_binary()))
+    return from_arrow(encode_json(array, bytes_are_text=False))
+
+
+def _arrays(field: FieldSchema, lists: pa.Array) -> Column:
+    elements = unwrap_scalars(lists.flatten())
+    if pa.types.is_decimal(elements.type):
+        elements = convert_decimals(elements, field.element_type)
+    return from_arrow(with_elements(lists, elements.cast(arrow_type(field.element_type))))
 
 
 def _subfield(field: FieldSchema, array: pa.Array) -> IncomingField:
     """Extract one sub-field from a list-of-structs column."""
     name = field.part_name
-    if not _is_list(array.type) or not pa.types.is_struct(array.type.value_type):
+    if not is_list(array.type) or not pa.types.is_struct(array.type.value_type):
         if not _is_text(array.type):
             raise WrittenValueError(f"field {field.struct_name} takes a list of structs, and the file has {array.type}")
         rows = [None if text is None else msgspec.json.decode(text) for text in array.to_pylist()]
@@ -193,11 +210,8 @@ def _subfield(field: FieldSchema, array: pa.Array) -> IncomingField:
     is_there = array.type.value_type.get_field_index(name) >= 0
     if (array.null_count and not field.nullable) or elements.null_count or not (is_there or field.element_nullable):
         raise WrittenValueError(f"every row of field {field.struct_name} needs a list of structs with {name}")
-    lengths = pc.fill_null(pc.list_value_length(array), 0)
-    offsets = np.concatenate(([0], np.cumsum(np.asarray(lengths), dtype=np.int64)))
     values = pc.struct_field(elements, name) if is_there else pa.nulls(len(elements), _element_type(field))
-    nulls = array.is_null() if array.null_count else None
-    return table_column(field, pa.LargeListArray.from_arrays(pa.array(offsets), values, mask=nulls))
+    return table_column(field, with_elements(array, values))
 
 
 def _element_type(field: FieldSchema) -> pa.DataType:

@@ -7,6 +7,7 @@ import json
 import random
 from collections.abc import Iterable
 from typing import Any
+from uuid import UUID
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -31,6 +32,7 @@ from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest
 from elanus.model.types import DataType
+from elanus.nodes.coordinator.jobs import import_files
 from elanus.nodes.coordinator.jobs import imports as import_jobs
 from elanus.nodes.data import imports
 from elanus.nodes.data.memory import TaskMemory
@@ -38,8 +40,9 @@ from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
+from elanus.objects.import_sources import ImportSources
 from elanus.objects.posix import PosixObjectStore
-from elanus.objects.store import Content, size_of
+from elanus.objects.store import Content, FileVersion, size_of
 from elanus.rows import files
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, outcome, play
@@ -124,6 +127,48 @@ def test_writes_after_import_start_take_precedence() -> None:
         await client.compact()
         assert (await _ended(world, job_id)).state is ImportState.COMPLETED
         assert await client.values() == {2: 9, 3: 9, **dict.fromkeys(range(4, 40), 1)}
+
+    _play(scenario)
+
+
+def test_a_job_resumes_from_a_spilled_listing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(import_files, "LISTING_BYTES_MAX", 0)
+    monkeypatch.setattr(import_files, "TASK_FILES_MAX", 1)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        for key in range(8):
+            await _put(world, f"lake/{key}.json", rows([key]))
+        job_id = await _begin(world, "lake/")
+        assert len(await world.process.objects.list(paths.SPILL_PREFIX)) == 1
+        assert not (await _job(world, job_id)).state.is_over
+        await _put(world, "lake/later.json", rows([9]))
+        await world.restart()
+        assert (await _ended(world, job_id)).state is ImportState.COMPLETED
+        assert await client.values() == dict.fromkeys(range(8), 0)
+
+    _play(scenario)
+
+
+@pytest.mark.extended
+def test_the_documented_number_of_files_fits_with_the_names_of_spark() -> None:
+    draw, versions = random.Random(0), {}
+    for number in range(import_files.LISTED_FILES_MAX):
+        name = f"part-{number:05}-{UUID(int=draw.getrandbits(128))}.c000.snappy.parquet"
+        for path in (name, f".{name}.crc"):
+            versions[f"day={number % 365}/{path}"] = FileVersion(draw.randrange(1, 1 << 28), str(draw.random()))
+
+    class Lake(ImportSources):
+        async def list_versions(self, prefix: str, count_max: int) -> dict[str, FileVersion]:
+            return versions
+
+    async def scenario(world: World) -> None:
+        context = world.process.leader.context
+        listing = await import_files.list_files(Lake(context.runtime, context.objects), (("lake/",),))
+        stored = await import_files.store_listing(context, listing)
+        assert sum(map(len, listing)) == 40_000 and len(stored) <= import_files.LISTING_BYTES_MAX
+        assert await import_files.load_listing(context.objects, stored) == listing
 
     _play(scenario)
 

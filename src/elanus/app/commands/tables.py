@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -60,6 +60,8 @@ from elanus.exchange.proposal import (
 from elanus.exchange.reading import interleave, read, splits
 from elanus.exchange.table_detection import RowFault
 from elanus.model.schema import CollectionSchema
+from elanus.model.types import DataType
+from elanus.rows.hive_partitions import fillable_fields
 
 BULK_IMPORT_ROWS_MIN: Final = 250_000
 """Row count from which a bulk import is used; below it, inserts are just as fast."""
@@ -99,13 +101,26 @@ def run_import(args: argparse.Namespace) -> None:
     if getattr(args, "shards", 0):
         raise ElanusError("--shards is for copying a store; for a table, create the collection first")
     with downloaded(args.files) as locations:
-        opened = open_sources([locations[path] for path in args.files], TextFileOptions(args.encoding, args.separator))
+        options = TextFileOptions(args.encoding, args.separator)
+        opened = open_sources([locations[path] for path in args.files], options, partial(_declared_fields, args))
         sources = [
             source._replace(path=path) if is_in_bucket(path) else source
             for path, shards in zip(args.files, opened, strict=True)
             for source in shards
         ]
         _take_in(args, sources)
+
+
+def _declared_fields(args: argparse.Namespace) -> dict[str, DataType]:
+    """Return the types of the columns that --schema names, or else of the existing collection's fields."""
+    if args.schema:
+        fields = read_proposal(Path(args.schema).read_text(encoding="utf-8-sig")).fields
+        return {field.source or name: field.data_type for name, field in fields.items() if not field.auto}
+    if "://" not in args.to and not os.path.exists(args.to):
+        return {}
+    name = args.into or collection_name(args.files)
+    with Connection.from_args(args, args.to).client(args.database) as client:
+        return fillable_fields(MilvusServer(client).describe(name)[0]) if client.has_collection(name) else {}
 
 
 def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import numpy as np
@@ -36,7 +36,17 @@ from elanus.objects.import_sources import ImportSources
 from elanus.objects.store import ObjectStore
 from elanus.objects.transfers import TransferWindow
 from elanus.rows.defaults import as_keys, complete, fixed_bytes
-from elanus.rows.files import ZERO_COPY_KINDS, CsvFormat, FileChunk, FileKind, kind_of, read_file_chunks, row_count_max
+from elanus.rows.files import (
+    ZERO_COPY_KINDS,
+    CsvFormat,
+    FileChunk,
+    FileKind,
+    listed_kind,
+    read_file_chunks,
+    row_count_max,
+)
+from elanus.rows.from_json import WrittenValueError
+from elanus.rows.integer_times import TimeColumns
 from elanus.rows.parquet import READERS_MAX
 from elanus.rows.routing import hashed_partitions, shards_of
 from elanus.rows.rules import RowRules
@@ -111,13 +121,9 @@ class Importer:
 
 def _split_groups(files: Mapping[str, memoryview]) -> list[Mapping[str, memoryview]]:
     """NumPy arrays are the columns of the same rows. Any other file has rows of its own."""
-    if _kind_of(files) is FileKind.NUMPY:
+    if listed_kind(files) is FileKind.NUMPY:
         return [files]
     return [{name: content} for name, content in files.items()]
-
-
-def _kind_of(names: Iterable[str]) -> FileKind:
-    return kind_of([next(iter(names))])
 
 
 def _count_rows_max(files: Mapping[str, memoryview]) -> int:
@@ -127,7 +133,7 @@ def _count_rows_max(files: Mapping[str, memoryview]) -> int:
 def _estimate_decoded_bytes(files: Mapping[str, memoryview], task: ImportTask) -> int:
     """Estimate the size of the rows, with the fixed-width fields that defaults and functions fill."""
     fields = list(task.schema.fields)
-    if _kind_of(files) not in (FileKind.PARQUET, FileKind.ARROW):  # The size bounds the values that it holds.
+    if listed_kind(files) not in (FileKind.PARQUET, FileKind.ARROW):  # The size bounds the values that it holds.
         fields = [field for field in fields if field.nullable or field.default is not None or field.is_function_output]
     row_bytes = sum(map(fixed_bytes, fields))
     return _count_rows_max(files) * row_bytes + COMPRESSION_RATIO * sum(map(len, files.values()))
@@ -174,11 +180,17 @@ class _ImportRun:
     def _read_chunks(self, files: Mapping[str, memoryview], threads: int) -> Iterator[FileChunk]:
         task = self._task
         form = CsvFormat(task.options.get("sep", ","), task.options.get("nullkey", ""))
+        times = TimeColumns(task.schema)
         for group in _split_groups(files):
             self._names, self._row_count = ", ".join(group), 0
+            values = task.directory_columns.get(next(iter(group)))
             yield from read_file_chunks(
-                task.schema, group, form, threads, task.directory_columns.get(next(iter(group)))
+                task.schema, group, form, threads, values, text_columns=task.text_columns, times=times
             )
+        try:
+            times.check()
+        except WrittenValueError as error:
+            raise ImportFailedError(f"{self._names}: {error.message}") from None
 
     async def _write_segments(self, chunks: Iterator[FileChunk], buffer_bytes: int) -> None:
         """Alternate between filling the buffer and writing a segment until no rows are left."""
@@ -269,7 +281,7 @@ class _ImportRun:
         data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
         batches.clear()  # free the originals after copying
         entry = await write_segment(self._runtime, self._objects, data, self._task.schema, destination)
-        if _kind_of(self._task.files) in ZERO_COPY_KINDS:
+        if listed_kind(self._task.files) in ZERO_COPY_KINDS:
             await self._check_written(entry)
         self._segments.append(ImportedSegment(shard.vchannel, entry))
 

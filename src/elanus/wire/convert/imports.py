@@ -86,6 +86,8 @@ def _fill(message: Any, reply: ImportJobReply) -> Any:
         "progress_percent": str(reply.progress),
         "failed_reason": reply.reason,
     }
+    if reply.notes:
+        infos["notes"] = "\n".join(reply.notes)
     set_pairs(message.infos, infos)
     return message
 

@@ -80,6 +80,7 @@ async def describe(caller: RestCaller, body: ImportJobBody) -> Any:
         **_summary(reply),
         **progress,
         **counted,
+        **({"notes": list(reply.notes)} if reply.notes else {}),
         "createTime": _time(reply.created_ms),
         "details": [{"fileName": ",".join(group), **own} for group in reply.groups],
     }

@@ -81,9 +81,12 @@ from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
 from elanus.nodes.coordinator.jobs.import_files import (
     ImportFile,
     check_unchanged,
-    decode_listing,
-    encode_listing,
-    list_files,
+    describe_omissions,
+    directory_values,
+    find_job_files,
+    load_listing,
+    store_listing,
+    text_columns_of,
 )
 from elanus.nodes.coordinator.jobs.import_replacement import (
     SEGMENTS_CHANGED,
@@ -292,6 +295,7 @@ class ImportJobRunner:
             row_count=row_count,
             size_bytes=job.size_bytes,
             reason=job.reason,
+            notes=job.notes,
         )
 
     def _opens_as_seen(self, collection: Collection, job_id: int) -> list[OpenImport]:
@@ -357,8 +361,10 @@ class ImportJobRunner:
         job = self._jobs[job_id].record
         collection = self._existing(job)
         if not job.listing and job.state is not ImportState.UNCOMMITTED:
-            listing = await list_files(self.sources, job.groups)
-            job = await self._update(job, listing=encode_listing(listing), task_count=len(listing))
+            listed = await find_job_files(self.sources, job.groups)
+            stored = await store_listing(self._context, listed.listing)
+            notes = describe_omissions(listed, collection.schema)
+            job = await self._update(job, listing=stored, task_count=len(listed.listing), notes=notes)
         await self._mark(collection, job_id)
         self._notify_marked(job_id)
         opens = await self._opens(collection, job_id)
@@ -370,8 +376,9 @@ class ImportJobRunner:
             await self._publish(job)
             return
         finished = set(next(iter(opens.values())).groups)
-        tasks = enumerate(decode_listing(job.listing))
-        await gather_all([self._import_group(job, group, files) for group, files in tasks if group not in finished])
+        listing = await load_listing(self._context.objects, job.listing)
+        import_group = partial(self._import_group, job, text_columns_of(listing))
+        await gather_all([import_group(group, files) for group, files in enumerate(listing) if group not in finished])
         if replaces_rows(job.options):
             await self._check_keys(job)
         if job.options.get(WAIT_FOR_INDEX) != "false":
@@ -420,7 +427,9 @@ class ImportJobRunner:
             await self._commit(import_edits.timestamp_edits(job_id, timestamps))
 
     # --- files ------------------------------------------------------------------------------------------------------
-    async def _import_group(self, job: ImportJob, group: int, listed: Sequence[ImportFile]) -> None:
+    async def _import_group(
+        self, job: ImportJob, text_columns: tuple[str, ...], group: int, listed: Sequence[ImportFile]
+    ) -> None:
         """Import one task's files on a data node and commit their segments."""
         files = tuple(file.name for file in listed)
         check_files = partial(check_unchanged, self.sources, listed)
@@ -444,7 +453,8 @@ class ImportJobRunner:
                     shards=shards,
                     partition_ids=job.partition_ids,
                     files=files,
-                    directory_columns={file.name: file.directory_columns for file in listed if file.prefix_length},
+                    directory_columns=directory_values(listed, collection.schema),
+                    text_columns=text_columns,
                     options=job.options,
                     policy=job.policy,
                     segment_bytes_max=self._limits.segment_bytes_max,

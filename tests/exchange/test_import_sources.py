@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import io
 import json
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
+from urllib.parse import parse_qs, unquote, urlsplit
 
 import obstore
 import psutil
@@ -17,6 +20,8 @@ import pytest
 from pymilvus import DataType, MilvusException
 
 import elanus
+from elanus.app.config.import_sources import parse_import_sources
+from elanus.app.config.settings import Settings, SettingsError, StorageSettings
 from tests.support import services
 from tests.support.launcher import LocalCluster
 from tests.support.servers import FIRST_OF_EACH, ONE_OF_EACH, LocalServer, StartRefusedError
@@ -161,6 +166,12 @@ def test_a_malformed_source_stops_the_start(tmp_path: Path) -> None:
         LocalServer(tmp_path, "--set=storage.import_sources=https://example.com/lake").wait_ready()
 
 
+@pytest.mark.parametrize("source", ["s3://a?colour=red", "s3://a?endpoint=host", "s3://a?region=", "gs://a?region=b"])
+def test_a_malformed_option_of_a_source_is_refused(source: str) -> None:
+    with pytest.raises(SettingsError, match="import_sources"):
+        parse_import_sources(Settings(storage=StorageSettings(import_sources=source)))
+
+
 @pytest.fixture
 def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     minio = services.start_minio(tmp_path)
@@ -189,6 +200,66 @@ def test_a_name_may_start_at_the_root_of_the_bucket(bucket: Any, tmp_path: Path)
             assert [row["id"] for row in client.query("docs", "id >= 0", consistency_level="Strong")] == [0, 1, 3]
     finally:
         server.kill()
+
+
+class LakeHandler(BaseHTTPRequestHandler):
+    """An S3 bucket with directory markers, of which only `table/day=1` may be listed. It records the signed regions."""
+
+    objects: ClassVar = {
+        "table/day=1/": b"",
+        "table/day=1/source=faq.json/": b"",
+        "table/day=1/source=faq.json/000000_0": encode([1]),
+    }
+    regions: ClassVar[set[str]] = set()
+
+    def do_GET(self) -> None:
+        self.regions.add(self.headers["Authorization"].split("/")[2])
+        url, headers = urlsplit(self.path), {"ETag": '"1"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
+        if not url.query:
+            content = self.objects[unquote(url.path).removeprefix("/lake/")]
+            first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
+            status, body = 206, content[first : last + 1]
+            headers["Content-Range"] = f"bytes {first}-{last}/{len(content)}"
+        elif parse_qs(url.query)["prefix"] == ["table/day=1/"]:
+            version = '<ETag>"1"</ETag><LastModified>2026-01-01T00:00:00.000Z</LastModified>'
+            entries = (
+                f"<Contents><Key>{key}</Key><Size>{len(data)}</Size>{version}</Contents>"
+                for key, data in self.objects.items()
+            )
+            status, body = 200, f"<ListBucketResult>{''.join(entries)}</ListBucketResult>".encode()
+        else:
+            status, body = 403, b"<Error><Code>AccessDenied</Code></Error>"
+        self.send_response(status)
+        for name, value in {**headers, "Content-Length": str(len(body))}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+
+@pytest.mark.extended
+def test_a_source_with_its_own_endpoint_markers_and_no_right_to_list_above(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (
+        ThreadingHTTPServer(("127.0.0.1", 0), LakeHandler) as lake,
+        ThreadingHTTPServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as other,
+    ):
+        for name, value in services.s3_environment(other.server_port).items():
+            monkeypatch.setenv(name, value)
+        threading.Thread(target=lake.serve_forever, daemon=True).start()
+        query = f"region=eu-north-1&endpoint=http://127.0.0.1:{lake.server_port}"
+        server = LocalServer(tmp_path, f"--set=storage.import_sources=s3://lake,s3://lake/table?{query}", spawn=True)
+        try:
+            with closing(elanus.connect(server.wait_ready().uri)) as client:
+                client.create_collection("docs", dimension=2)
+                assert run_job(client, "docs", "s3://lake/table/day=1/") == ""
+                assert count(client, "docs", 'source == "faq.json"') == 1
+                with pytest.raises(MilvusException, match="import_sources"):
+                    start_job(client, "docs", f"s3://lake?{query}/table/a.parquet")
+        finally:
+            server.kill()
+            lake.shutdown()
+    assert LakeHandler.regions == {"eu-north-1"}
 
 
 @pytest.mark.extended

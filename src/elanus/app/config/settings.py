@@ -274,7 +274,8 @@ class StorageSettings(Section, frozen=True, kw_only=True):
         str,
         Meta(
             description="Comma-separated URLs (s3://BUCKET/PREFIX, az://…, gs://…) and directories outside the store "
-            "below which bulk imports may read, with the server's credentials. Coordinators and data nodes need it."
+            "below which bulk imports may read, with the server's credentials. An S3 source may end in "
+            "?region=REGION&endpoint=URL. Coordinators and data nodes need it."
         ),
     ] = ""
 

@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
 
-from elanus.app.config.import_sources import parse_import_sources
+from elanus.app.config.import_sources import open_import_source, parse_import_sources
 from elanus.app.config.object_store_urls import StoreUrlError, open_location, parse_locations
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import is_loopback, parse_origins
@@ -195,7 +195,7 @@ class Roles:
             context.settings, context.crash_directory and f"{context.crash_directory}/imports"
         )
         return ImportSources(
-            context.runtime, context.objects, config, partial(open_location, context.runtime, os.environ)
+            context.runtime, context.objects, config, partial(open_import_source, context.runtime, os.environ)
         )
 
     def streaming(self, node_id: int) -> StreamingNode:

@@ -3,7 +3,8 @@
 lowest        tools/smoke.py, with every dependency at the lower bound that pyproject.toml declares
 newest        tools/smoke.py, with the newest version of every dependency
 integrations  the programs in examples/integrations, with the newest versions of their libraries
-pipelines     the programs of docs/guides/pipelines.md, on local Ray and Spark; needs Java and the model hub
+pipelines     the programs of docs/guides/pipelines.md, on local Ray and Spark; needs Java, the model hub, and
+              Linux's `unshare` with user namespaces
 
 The lower bounds have wheels only for the oldest supported Python. On a newer one, `lowest` takes the oldest versions
 that have a wheel, which needs uv.
@@ -29,6 +30,11 @@ EXAMPLES = sorted((ROOT / "examples" / "integrations").glob("*.py"))
 EXAMPLE_OUTPUT = "Owls hunt at night"
 NO_TELEMETRY = {"MEM0_TELEMETRY": "False", "HAYSTACK_TELEMETRY_ENABLED": "False", "HF_HUB_OFFLINE": "1"}
 RUN_S_MAX = 900
+ISOLATED = (
+    *("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--fork", "--kill-child"),
+    *("sh", "-c", '"$@"; exit $?', "sh"),  # The first process must collect the orphans.
+)
+"""Runs a command without a network, and ends all of its processes when it ends or is killed."""
 
 
 def feature_requirements() -> list[str]:
@@ -48,12 +54,11 @@ def install(directory: Path, *arguments: str) -> Path:
     return python
 
 
-def run(python: Path, program: Path, directory: Path) -> str:
+def run(python: Path, program: Path, directory: Path, *arguments: str, is_isolated: bool = False) -> str:
     """Run a program in `directory` and return its standard output. Exits, showing all output, if it fails."""
+    command = [*(ISOLATED if is_isolated else ()), python, program, *arguments]
     environment = os.environ | NO_TELEMETRY | {"MEM0_DIR": str(directory)}
-    done = subprocess.run(
-        [python, program], cwd=directory, env=environment, text=True, capture_output=True, timeout=RUN_S_MAX
-    )
+    done = subprocess.run(command, cwd=directory, env=environment, text=True, capture_output=True, timeout=RUN_S_MAX)
     if done.returncode:
         raise SystemExit(f"{done.stderr}{done.stdout}{program.name} failed with exit code {done.returncode}")
     return done.stdout.strip()
@@ -84,7 +89,9 @@ def integrations(directory: Path) -> None:
 
 def pipelines(directory: Path) -> None:
     python = install(directory, *PROJECT["dependencies"], "pymilvus", "ray[data]", "pyspark", "fastembed", "requests")
-    print(run(python, ROOT / "tools" / "run_pipelines.py", directory))
+    program = ROOT / "tools" / "run_pipelines.py"
+    run(python, program, directory, "fetch-model")
+    print(run(python, program, directory, is_isolated=True))
 
 
 def main() -> None:

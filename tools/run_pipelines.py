@@ -1,18 +1,26 @@
 """Run the programs of docs/guides/pipelines.md in the current directory, for `check_environments.py pipelines`.
 
 One task of each engine is killed after it has embedded some rows. Every row must still be in the collection once.
+Then each engine writes the table of `engine_tables.py`, which must arrive alike by all three ways in.
+
+Ray asks cloud metadata addresses at its start, even with its statistics off. So this runs only in a network namespace
+that has nothing but loopback, after `run_pipelines.py fetch-model` has downloaded the model outside of it.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
+import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import engine_tables
 import pyarrow as pa
 import pyarrow.parquet as pq
 from pymilvus import DataType
@@ -37,12 +45,33 @@ LOCAL_ENGINES = {
     "RAY_USAGE_STATS_ENABLED": "0",
     "RAY_DATA_DISABLE_PROGRESS_BARS": "1",
     "HF_HUB_DISABLE_TELEMETRY": "1",
-    "HF_HUB_OFFLINE": "0",
+    "HF_HUB_OFFLINE": "1",
+    "SPARK_LOCAL_HOSTNAME": "localhost",
+    "no_proxy": "*",
     "SPARK_LOCAL_IP": "127.0.0.1",
     "PYSPARK_PYTHON": sys.executable,
     "PYSPARK_SUBMIT_ARGS": "--master local[2,4] --conf spark.ui.enabled=false "
     "--conf spark.sql.execution.arrow.maxRecordsPerBatch=256 pyspark-shell",
 }
+SIOCGIFFLAGS, SIOCSIFFLAGS, IFF_UP = 0x8913, 0x8914, 1
+INTERFACE_REQUEST = struct.Struct("16sH22x")
+"""Linux's `ifreq`: an interface's name and flags."""
+
+
+def start_loopback() -> None:
+    """Bring loopback up in a new network namespace. Exits if this is none, since some interface is up already."""
+    with socket.socket() as control:
+        for _, name in socket.if_nameindex():
+            reply = fcntl.ioctl(control, SIOCGIFFLAGS, INTERFACE_REQUEST.pack(name.encode(), 0))
+            if INTERFACE_REQUEST.unpack(reply)[1] & IFF_UP:
+                raise SystemExit(f"the interface {name} is up: run `tools/check_environments.py pipelines` instead")
+        fcntl.ioctl(control, SIOCSIFFLAGS, INTERFACE_REQUEST.pack(b"lo", IFF_UP))
+
+
+def fetch_model() -> None:
+    variables = {"SERVER_URL": "", "LAKE": "", "HF_HUB_OFFLINE": "0"}
+    command = [sys.executable, "-c", "import pipeline; pipeline.load_model()"]
+    subprocess.run(command, env=os.environ | LOCAL_ENGINES | variables, check=True)
 
 
 @contextmanager
@@ -75,6 +104,12 @@ def main() -> None:
     home = Path.cwd()
     for name, code in re.findall(r'```python title="(.+)"\n((?s:.+?))```', GUIDE.read_text()):
         (home / name).write_text(code + KILL_ONCE if name == "pipeline.py" else code)
+    os.environ["FASTEMBED_CACHE_PATH"] = str(home / "models")
+    if sys.argv[1:] == ["fetch-model"]:
+        fetch_model()
+        return
+    start_loopback()
+    os.environ.update(LOCAL_ENGINES)
     write_texts(home / "lake/texts")
     with serve(home / "lake") as url:
         client = elanus.connect(url)
@@ -91,7 +126,7 @@ def main() -> None:
                 "KILL_MARKER": str(marker),
                 "PYTHONPATH": str(home),
             }
-            environment = os.environ | LOCAL_ENGINES | variables
+            environment = os.environ | variables
             output = subprocess.run(
                 [sys.executable, program], env=environment, stdout=subprocess.PIPE, text=True, check=True
             )
@@ -101,6 +136,7 @@ def main() -> None:
             assert totals["count(*)"] == ROW_COUNT
             assert elanus.read(client, "docs", columns=["id"]).read_all()["id"].to_pylist() == list(range(ROW_COUNT))
             print(f"ok {program}")
+        engine_tables.check_engines(url, home / "lake")
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@
     probe/<token>                                                             written and deleted at startup
     catalog/<intent id>-<token>.snapshot                                      catalog checkpoint after a DDL operation
     file-resource/<hash of the name>.json                                     a registered file resource
-    spill/<expiry: Unix ms>-<token>.result                                    a spilled result, or a multipart upload
+    spill/<expiry: Unix ms>-<token>.result                                    a spilled result or listing; upload parts
     wal/<pchannel>/<term>/<sequence>                                          a slot of the object-store WAL
     wal/<pchannel>/<term>/head                                                marks that the term was opened
     wal/<pchannel>/truncated/<term>-<sequence>                                earlier slots may be deleted

@@ -143,6 +143,8 @@ def test_a_job_resumes_from_a_spilled_listing(monkeypatch: pytest.MonkeyPatch) -
         job_id = await _begin(world, "lake/")
         assert len(await world.process.objects.list(paths.SPILL_PREFIX)) == 1
         assert not (await _job(world, job_id)).state.is_over
+        (files,) = await import_files.list_files(world.process.leader.imports.sources, (("lake/0.json",),))
+        assert [file.name for file in files] == ["lake/0.json"], "the released name still works"
         await _put(world, "lake/later.json", rows([9]))
         await world.restart()
         assert (await _ended(world, job_id)).state is ImportState.COMPLETED
@@ -165,7 +167,7 @@ def test_the_documented_number_of_files_fits_with_the_names_of_spark() -> None:
 
     async def scenario(world: World) -> None:
         context = world.process.leader.context
-        listing = await import_files.list_files(Lake(context.runtime, context.objects), (("lake/",),))
+        listing, _ = await import_files.find_job_files(Lake(context.runtime, context.objects), (("lake/",),))
         stored = await import_files.store_listing(context, listing)
         assert sum(map(len, listing)) == 40_000 and len(stored) <= import_files.LISTING_BYTES_MAX
         assert await import_files.load_listing(context.objects, stored) == listing

@@ -121,11 +121,6 @@ async def load_listing(objects: ObjectStore, stored: bytes) -> Listing:
         ) from None
 
 
-async def list_files(sources: ImportSources, groups: Groups) -> Listing:
-    """Return the listing of `find_job_files`."""
-    return (await find_job_files(sources, groups)).listing
-
-
 async def find_job_files(sources: ImportSources, groups: Groups) -> JobFiles:
     """Resolve the names of a request. Raises ImportFailedError if one has no file, or if rows could go unread."""
     names = [name for group in groups for name in group if not is_prefix(name)]

@@ -24,8 +24,8 @@ daemon.wait()
 
 @pytest.mark.extended
 def test_an_isolated_program_has_no_network_and_ends_with_all_its_processes() -> None:
-    if not shutil.which("unshare") or subprocess.run([*ISOLATED, "true"], capture_output=True).returncode:
-        pytest.skip("needs unshare and user namespaces")
+    if not shutil.which(ISOLATED[0]) or subprocess.run([*ISOLATED, "true"], capture_output=True).returncode:
+        pytest.skip("needs util-linux and user namespaces")
     command = [*ISOLATED, sys.executable, "-c", PROGRAM]
     with subprocess.Popen(command, cwd=ROOT / "tools", stdout=subprocess.PIPE, text=True) as process:
         try:

@@ -4,7 +4,7 @@ lowest        tools/smoke.py, with every dependency at the lower bound that pypr
 newest        tools/smoke.py, with the newest version of every dependency
 integrations  the programs in examples/integrations, with the newest versions of their libraries
 pipelines     the programs of docs/guides/pipelines.md, on local Ray and Spark; needs Java, the model hub, and
-              Linux's `unshare` with user namespaces
+              Linux's `unshare` and `setpriv` with user namespaces
 
 The lower bounds have wheels only for the oldest supported Python. On a newer one, `lowest` takes the oldest versions
 that have a wheel, which needs uv.
@@ -31,10 +31,11 @@ EXAMPLE_OUTPUT = "Owls hunt at night"
 NO_TELEMETRY = {"MEM0_TELEMETRY": "False", "HAYSTACK_TELEMETRY_ENABLED": "False", "HF_HUB_OFFLINE": "1"}
 RUN_S_MAX = 900
 ISOLATED = (
+    *("setpriv", "--pdeathsig=KILL"),
     *("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--fork", "--kill-child"),
     *("sh", "-c", '"$@"; exit $?', "sh"),  # The first process must collect the orphans.
 )
-"""Runs a command without a network, and ends all of its processes when it ends or is killed."""
+"""Runs a command without a network, and ends all of its processes when it or its caller ends or is killed."""
 
 
 def feature_requirements() -> list[str]:

@@ -101,6 +101,8 @@ DRAWS_SHORT_KEYS: Final = 5
 """From this version, every coordinator has the counter of short automatic keys, and every proxy obeys its floor."""
 KEEPS_SUPPLIED_VALUES: Final = 5
 """From this version, every proxy obeys a write's options to keep its automatic keys and function outputs."""
+LISTS_LAKES: Final = 5
+"""From this version, an import reads Parquet without an extension, and may keep its listing in the object store."""
 
 
 class IncompatibleReleaseError(ElanusError):

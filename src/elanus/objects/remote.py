@@ -11,6 +11,9 @@ continues as long as it makes progress.
 A read's timeout restarts with every chunk received, which distinguishes a slow link from a dead one. A put reports no
 progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_MinimumThroughput`).
 
+After a timeout, the idle connections are dropped together. A NAT or load balancer that lost its state has silenced them
+all, and each would cost a timeout of its own.
+
 Each error is classified as a conflict, a permanent failure or a retryable failure (`remote_errors`). Two refusals of S3
 change how requests are sent instead: Object Lock needs checksums, and some compatible stores lack batch deletes. At
 most `REQUESTS_MAX` requests are in flight; the rest wait.
@@ -448,12 +451,15 @@ class RemoteObjectStore:
 
     def _try_reconnect(self, options: Mapping[str, Any]) -> bool:
         location = msgspec.structs.replace(self._location, options=options)
-        if location != self._location:  # A concurrent request may have been first.
-            try:
-                _, self._store = connect_library(location)
-            except StoreRefusesError:
-                return False
-            self._location, self._uploaders = location, {}
+        return location == self._location or self._try_connect(location)  # A concurrent request may have been first.
+
+    def _try_connect(self, location: Location) -> bool:
+        """Send later requests through a new pool of connections. Those in flight keep theirs."""
+        try:
+            _, self._store = connect_library(location)
+        except StoreRefusesError:
+            return False
+        self._location, self._uploaders = location, {}
         return True
 
     async def _read(self, key: str, received: _ResumableRead) -> bytes:
@@ -565,6 +571,7 @@ class RemoteObjectStore:
     async def _in_time(self, key: str, request: Awaitable[T], size: int = 0) -> T:
         """Await a response, or its next chunk, to a request that sends `size` bytes. Raises `_TimeOut`."""
         limit_s = self._timeouts.attempt_s + size / self._pace.bytes_per_s
+        used_store = self._store
 
         async def wait() -> T:
             return await request
@@ -572,6 +579,8 @@ class RemoteObjectStore:
         try:
             return await self._runtime.tasks.timeout(limit_s, wait())
         except TimeoutError:
+            if self._store is used_store:  # Otherwise the request used a pool that has been dropped already.
+                self._try_connect(self._location)
             raise _TimeOut(f"{self._name}: no answer for {key} within {limit_s:.0f} s") from None
 
     def _classify_failure(self, key: str, error: Exception) -> StorageError | ObjectExistsError:

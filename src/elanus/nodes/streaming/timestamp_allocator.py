@@ -3,7 +3,8 @@
 The window ends below the oracle's persisted bound, so timestamps never repeat. The floor keeps them increasing across
 owners: a new owner raises it above everything in the manifests and the replay before it requests a window.
 
-The local clock may differ from the coordinator's by any amount. It is ignored while it is ahead of the window.
+The local clock may differ from the coordinator's by any amount. It is ignored while it is ahead of the window. A lead
+that a grant reveals is subtracted for as long as that window lasts, or every write would ask for another.
 
 A window has 786 million timestamps. So if the clock has left it and no coordinator grants another, the owner can count
 on within it. Such timestamps are as unique and ordered as any, but *lag* behind the time, so a row whose TTL counts
@@ -16,9 +17,10 @@ import asyncio
 from typing import Final
 
 from elanus.base.errors import ElanusError, UnavailableError, check, is_transient
+from elanus.base.limits import TIMESTAMP_WINDOW_MS
 from elanus.base.runtime.interfaces import Clock, Tasks
 from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting
-from elanus.model.timestamp import compose
+from elanus.model.timestamp import compose, physical_ms
 from elanus.nodes.protocols.contracts import Coordinator, Range
 
 _FAR_AHEAD: Final = compose(24 * 60 * 60 * 1000)
@@ -39,6 +41,8 @@ class TimestampAllocator:
         self._window = Range(0, 0)
         self._clock_limit = 0
         self._granted_s = float("-inf")
+        self._lead_ms = 0
+        """How far the local clock was ahead of the coordinator's at the last grant, at least."""
         self._renewal: asyncio.Future[None] | None = None
         self._wait_until_s: float | None = None
         """Set while the window is overdue: until when writes wait for a new one."""
@@ -110,7 +114,9 @@ class TimestampAllocator:
             raise UnavailableError(f"timestamp {timestamp} lies ahead of the cluster's time")
 
     async def _renew(self) -> None:
+        requested_ms = self._clock.now_ms()
         window = await self._coordinator.allocate_timestamps()
+        self._lead_ms = max(0, requested_ms - physical_ms(window.first))
         self._granted_s, self._wait_until_s = self._clock.monotonic_s(), None
         if window.end > self._window.end:  # otherwise a later request's reply arrived first
             self._window = window
@@ -126,6 +132,9 @@ class TimestampAllocator:
         return self._last
 
     def _clock_timestamp(self) -> int:
+        # The lead expires by the monotonic clock, since the wall clock may be corrected at any time.
+        if self._lead_ms and 1000 * (self._clock.monotonic_s() - self._granted_s) < TIMESTAMP_WINDOW_MS:
+            return compose(self._clock.now_ms() - self._lead_ms)
         return compose(self._clock.now_ms())
 
     def _soonest(self, at_least: int) -> int:

@@ -1,8 +1,11 @@
 """The active coordinator's state: the catalog, the channel owners, and the loops that reconcile them.
 
-Startup order: load the catalog, assign every channel an owner, complete open DDL intents, then schedule every
-collection that is not idle for reconciliation. Afterwards a watch on the shard pointers triggers placement and
-background work for the affected collection, as do channel moves and membership changes.
+Startup order: load the stored state, answer calls, assign the channels, start the loops, and schedule every collection
+that is not idle for reconciliation. Afterwards a watch on the shard pointers triggers placement and background work for
+the affected collection, as do channel moves and membership changes.
+
+In a cluster, the start does not depend on any channel: each operation waits for the owners of its own shards. So does
+an open DDL intent, which is completed last, and before any new DDL.
 """
 
 from __future__ import annotations
@@ -210,6 +213,7 @@ class Leader:
             self.set_rebalancing(not balancing.record.is_suspended)
         await self.oracle.start()
         await self.background.leases.load()
+        await self.imports.load()
         await self.dormancy.prepare()
         await self._load_idle()
 
@@ -241,8 +245,8 @@ class Leader:
         if self._adopts:
             await self.dormancy.adopt()
         self.snapshots.start()
-        await self.ddl.finish_all()
-        await self.catalog.refresh()
+        if not self._adopts:
+            await self._finish_intents()
         if self._limits.runs_jobs:
             self.background.start(self.quarantine)
         Scrubber(self.context, self.catalog, self.placement, self.peers, self.quarantine, self.mark).start(
@@ -267,6 +271,16 @@ class Leader:
             for collection_id in sorted(self.catalog.loads.keys() - self.placement.dormant):
                 self._mark_first(collection_id)
         self._leave = self.peers.changes.subscribe(self._mark_open)
+        if self._adopts and await self._finish_intents():
+            for collection_id in self.catalog.collections:
+                self.mark(collection_id)
+
+    async def _finish_intents(self) -> bool:
+        """Complete the intents of earlier leaders. Return whether there were any."""
+        had_intents = await self.ddl.finish_all()
+        if had_intents:
+            await self.catalog.refresh()
+        return had_intents
 
     def stop(self) -> None:
         """Stop watching membership changes. The tasks end with the leadership."""

@@ -51,6 +51,8 @@ CATCH_UP_POLL_S: Final = 0.005
 CATCH_UP_POLL_S_MAX: Final = 0.2
 CATCH_UP_S_MAX: Final = 60.0
 """After this time, a channel moves even though its successor has not caught up."""
+ADOPTION_S_MAX: Final = 1.0
+"""A cluster's new leader goes on after this time. Live owners answer sooner, and spare its first steps a retry."""
 
 
 def plan_owners(
@@ -258,7 +260,7 @@ class ChannelAssigner:
         shard_channels: Callable[[], Iterable[Sequence[str]]] = tuple,
         lacks_views: Callable[[str, int], bool] = lambda *_: False,
     ) -> None:
-        """Start reconciling and wait until every channel has an owner.
+        """Start reconciling and wait until every channel has an owner; in a cluster, for `ADOPTION_S_MAX` at most.
 
         `moved` is called when a node starts or stops serving a channel, `opened` when a channel opens under a new term.
         `shard_channels` returns the channels of each collection's shards, and `lacks_views` whether a node cannot
@@ -280,10 +282,16 @@ class ChannelAssigner:
             self._reach.start()
             context, balance = self._context, partial(self._balance_writes, WriteLoad())
             Loop(context.runtime, "write load of channels", balance, LoopSchedule(MEASURE_S), context.events).start()
-        for event in self._settled.values():
-            await event.wait()
+            with suppress(TimeoutError):
+                await context.runtime.tasks.timeout(ADOPTION_S_MAX, self._wait_settled())
+        else:
+            await self._wait_settled()
         if self._start_errors:
             raise self._start_errors[0]
+
+    async def _wait_settled(self) -> None:
+        for event in self._settled.values():
+            await event.wait()
 
     def stop(self) -> None:
         """Stop watching membership changes."""

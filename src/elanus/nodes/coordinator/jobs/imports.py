@@ -163,12 +163,19 @@ class ImportJobRunner:
         self._commit_locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """By collection. Jobs commit in the order of their timestamps, so that one that replaces rows misses none."""
 
-    async def start(self, *, resumes: bool = True) -> None:
-        """Load the jobs of earlier leaders, and resume the unfinished ones if `resumes`."""
+    async def load(self) -> None:
+        """Load the jobs of earlier leaders. Clients' requests for them are accepted, and take effect after `start`."""
         for stored in await fetch_all(self._context.meta, ImportJob, IMPORTS):
-            self._jobs[stored.record.job_id] = stored
-            if resumes and not stored.record.state.is_over:
-                self._spawn(stored.record.job_id)
+            job = stored.record
+            self._jobs[job.job_id] = stored
+            if not job.state.is_over:
+                self._controls[job.job_id] = _JobControl()
+
+    async def start(self, *, resumes: bool = True) -> None:
+        """Resume the unfinished jobs if `resumes`."""
+        if resumes:
+            for job_id in self._controls:
+                self._spawn(job_id)
 
     def works_on(self, collection_id: int) -> bool:
         """Return whether an import may still write files for the collection."""
@@ -199,6 +206,7 @@ class ImportJobRunner:
                 f"the import has begun, but reading its record back failed: {error.message}"
             ) from error
         self._unmarked[job.job_id] = asyncio.Event()
+        self._controls[job.job_id] = _JobControl()
         self._spawn(job.job_id)
 
     async def wait_marked(self, job_id: int) -> None:
@@ -301,7 +309,6 @@ class ImportJobRunner:
 
     # --- running a job ----------------------------------------------------------------------------------------------
     def _spawn(self, job_id: int) -> None:
-        self._controls[job_id] = _JobControl()
         self._runtime.tasks.spawn(self._run_job(job_id), name=f"import {job_id}")
 
     async def _run_job(self, job_id: int) -> None:

@@ -168,15 +168,17 @@ class ShardDdl:
         with suppress(UnavailableError):  # Leadership has already ended.
             self._context.runtime.tasks.spawn(_end_leadership(), name="give up the lead")
 
-    async def finish_all(self) -> None:
-        """Complete the intents that earlier leaders left open, in order."""
-        for stored in await fetch_all(self._meta, Intent, INTENTS):
+    async def finish_all(self) -> bool:
+        """Complete the intents that earlier leaders left open, in order. Return whether there were any."""
+        intents = await fetch_all(self._meta, Intent, INTENTS)
+        for stored in intents:
             try:
                 await self._run_to_completion(stored.record)
             except ElanusError as error:
                 if error.action is Action.FENCED:
                     raise
                 await self._roll_back_or_defer(stored.record, error.message)
+        return bool(intents)
 
     async def _run_to_completion(self, intent: Intent) -> None:
         """Run an intent to completion, retrying after transient errors."""

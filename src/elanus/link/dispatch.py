@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias
 from elanus.base.errors import ElanusError, InvariantError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.call_codes import ABANDONED_CODE
 from elanus.nodes.protocols.codec import RoleCall, encode_error, methods
 
 Report: TypeAlias = Callable[[BaseException], None]
@@ -84,7 +85,7 @@ class CallDispatcher:
         An unexpected exception is reported here. The caller gets an unknown outcome, so that it does not mistake the
         failure for a bug of its own.
         """
-        code, started = 0, self._runtime.clock.monotonic_s()
+        code, started = ABANDONED_CODE, self._runtime.clock.monotonic_s()  # Only a cancellation leaves this code.
         if method.traits.lasts:
             self.long_running_count += 1
             self._check_idle()
@@ -95,6 +96,7 @@ class CallDispatcher:
                 reply = method.encode_result(await call(**method.decode_call(data)), data)
             if len(reply) > INTERNAL_MESSAGE_BYTES_MAX:
                 raise ReplyLostError(f"{name}: the reply of {len(reply)} bytes is too large to send")
+            code = 0
             return reply
         except InvariantError as error:
             code = error.code

@@ -6,6 +6,7 @@
   the exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
   reported too, but its message also goes to the client.
 - A mutating call runs to completion once it has started, even if its client disconnects.
+- A call counts as a success only if its reply exists by the caller's deadline.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX
+from elanus.base.telemetry.call_codes import ABANDONED_CODE, EXPIRED_CODE
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, CallerError, NotAuthenticatedError, ReadTimeoutError, RequestError
@@ -47,6 +49,8 @@ ANALYZED_BYTE_COST: Final = 500
 _FIELD_BYTES: Final[Callable[[OutgoingField], int]] = attrgetter("column.nbytes")
 _DECODED_BYTE_US: Final = 0.004
 """Cost of decoding one byte of a request. Most bytes are copied; strings become objects."""
+_DEADLINE_SLACK_S: Final = 0.1
+"""A client starts its timer first, so its cancellation can arrive this much before the deadline that it sent."""
 
 
 class Gate(Protocol):
@@ -131,7 +135,7 @@ class RpcDispatcher:
     async def _run(self, caller: Caller, call: Call, request: Any, data: bytes | None) -> Any:
         """Authenticate, run, time and count a call. With `data`, encode the outcome, and decode a missing request."""
         name, observer, compute = call.name, self.observer, self._runtime.compute
-        user, reply, recording, code = "", None, None, 0
+        user, reply, recording, code = "", None, None, ABANDONED_CODE  # Only a cancellation leaves this code.
         started_s = self._monotonic_s()
         try:
             if self.gate is not None:
@@ -149,7 +153,6 @@ class RpcDispatcher:
             if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
                 handling = recording.run(handling)
             if data is None:
-                code = INTERNAL_CODE  # Stays if the route's timeout cancels the call.
                 reply, code = await (self.run_shielded(name, handling) if call.mutates else handling), 0
                 return reply
             reply = await handling
@@ -157,6 +160,7 @@ class RpcDispatcher:
             response = call.encode(request, reply) if is_small else await compute.run(call.encode, request, reply)
             if len(response) > RESPONSE_BYTES_MAX:
                 raise AnswerTooLargeError(len(response))
+            code = 0
             return response
         except Exception as error:
             code = _code_of(error)
@@ -164,7 +168,11 @@ class RpcDispatcher:
                 raise
             return self._encode_error(call, request, error)
         finally:
-            seconds = self._monotonic_s() - started_s
+            ended_s = self._monotonic_s()
+            seconds = ended_s - started_s
+            is_late = code == 0 and started_s <= caller.deadline_s < ended_s
+            if is_late or (code == ABANDONED_CODE and ended_s > caller.deadline_s - _DEADLINE_SLACK_S):
+                code = EXPIRED_CODE
             self._observe(name, code, seconds)
             if observer is not None and (observer.count(name, request, reply, code, seconds) or recording):
                 observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording))
@@ -263,7 +271,7 @@ def _code_of(error: Exception) -> int:
     """Return the Milvus code under which a failed call is counted."""
     if isinstance(error, ElanusError):
         return error.code
-    return ReadTimeoutError.code if isinstance(error, TimeoutError) else INTERNAL_CODE
+    return EXPIRED_CODE if isinstance(error, TimeoutError) else INTERNAL_CODE
 
 
 def _column_bytes(reply: Any) -> int:

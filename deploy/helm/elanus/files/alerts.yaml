@@ -76,15 +76,16 @@ groups:
 
       - alert: ElanusInternalErrors
         expr: >-
-          sum by (namespace, job) (rate(elanus_calls_total{code=~"2|5", method!~".*[.].*"}[5m]))
+          sum by (namespace, job) (rate(elanus_calls_total{code=~"2|5|503|600|904|1000|1001|10000|10001", method!~".*[.].*"}[5m]))
           / sum by (namespace, job) (rate(elanus_calls_total{method!~".*[.].*"}[5m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail in the server"
           description: >-
-            These are internal errors, unavailable nodes and writes with an unknown outcome, not mistakes of clients.
-            Run `elanus status` for missing nodes. `call.failed` in the log has a traceback; please report it.
+            These are internal errors, unavailable nodes or storage, writes with an unknown outcome, and calls that
+            expired (10001) or that their clients abandoned (10000). Run `elanus status` for missing or unfit nodes.
+            `call.failed` in the log has a traceback; please report it.
 
       - alert: ElanusSlowQueries
         expr: >-

@@ -27,8 +27,10 @@ class ServerMetrics:
         self.fault = fault
         self.read_count = self.call_count = 0
         """The number of reads served."""
+        self.on_failure: Callable[[str, int, float], None] = lambda *_: None
+        """Gets what `observe` does, for each call that failed."""
         self._calls = self.registry.counter(
-            "elanus_calls_total", "Calls answered, by method and Milvus error code (0: success).", ("method", "code")
+            "elanus_calls_total", "Calls that ended, by method and Milvus error code (0: success).", ("method", "code")
         )
         self._seconds = self.registry.histogram(
             "elanus_call_seconds", "Latency from a decoded request to its encoded reply.", ("method",)
@@ -67,21 +69,28 @@ class ServerMetrics:
             found = self._children[method, code] = self._calls.of(method, str(code)), self._seconds.of(method)
         found[0].value += 1
         found[1].observe(seconds)
+        if code:
+            self.on_failure(method, code, seconds)
 
     def client_requests(self) -> dict[str, MethodCounts]:
-        """Return the counts of the calls from clients. The calls between nodes have a dot in their name."""
+        """Return the counts of the calls from clients."""
         errors: dict[str, int] = {}
         for (method, code), (counter, _) in self._children.items():
             errors[method] = errors.get(method, 0) + (int(counter.value) if code else 0)
         return {
             method: MethodCounts(count=sum(one.counts), errors=errors[method], sum_s=one.sum, buckets=tuple(one.counts))
             for (method, _), (_, one) in self._children.items()
-            if "." not in method
+            if is_client_call(method)
         }
 
     def render(self) -> bytes:
         """Render this server's and the process-wide metrics as Prometheus text."""
         return (self.registry.render() + METRICS.render()).encode()
+
+
+def is_client_call(method: str) -> bool:
+    """Return whether clients call this method. The calls between nodes have a dot in their name."""
+    return "." not in method
 
 
 def merge_pages(own: bytes, others: Mapping[str, bytes]) -> bytes:

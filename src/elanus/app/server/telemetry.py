@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import elanus
 from elanus.app.config.settings import Settings, SettingsError
-from elanus.app.server.metrics import ServerMetrics, cpu_seconds, resident_bytes
+from elanus.app.server.failing_calls import FailingCalls
+from elanus.app.server.metrics import ServerMetrics, cpu_seconds, is_client_call, resident_bytes
 from elanus.app.server.process_report import disk_use, process_warnings, setting_values
 from elanus.app.server.request_metrics import RequestMetrics
 from elanus.app.server.store_metrics import choose_largest, recall_metrics, store_metrics
@@ -99,6 +100,12 @@ class Telemetry:
             requests=metrics.client_requests,
             settings=partial(setting_values, settings),
         )
+        self._failing_calls = FailingCalls(runtime.clock)
+        metrics.on_failure = self._record_failure
+
+    def _record_failure(self, method: str, code: int, seconds: float) -> None:
+        if is_client_call(method):
+            self._failing_calls.record(method, code, seconds, self._metrics.call_count)
 
     def observer(self, resolve: Resolve) -> RequestObserver:
         """Create the observer of the process's client requests. Raises SettingsError if traces lack their library."""
@@ -129,7 +136,8 @@ class Telemetry:
         )
         open_address = identity.client_address if identity.is_open else ""
         warnings = process_warnings(disk, self.certificates, clock.now_ms(), open_address)
-        return ProcessReport(node=node, mode=identity.mode, warnings=tuple(warnings))
+        failing = self._failing_calls.warnings(self._metrics.call_count)
+        return ProcessReport(node=node, mode=identity.mode, warnings=(*warnings, *failing), now_ms=clock.now_ms())
 
     # --- the metrics page -------------------------------------------------------------------------------------------
     async def collect_store(self, coordinator: StoreMonitoring) -> None:

@@ -32,6 +32,7 @@ class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
 
     `built_rows`: by index id, about how many rows its running builds have indexed.
     `misread_models`: the name, revision and pooling of local models whose export pools in another way.
+    `now_ms`: its wall clock; 0 if it does not say.
     """
 
     node: NodeSummary = NodeSummary()
@@ -40,6 +41,7 @@ class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
     requests: dict[str, MethodCounts] = {}
     built_rows: dict[int, int] = {}
     misread_models: tuple[tuple[str, str, str], ...] = ()
+    now_ms: int = 0
 
 
 class ShardUsage(msgspec.Struct, frozen=True, kw_only=True):

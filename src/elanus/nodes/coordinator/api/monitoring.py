@@ -33,12 +33,13 @@ from elanus.model.status import (
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
+from elanus.nodes.coordinator.status.clocks import ClockOffset, warn_of_clocks
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
 from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
-from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage, WalUsage
+from elanus.nodes.protocols.monitoring import ProcessMonitoring, ProcessReport, ShardUsage, WalUsage
 from elanus.nodes.protocols.transport import NotOfferedError
 
 N = TypeVar("N")
@@ -62,9 +63,9 @@ class StoreMonitor(Service):
 
     async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
         leader = self.leader
-        conditions, reports, (wals, loaded), backup = await asyncio.gather(
+        conditions, (reports, clock_offsets), (wals, loaded), backup = await asyncio.gather(
             self._health.conditions(),
-            self._call_nodes(leader.peers.monitors, lambda node: node.process_report(), ProcessReport()),
+            self._fetch_reports(),
             self._call_proxies(),
             self._backup_status(),
         )
@@ -85,6 +86,7 @@ class StoreMonitor(Service):
             *map(warnings.of_condition, conditions),
             *warnings.of_nodes(nodes, channels),
             *warnings.of_processes(reports),
+            *warn_of_clocks(clock_offsets, leader.peers.records),
             *warnings.of_backup(backup),
             *warn_of_protections(leader, records),
             *warn_of_pooling(model_users, reports.values(), leader.catalog.database_name),
@@ -148,6 +150,20 @@ class StoreMonitor(Service):
 
         await asyncio.gather(*(request(node_id, node) for node_id, node in list(nodes.items())))
         return dict(sorted(responses.items()))
+
+    async def _fetch_reports(self) -> tuple[dict[int, ProcessReport], dict[int, ClockOffset]]:
+        """Return the processes' reports, and how far their clocks are from this one's."""
+        clock = self.leader.context.runtime.clock
+
+        async def fetch_report(node: ProcessMonitoring) -> tuple[ProcessReport, ClockOffset | None]:
+            sent_ms = clock.now_ms()
+            report = await node.process_report()
+            offset = ClockOffset(report.now_ms - clock.now_ms(), report.now_ms - sent_ms)
+            return report, offset if report.now_ms else None
+
+        responses = await self._call_nodes(self.leader.peers.monitors, fetch_report, (ProcessReport(), None))
+        reports = {node_id: report for node_id, (report, _) in responses.items()}
+        return reports, {node_id: offset for node_id, (_, offset) in responses.items() if offset is not None}
 
     async def _check_models(self, records: Sequence[Collection]) -> None:
         """Have one proxy compare the pooling of earlier releases' functions with their models'."""

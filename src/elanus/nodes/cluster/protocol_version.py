@@ -97,6 +97,8 @@ DORMANT_SHARDS: Final = 4
 """From this version, every delegator wakes a dormant collection, and every coordinator lets it."""
 RECORDS_POOLING: Final = 4
 """From this version, every node obeys the pooling and the length that a function records for its local model."""
+REPORTS_FITNESS: Final = 5
+"""A node that supports this version publishes the results of its checks, whatever version is active."""
 
 
 class IncompatibleReleaseError(ElanusError):

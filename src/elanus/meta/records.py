@@ -529,6 +529,8 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
     listing: bytes = b""
     """Its files as they were when it started, by task (`jobs.import_files`); empty until they are recorded."""
     task_count: int = 0
+    is_loading: bool = False
+    """Whether the job has committed, and reads may not see its rows yet."""
 
     @property
     def key(self) -> str:

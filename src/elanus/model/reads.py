@@ -266,6 +266,8 @@ class Hits(msgspec.Struct, frozen=True, kw_only=True):
     """The object that holds the result if it is too large for one reply. The other fields are then empty."""
     profile: bytes = b""
     """The node's encoded profile, if the read was `profiled`."""
+    import_id: int = 0
+    """Differs between the shards of one read if only some of them showed an import yet."""
 
     @property
     def nbytes(self) -> int:
@@ -295,6 +297,8 @@ class QueryResult(msgspec.Struct, frozen=True, kw_only=True):
     """The object that holds the result if it is too large for one reply. Only `row_count` is then set."""
     profile: bytes = b""
     """The node's encoded profile, if the read was `profiled`."""
+    import_id: int = 0
+    """Differs between the shards of one read if only some of them showed an import yet."""
 
     @property
     def nbytes(self) -> int:

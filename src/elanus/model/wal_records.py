@@ -66,7 +66,8 @@ class WriteRecord:
     The deletes of `delete_keys` (in `delete_partition_id`, or in all partitions if 0) take effect just before the rows
     of `batch`, whose partitions are `partition_ids`. If a filter chose those keys at `read_timestamp`, they spare newer
     rows. `awaited_version` announces the commit of an import: from this record on, only a manifest of at least that
-    version tells which rows a timestamp has.
+    version tells which rows a timestamp has. With `precedes_swap`, that version has the import's rows, all shards have
+    loaded theirs, and Strong reads wait for it too. A release that ignores this field lets them go on.
     """
 
     vchannel: str
@@ -79,6 +80,7 @@ class WriteRecord:
     write_id: WriteId | None = None
     read_timestamp: int = 0
     awaited_version: int = 0
+    precedes_swap: bool = False
 
     @property
     def needs_format_5(self) -> bool:

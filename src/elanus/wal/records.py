@@ -46,6 +46,7 @@ class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
     write_id: WriteId | None = None
     read_timestamp: int = 0
     awaited_version: int = 0
+    precedes_swap: bool = False
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -76,6 +77,7 @@ def encode_record(record: Record) -> pa.Buffer:
         write_id=record.write_id,
         read_timestamp=record.read_timestamp,
         awaited_version=record.awaited_version,
+        precedes_swap=record.precedes_swap,
     )
     return _stream(head, columns)
 
@@ -125,6 +127,7 @@ def _decode(data: bytes | memoryview) -> Record:
         head.write_id,
         head.read_timestamp,
         head.awaited_version,
+        head.precedes_swap,
     )
 
 

@@ -187,7 +187,7 @@ class Leader:
         return self.context.runtime.tasks
 
     def step_down(self) -> None:
-        """Step down because the catalog's state is unknown; the next leader reloads it."""
+        """Step down, because the catalog's state is unknown or this process is unfit. The next leader reloads it."""
         self.ddl.doubt()
 
     @property
@@ -323,7 +323,8 @@ class Leader:
         self.idle.note_change(collection_id)
 
     def _mark_unless_idle(self, collection_id: int) -> None:
-        if self._adopts or collection_id not in self.idle.records:
+        is_importing = collection_id in self.placement.committing_imports.values()
+        if self._adopts or is_importing or collection_id not in self.idle.records:
             self.mark(collection_id)
 
     def is_scheduled(self, collection_id: int) -> bool:

@@ -427,7 +427,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     """A later schema version at which the proxy has resolved the collection's name again."""
     read_timestamp: int = 0
     awaited_version: int = 0
-    """For both, see `WriteRecord`."""
+    precedes_swap: bool = False
+    """For these three, see `WriteRecord`."""
     after_timestamp: int = 0
     """The record gets a timestamp above this one, which another shard has assigned."""
     reports_conflicts: bool = False
@@ -478,6 +479,8 @@ class ShardTarget(msgspec.Struct, frozen=True, kw_only=True):
     coordinator_term: int = 0
     quarantine: str = ""
     """Why a collection that should be loaded is not; reads fail with this reason."""
+    import_id: int = 0
+    """The import that this coordinator last showed in all shards of the collection together. Results carry it."""
 
 
 class TargetChange(msgspec.Struct, frozen=True, kw_only=True):

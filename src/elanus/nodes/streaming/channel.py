@@ -654,6 +654,7 @@ class Channel:
             write.write_id,
             write.read_timestamp,
             write.awaited_version,
+            write.precedes_swap,
         )
 
     def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:

@@ -11,8 +11,8 @@ unless its followers are of the kind that never does (`replication`). While an a
 rejects Strong reads.
 
 *Imports.* Committed rows appear once their segments are loaded. A repeatable read whose timestamp may have such rows
-waits for that, and so does the read of a partial upsert if they replace rows. Any other read goes on without them
-(`Shard.awaits_import`).
+waits for that, and so does the read of a partial upsert if they replace rows. A Strong read waits only from when all
+shards have loaded them until this one shows them. Any other read goes on without them (`Shard.awaits_import`).
 """
 
 from __future__ import annotations

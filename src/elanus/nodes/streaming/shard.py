@@ -34,6 +34,7 @@ from elanus.model.errors import BadParameterError, ChannelNotAvailableError, Sch
 from elanus.model.reads import ANY_SCHEMA, ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest, SegmentEntry
+from elanus.model.types import ConsistencyLevel
 from elanus.model.wal_records import ChangeKind, ChangeRecord, ShardChange, WriteRecord
 from elanus.nodes.protocols.contracts import ShardStatus, ShardTarget
 from elanus.nodes.streaming.usage import GrowingUsage
@@ -83,7 +84,7 @@ class View:
 
     `locations`: the nodes that hold each segment. `partition_ids` is None if all are loaded. `ranges` and `regions` are
     the pruning statistics of the manifest's segments. `plans` caches the plans of reads (`shard_plan`), and `is_spread`
-    says that the segments are not all on the same nodes.
+    says that the segments are not all on the same nodes. For `import_id`, see `ShardTarget`.
     """
 
     manifest: Manifest
@@ -91,6 +92,7 @@ class View:
     growing: tuple[GrowingSegment, ...]
     partition_ids: tuple[int, ...] | None
     pins: list[int] = field(default_factory=lambda: [0])
+    import_id: int = 0
     ranges: SegmentRanges = field(init=False)
     regions: SegmentRegions = field(init=False)
     is_spread: bool = field(init=False)
@@ -171,6 +173,8 @@ class Shard:
         self._awaited_version = 0
         self._awaited_from = 0
         """From this timestamp on, a view below `_awaited_version` may not know that an import commits."""
+        self._swapped_version = 0
+        """Other shards may show an import that this shard's views have from this version on."""
         self._announced_at = 0
         """When an import last announced its commit, which may replace any row that was read before."""
 
@@ -183,6 +187,8 @@ class Shard:
             self._apply_deletes(record.delete_keys, record, position)
         if record.awaited_version:
             self._await_version(record.awaited_version, record.timestamp)
+            if record.precedes_swap:
+                self._swapped_version = max(self._swapped_version, record.awaited_version)
         if record.batch is not None and record.partition_ids is not None:
             rows, partition_ids = record.batch, record.partition_ids
             if self.dropped_partitions:
@@ -203,9 +209,13 @@ class Shard:
 
     def awaits_import(self, read: ShardRead, timestamp: int) -> bool:
         """Return whether the read must wait for an import that may commit at or before `timestamp`."""
-        if self.view is None or not (read.is_repeatable or read.precedes_write):
+        if self.view is None:
             return False
         manifest = self.view.manifest
+        if manifest.version < self._swapped_version and read.level is ConsistencyLevel.STRONG:
+            return True
+        if not (read.is_repeatable or read.precedes_write):
+            return False
         is_outdated = manifest.version < self._awaited_version and timestamp >= self._awaited_from
         is_awaited = read.is_repeatable or manifest.is_being_replaced
         return is_outdated or (is_awaited and manifest.may_gain_rows(timestamp))
@@ -383,7 +393,7 @@ class Shard:
         if self.view is not None:
             view = self.view
             growing = self._growing_above(view.manifest.flushed_through)
-            self._swap(View(view.manifest, view.locations, growing, view.partition_ids))
+            self._swap(View(view.manifest, view.locations, growing, view.partition_ids, import_id=view.import_id))
 
     def _growing_above(self, position: Position) -> tuple[GrowingSegment, ...]:
         return (*(segment for segment in self.sealing if segment.last_position > position), self.active)
@@ -487,7 +497,7 @@ class Shard:
         self.advance_to(manifest.timestamp_max)
         self.dropped_partitions.update(manifest.dropped_partitions)
         growing = self._growing_above(manifest.flushed_through)
-        self._swap(View(manifest, dict(target.locations), growing, target.partition_ids))
+        self._swap(View(manifest, dict(target.locations), growing, target.partition_ids, import_id=target.import_id))
         self._drop_through(manifest.flushed_through)
 
     def _drop_through(self, position: Position) -> None:

@@ -335,9 +335,10 @@ def _merge_sources(state: ReadState, results: list[ReadResult]) -> ReadResult:
     if len(results) > 1:
         with stage("reduce", parts=len(results)):
             merged = merge_results(results, state.read)
+    import_id = state.view.import_id
     if isinstance(merged, QueryResult):
-        return msgspec.structs.replace(merged, read_position=state.position)
-    return merged
+        return msgspec.structs.replace(merged, read_position=state.position, import_id=import_id)
+    return msgspec.structs.replace(merged, import_id=import_id) if import_id else merged
 
 
 def count_reads() -> tuple[int, int]:

@@ -9,6 +9,9 @@
 Shards go through these steps concurrently, as many as a replica has nodes. In a cluster, only new and changed segments
 are sent whole. A node that lacks what such a message builds on says so, and is then sent everything.
 
+After an import has committed, all shards finish step 1 first. A record in each WAL then makes Strong reads wait for
+step 2, so that none sees the import in one shard and misses it in another. Until then they return the earlier rows.
+
 A dormant collection (`dormancy`) goes through steps 2 and 3 with no view and no segments.
 
 It runs after every change to a manifest, a load record, cluster membership or a channel's owner. If it is interrupted,
@@ -133,6 +136,17 @@ class _PlanInputs(NamedTuple):
     rebalances: bool
 
 
+class _LoadedShard(NamedTuple):
+    """A manifest whose segments are loaded, for these delegators. `requested` has the (segment, node) pairs."""
+
+    state: ShardState
+    manifest: Manifest
+    locations: SegmentNodes
+    requested: set[tuple[int, int]]
+    partition_ids: tuple[int, ...] | None
+    delegators: tuple[int, ...]
+
+
 @dataclass(frozen=True, slots=True)
 class LoadedSegment:
     """A segment on a query node: its size, its manifest entry, and the WAL position that its deletes reach.
@@ -208,6 +222,10 @@ class Placement:
         self._waking: set[int] = set()
         self.open_shard_counts: dict[int, int] = {}
         """The number of shards of each collection that is served and not dormant."""
+        self.committing_imports: dict[int, int] = {}
+        """By job id, the collection of each import that may have committed and is not shown yet."""
+        self._shown_imports: dict[int, int] = {}
+        """By collection, the job that was last shown."""
 
     async def start(self) -> None:
         """Ask the query nodes what they have loaded under earlier leaders."""
@@ -286,7 +304,13 @@ class Placement:
         return status
 
     async def mark_log(
-        self, vchannel: str, schema_version: int, *, awaited_version: int = 0, after_timestamp: int = 0
+        self,
+        vchannel: str,
+        schema_version: int,
+        *,
+        awaited_version: int = 0,
+        precedes_swap: bool = False,
+        after_timestamp: int = 0,
     ) -> int:
         """Append an empty record to the shard's WAL and return its timestamp. All later writes have higher ones.
 
@@ -297,6 +321,7 @@ class Placement:
             schema_version=schema_version,
             is_authorized=True,
             awaited_version=awaited_version,
+            precedes_swap=precedes_swap,
             after_timestamp=after_timestamp,
         )
         reply: WriteReply = await self._owners.call_owner(pchannel_of(vchannel), lambda owner: owner.write(empty))
@@ -461,20 +486,24 @@ class Placement:
             await self.shard_as_seen(vchannel)
         replicas = self._replicas[collection.collection_id] = self.replicas(collection, load)
         groups = tuple(one.nodes for one in replicas if one.nodes)
-        settled = True
+        settled, is_importing = True, False
 
         async def reconcile_shard(vchannel: str) -> None:
-            nonlocal settled
+            nonlocal settled, is_importing
             state = await self.shard_as_seen(vchannel)
-            if state is not None and not self._is_settled(collection, load, state, groups):
+            if collection.collection_id in self.committing_imports.values():
+                is_importing = True
+            elif state is not None and not self._is_settled(collection, load, state, groups):
                 inputs, state.settled_for = self._inputs(collection, load, state, groups), None
-                if await self._serve(collection, load, state, groups):
+                if await self._show(collection, await self._load(collection, load, state, state.manifest, groups)):
                     state.settled_for = inputs
                 else:
                     settled = False
 
-        at_once = min(SHARDS_AT_ONCE_MAX, max(map(len, groups), default=1))
-        await run_concurrently([partial(reconcile_shard, vchannel) for vchannel in collection.vchannels], at_once)
+        await run_concurrently([partial(reconcile_shard, one) for one in collection.vchannels], _count_at_once(groups))
+        if is_importing:
+            await self._serve_together(collection, load, groups)
+            settled = False  # The next round sees to the rest.
         if self._catalog.loads.get(collection.collection_id) is not None:
             self._expected.discard(collection.collection_id)
         if collection.collection_id not in self.dormant:
@@ -550,31 +579,84 @@ class Placement:
             self._departures += 1
         self._unlimited.intersection_update(self._peers.query)
 
-    async def _serve(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
-        manifest = state.manifest
+    async def _serve_together(self, collection: Collection, load: LoadRecord, groups: Groups) -> None:
+        """Load all shards, and only then show them. If that shows an import, make Strong reads wait in between."""
+        heads, job_ids = await self._read_together(collection)
+        loaded: list[_LoadedShard] = []
+
+        async def load_shard(state: ShardState, manifest: Manifest) -> None:
+            state.settled_for = None
+            loaded.append(await self._load(collection, load, state, manifest, groups))
+
+        async def announce(manifest: Manifest) -> None:
+            schema_version = collection.schema.version
+            await self.mark_log(manifest.vchannel, schema_version, awaited_version=manifest.version, precedes_swap=True)
+
+        await run_concurrently([partial(load_shard, *head) for head in heads], _count_at_once(groups))
+        if job_ids:
+            await run_concurrently([partial(announce, manifest) for _, manifest in heads], SHARDS_AT_ONCE_MAX)
+            self._shown_imports[collection.collection_id] = max(job_ids)
+        await run_concurrently([partial(self._show, collection, shard) for shard in loaded], max(1, len(loaded)))
+        for job_id in job_ids:
+            self.committing_imports.pop(job_id, None)
+
+    async def _read_together(self, collection: Collection) -> tuple[list[tuple[ShardState, Manifest]], list[int]]:
+        """Return each shard with its manifest, and the committing imports that have ended in all of those.
+
+        Raises UnavailableError if one has ended in only some, because it committed between two reads.
+        """
+        states = [await self.shard(vchannel) for vchannel in collection.vchannels]
+        heads = [(state, state.manifest) for state in states if state is not None]
+        job_ids = []
+        for job_id, collection_id in self.committing_imports.items():
+            has_ended = {manifest.open_import(job_id) is None for _, manifest in heads}
+            if collection_id != collection.collection_id or has_ended == {False}:
+                continue
+            if len(has_ended) > 1:
+                raise UnavailableError(f"import {job_id} is committing")
+            job_ids.append(job_id)
+        return heads, job_ids
+
+    async def _load(
+        self, collection: Collection, load: LoadRecord, state: ShardState, manifest: Manifest, groups: Groups
+    ) -> _LoadedShard:
+        """Choose nodes for the manifest's segments, and load them there."""
         delegators = self._require_delegators(manifest.vchannel)
         desired = entries_to_load(manifest, load)
         if desired and delegators[0] not in state.targets:  # Reads wait for the load instead of failing.
             await self._set_target(state, delegators[0], ShardTarget(manifest=manifest, loaded=True, ready=False))
         if desired and not groups:
             raise UnavailableError(f"there is no query node now in {', '.join(sorted(set(load.group_of_each)))}")
-        siblings = [self.shards[one] for one in collection.vchannels if one != manifest.vchannel and one in self.shards]
+        siblings = self._list_siblings(collection, manifest.vchannel)
         unplanned = [one for one in siblings if one.manifest.vchannel not in self._vacating]
         unsettled = [one for one in unplanned if not self._is_settled(collection, load, one, groups)]
         others = [entry for sibling in unsettled for entry in _unplaced(sibling, load, groups)]
         locations = self._plan(state, desired, others, groups)
         requested = {(segment_id, node_id) for segment_id, nodes in locations.items() for node_id in nodes}
         state.requested |= requested
+        self._vacating[manifest.vchannel] = state.requested - requested
+        try:
+            await self._load_all(collection, manifest, desired, locations)
+        finally:
+            del self._vacating[manifest.vchannel]
+        return _LoadedShard(state, manifest, locations, requested, load.partition_ids, delegators)
+
+    def _list_siblings(self, collection: Collection, vchannel: str) -> list[ShardState]:
+        return [self.shards[one] for one in collection.vchannels if one != vchannel and one in self.shards]
+
+    async def _show(self, collection: Collection, shard: _LoadedShard) -> bool:
+        """Swap the delegators' views, and release what those no longer have. Return whether no work remains."""
+        state, manifest, locations, requested, partition_ids, delegators = shard
         target = ShardTarget(
             manifest=manifest,
             loaded=True,
             locations=locations,
-            partition_ids=load.partition_ids,
+            partition_ids=partition_ids,
             coordinator_term=self.term,
+            import_id=self._shown_imports.get(collection.collection_id, 0),
         )
         self._vacating[manifest.vchannel] = state.requested - requested
         try:
-            await self._load_all(collection, manifest, desired, locations)
             for node_id in delegators:
                 if state.targets.get(node_id) != target:
                     await self._set_target(state, node_id, target)
@@ -589,7 +671,7 @@ class Placement:
         # One move may call for further moves, also in other shards.
         has_moved = any(locations.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
         if has_moved:
-            for sibling in siblings:
+            for sibling in self._list_siblings(collection, manifest.vchannel):
                 sibling.settled_for = None
         return await self._release(state, state.served_version) and not has_moved
 
@@ -778,6 +860,7 @@ class Placement:
 
     async def _unload(self, collection: Collection) -> None:
         self._forget_dormancy(collection.collection_id)
+        self._shown_imports.pop(collection.collection_id, None)
         self._progress.pop(collection.collection_id, None)
         self._replicas.pop(collection.collection_id, None)
         for vchannel in collection.vchannels:
@@ -809,6 +892,11 @@ def entries_to_load(manifest: Manifest, load: LoadRecord) -> list[SegmentEntry]:
     """Return the shard's segments in the loaded partitions."""
     chosen = load.partition_ids
     return [entry for entry in manifest.segments if chosen is None or entry.partition_id in chosen]
+
+
+def _count_at_once(groups: Groups) -> int:
+    """Return how many shards load concurrently."""
+    return min(SHARDS_AT_ONCE_MAX, max(map(len, groups), default=1))
 
 
 def _unplaced(state: ShardState, load: LoadRecord, groups: Groups) -> list[SegmentEntry]:

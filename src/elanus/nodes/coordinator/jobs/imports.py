@@ -14,7 +14,8 @@ so it resumes from there after any crash:
 5. The commit is announced in the manifests and then in each WAL. From there on, repeatable reads wait for its outcome.
    All rows get the highest of these records' timestamps, which lies above that of every such read without them.
 6. One commit publishes them in all shards and ends the job; with `write_mode=upsert`, it also deletes the earlier rows
-   of their keys (`import_replacement`). The job is reported as completed once reads can see the rows.
+   of their keys (`import_replacement`). Placement loads them, and then shows them in all shards together.
+7. Only once reads see the rows does the record say so, and is the job reported as completed.
 
 An invalid file fails the job, leaving nothing behind. Transient errors are retried.
 
@@ -113,10 +114,8 @@ GROUP_S: Final = 60.0
 """Estimated duration of importing one file group, for scheduling on data nodes."""
 RETRY_S: Final = 1.0
 CHECK_S: Final = 0.1
-SERVED_S_MAX: Final = 600.0
-"""How long a job waits for its rows to be loaded."""
 COMMIT_SERVED_S_MAX: Final = 5.0
-"""How long a client's commit waits for the same, so that its next read sees the rows of all but a large job."""
+"""How long a client's commit waits for the rows to be loaded, so that its next read sees all but a large job's."""
 UNCOMMITTED_MS_MAX: Final = 24 * 3600 * 1000
 """How long a job waits for its commit. An open import keeps its shards' delete files from being dropped."""
 ABORTED: Final = "the import was aborted by a client"
@@ -156,8 +155,6 @@ class ImportJobRunner:
         self._jobs: dict[int, StoredRecord[ImportJob]] = {}
         self._unmarked: dict[int, asyncio.Event] = {}
         """Events that are set once a job's timestamps are assigned."""
-        self._loading: set[int] = set()
-        """Committed jobs whose rows are still being loaded."""
         self._controls: dict[int, _JobControl] = {}
         self.sources = context.import_sources or ImportSources(context.runtime, context.objects)
         self._commit_locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
@@ -168,14 +165,21 @@ class ImportJobRunner:
         for stored in await fetch_all(self._context.meta, ImportJob, IMPORTS):
             job = stored.record
             self._jobs[job.job_id] = stored
-            if not job.state.is_over:
+            if _has_work(job):
                 self._controls[job.job_id] = _JobControl()
+            if job.is_loading:
+                self._placement.committing_imports[job.job_id] = job.collection_id
 
     async def start(self, *, resumes: bool = True) -> None:
         """Resume the unfinished jobs if `resumes`."""
-        if resumes:
-            for job_id in self._controls:
+        for job_id in self._controls:
+            stored = self._jobs[job_id]
+            if resumes:
                 self._spawn(job_id)
+            elif stored.record.is_loading:  # No shard has an earlier view, and nothing may be written.
+                del self._placement.committing_imports[job_id]
+                shown = msgspec.structs.replace(stored.record, is_loading=False)
+                self._jobs[job_id] = StoredRecord(shown, stored.create_revision, stored.mod_revision)
 
     def works_on(self, collection_id: int) -> bool:
         """Return whether an import may still write files for the collection."""
@@ -225,7 +229,7 @@ class ImportJobRunner:
         for stored in list(self._jobs.values()):
             job = stored.record
             retention_ms = KEYED_JOB_RETENTION_MS if job.idempotency_key else JOB_RETENTION_MS
-            if job.state.is_over and job.ended_ms < now_ms - retention_ms:
+            if not _has_work(job) and job.ended_ms < now_ms - retention_ms:
                 await run(self._context.meta, remove(stored), (self._guard,))
                 del self._jobs[job.job_id]
 
@@ -244,7 +248,7 @@ class ImportJobRunner:
             raise ImportFailedError(f"import job {job_id} has failed and cannot be committed: {job.reason}")
         clock = self._runtime.clock
         deadline_s = clock.monotonic_s() + COMMIT_SERVED_S_MAX
-        while job_id in self._loading and clock.monotonic_s() < deadline_s:
+        while self._find_job(job_id).is_loading and clock.monotonic_s() < deadline_s:
             await clock.sleep(CHECK_S)
 
     async def abort(self, job_id: int) -> None:
@@ -276,12 +280,12 @@ class ImportJobRunner:
     def _reply(self, job: ImportJob) -> ImportJobReply:
         known = self._catalog.collections.get(job.collection_id)
         state, progress, row_count = job.state, 100, job.row_count
-        if not state.is_over or job.job_id in self._loading:
+        if _has_work(job):
             opens = [] if known is None else self._opens_as_seen(known.record, job.job_id)
             done = len(opens[0].groups) if opens else 0
             is_marked = not opens or all(one.timestamp for one in opens)
             state = ImportState.IMPORTING if is_marked else ImportState.PENDING
-            progress = 99 if job.job_id in self._loading else 10 + 60 * done // (job.task_count or len(job.groups))
+            progress = 99 if job.is_loading else 10 + 60 * done // (job.task_count or len(job.groups))
             row_count = row_count or sum(entry.row_count for one in opens for entry in one.segments)
         if job.state is ImportState.UNCOMMITTED:
             state = job.state
@@ -296,7 +300,7 @@ class ImportJobRunner:
             state=state,
             progress=progress,
             created_ms=job.created_ms,
-            ended_ms=0 if job.job_id in self._loading else job.ended_ms,
+            ended_ms=0 if job.is_loading else job.ended_ms,
             row_count=row_count,
             size_bytes=job.size_bytes,
             reason=job.reason,
@@ -314,12 +318,15 @@ class ImportJobRunner:
     async def _run_job(self, job_id: int) -> None:
         """Run a job until it completes or fails, retrying steps after transient errors."""
         reason, is_outdated = "", False
-        while not self._jobs[job_id].record.state.is_over:
+        while _has_work(job := self._jobs[job_id].record):
             try:
                 with isolate_errors(self._runtime.tasks, f"import {job_id}"):
                     if is_outdated:
                         await self._refresh(job_id)
                         is_outdated = False
+                    elif job.is_loading:
+                        await self._wait_served(job)
+                        await self._update(job, is_loading=False)
                     else:
                         await (self._abort(job_id, reason) if reason else self._advance(job_id))
             except ElanusError as error:
@@ -333,6 +340,7 @@ class ImportJobRunner:
                 await self._runtime.clock.sleep(RETRY_S)
         self._notify_marked(job_id)
         del self._controls[job_id]
+        self._placement.committing_imports.pop(job_id, None)
 
     async def _run_abortable(self, job: ImportJob, call: Coroutine[Any, Any, T]) -> T:
         """Await a data node task, or its wait for a slot. Raises ImportFailedError if an abort cancels it."""
@@ -585,17 +593,13 @@ class ImportJobRunner:
             await self._runtime.clock.sleep(RETRY_S)
 
     async def _publish(self, job: ImportJob) -> None:
-        """Publish all rows and wait until they are served."""
+        """Publish all rows."""
         collection = self._existing(job)
         opens = await self._opens(collection, job.job_id)
         row_count = sum(entry.row_count for one in opens.values() for entry in one.segments)
         size_bytes = sum(entry.size_bytes for one in opens.values() for entry in one.segments)
-        try:
-            async with self._commit_locks.setdefault(job.collection_id, asyncio.Lock()):
-                await self._commit_rows(job, row_count, size_bytes)
-            await self._wait_served(collection)
-        finally:
-            self._loading.discard(job.job_id)
+        async with self._commit_locks.setdefault(job.collection_id, asyncio.Lock()):
+            await self._commit_rows(job, row_count, size_bytes)
 
     async def _commit_rows(self, job: ImportJob, row_count: int, size_bytes: int) -> None:
         vchannels = self._existing(job).vchannels
@@ -610,9 +614,11 @@ class ImportJobRunner:
         if replaces_rows(job.options):
             await gather_all(list(map(plan, vchannels)))
         edits = import_edits.publish_edits(job.job_id, vchannels, committed_at, replacements)
-        self._loading.add(job.job_id)
+        self._placement.committing_imports[job.job_id] = job.collection_id
         try:
-            await self._end(job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes)
+            await self._end(
+                job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes, is_loading=True
+            )
         except (ConflictError, ImportFailedError):
             for vchannel, replacement in replacements.items():
                 successors = replacement.successors.values()
@@ -680,11 +686,12 @@ class ImportJobRunner:
                 await self._runtime.clock.sleep(CHECK_S)
         return committed_at
 
-    async def _wait_served(self, collection: Collection) -> None:
-        versions = {one: await self._placement.shard(one) for one in collection.vchannels}
+    async def _wait_served(self, job: ImportJob) -> None:
+        """Wait until every shard serves a manifest with the job's rows, or the collection is not loaded."""
+        known = self._catalog.collections.get(job.collection_id)
+        versions = {one: await self._placement.shard(one) for one in (known.record.vchannels if known else ())}
         needed = {vchannel: state.pointer.version for vchannel, state in versions.items() if state is not None}
-        deadline_s = self._runtime.clock.monotonic_s() + SERVED_S_MAX
-        while collection.collection_id in self._catalog.loads and self._runtime.clock.monotonic_s() < deadline_s:
+        while job.collection_id in self._catalog.loads:
             states = {one: self._placement.shards.get(one) for one in needed}
             if all(state is None or state.served_version >= needed[one] for one, state in states.items()):
                 return
@@ -703,6 +710,10 @@ class ImportJobRunner:
         over = msgspec.structs.replace(stored.record, ended_ms=self._runtime.clock.now_ms(), **changes)
         await self._commit(edits, replace(stored, over))
         await self._refresh(job.job_id)
+
+
+def _has_work(job: ImportJob) -> bool:
+    return job.is_loading or not job.state.is_over
 
 
 def _is_retryable(error: ElanusError) -> bool:

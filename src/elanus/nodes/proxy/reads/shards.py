@@ -1,16 +1,22 @@
-"""Fans reads out to a collection's shards, with one call per node for all shards that it serves."""
+"""Fans reads out to a collection's shards, with one call per node for all shards that it serves.
+
+A Strong read that reaches one shard before an import is shown and another afterwards is repeated. Once any shard shows
+an import, all make Strong reads wait for it, so the second attempt sees it everywhere.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.base.telemetry.profile import Span, is_recording, stage
+from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.protocols.profiling import shard_read
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read, run_reads_singly
@@ -18,6 +24,7 @@ from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.row_guard import GuardedRoute
 from elanus.nodes.proxy.shard_router import ShardRouter
 
+T = TypeVar("T")
 P = TypeVar("P", Hits, QueryResult)
 
 
@@ -39,7 +46,10 @@ class ShardFanOut:
             vchannels = tuple([shards[position].vchannel for position in positions])
             return _read_all(node, vchannels, read, (read.at_timestamp,) * len(positions), kind)
 
-        return await self._routes.read(shards, read_at)
+        results = await self._read_from_any(shards, read_at)
+        if _straddles_import(read, results):
+            return await self._read_from_any(shards, read_at)
+        return results
 
     async def read(
         self,
@@ -85,7 +95,29 @@ class ShardFanOut:
             further = await asyncio.gather(*[_read_all(node, vchannels, read, pinned, kind) for read in reads[1:]])
             return list(zip(first, *further, strict=True))
 
-        return await self._routes.read(shards, read_at)
+        results = await self._read_from_any(shards, read_at)
+        if _straddles_import(reads[0], (result for of_shard in results for result in of_shard)):
+            return await self._read_from_any(shards, read_at)
+        return results
+
+    async def _read_from_any(
+        self, shards: Sequence[ShardRoute], call: Callable[[Streaming, Sequence[int]], Awaitable[Sequence[T]]]
+    ) -> list[T]:
+        """Read each shard from any of its delegators, and failing that from its owner.
+
+        A follower refuses a timestamp above its last record's, and so fails the call for all shards of its node. Each
+        node may follow such a shard.
+        """
+        try:
+            return await self._routes.read(shards, call)
+        except ChannelNotAvailableError:
+            if len(shards) == 1 or not any(shard.followers for shard in shards):
+                raise
+        return await self._routes.read([msgspec.structs.replace(shard, followers=()) for shard in shards], call)
+
+
+def _straddles_import(read: ShardRead, results: Iterable[Hits | QueryResult]) -> bool:
+    return read.level is ConsistencyLevel.STRONG and len({result.import_id for result in results}) > 1
 
 
 def read_of_shard(read: ShardRead, shard: ShardRoute) -> ShardRead:

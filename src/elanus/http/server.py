@@ -73,6 +73,11 @@ class Server:
             return _Full()
         return ProtocolDetector(host) if tls is None else TlsTransport(host, tls(), ProtocolDetector(host))
 
+    def retire_connections(self) -> None:
+        """Close the present connections after their requests in flight. New ones are still accepted."""
+        for connection in tuple(self._host.connections):
+            connection.retire()
+
     async def stop(self, grace_s: float) -> None:
         """Stop accepting connections, let requests in flight finish within `grace_s`, then abort the rest."""
         host = self._host
@@ -83,8 +88,7 @@ class Server:
             server.close()
         await _short_sleep(host.loop)  # until the last connections have registered
         host.age_s_max = None
-        for connection in tuple(host.connections):
-            connection.retire()
+        self.retire_connections()
         end_s = host.loop.time() + grace_s
         while (host.connections or host.left) and host.loop.time() < end_s:
             await _short_sleep(host.loop)

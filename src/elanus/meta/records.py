@@ -23,6 +23,7 @@ from elanus.index.scalars.text_index import word_indexes
 from elanus.model import pooling
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.erasure import ErasurePoint
+from elanus.model.fitness import CheckResult, Evictions
 from elanus.model.history import ClockGap, ReaderLease
 from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition
@@ -182,6 +183,8 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     away. Resource groups select nodes by `labels`.
     `controls_access` says whether it was started with access control, on which all nodes of a cluster must agree.
     `protocol_version` is the newest that its release supports.
+    `checks` and a coordinator's `evictions` are for `nodes.cluster.fitness`. `port_group` is the same for the processes
+    of a proxy that share a port, and otherwise empty.
     """
 
     role: str
@@ -194,6 +197,14 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     protocol_version: int = 0
     cores: int = 0
     memory_bytes: int = 0
+    port_group: str = ""
+    checks: tuple[CheckResult, ...] = ()
+    evictions: Evictions | None = None
+
+    @property
+    def unit(self) -> str:
+        """Identifies the processes that count as one node, since clients cannot choose among them."""
+        return self.port_group or str(self.node_id)
 
     @property
     def location(self) -> str:

@@ -125,8 +125,17 @@ class DiskUse(StatusValue, frozen=True, kw_only=True):
     total_bytes: int
 
 
+class Unfitness(StatusValue, frozen=True, kw_only=True):
+    """Why a node is unfit. `check` is `store`, `store_writes`, `broker`, `disk` or `peer`."""
+
+    check: str
+    cause: str
+    since_ms: int
+    evicted: bool
+
+
 class NodeSummary(StatusValue, frozen=True, kw_only=True):
-    """One process. `state` is `ready`, `silent`, `leaving`, or why it cannot serve."""
+    """One process. `state` is `ready`, `silent`, `leaving`, `unfit`, `evicted`, or why it cannot serve."""
 
     id: int = 0
     roles: tuple[str, ...] = ()
@@ -144,6 +153,7 @@ class NodeSummary(StatusValue, frozen=True, kw_only=True):
     log_level: str = ""
     cores: int = 0
     machine_memory_bytes: int = 0
+    unfit: Unfitness | None = None
 
 
 class ChannelSummary(StatusValue, frozen=True, kw_only=True):

@@ -60,10 +60,12 @@ from elanus.objects.store import (
     ObjectInfo,
     ObjectNotFoundError,
     ObjectStore,
+    RequestListener,
     check_key,
     check_readable_key,
     list_versions,
     read_version,
+    watch_requests,
 )
 from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
 
@@ -166,7 +168,15 @@ class CachedObjectStore:
         for path in self._free_space():
             self._files.remove(path)
 
+    @property
+    def directory(self) -> str:
+        """Where the copies are."""
+        return self._root
+
     # --- pass-through operations ------------------------------------------------------------------------------------
+    def watch_requests(self, listener: RequestListener) -> None:
+        watch_requests(self._remote, listener)
+
     async def put(self, key: str, data: Content) -> None:
         await self._remote.put(key, data)
 

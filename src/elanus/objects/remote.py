@@ -49,9 +49,11 @@ from elanus.objects.store import (
     ObjectExistsError,
     ObjectInfo,
     ObjectNotFoundError,
+    RequestListener,
     buffers,
     check_key,
     check_readable_key,
+    ignore_request,
     size_of,
 )
 from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
@@ -186,6 +188,10 @@ class RemoteObjectStore:
         self._missing_wording = ""
         """Of the store's own 404, if it is known."""
         self._credentials_read_s = runtime.clock.monotonic_s()
+        self._listener: RequestListener = ignore_request
+
+    def watch_requests(self, listener: RequestListener) -> None:
+        self._listener = listener
 
     async def learn_missing_wording(self, stored_key: str) -> None:
         """Learn how the store words its 404, from reads of an absent key between reads of one that exists.
@@ -239,7 +245,7 @@ class RemoteObjectStore:
         deadline_s = self._runtime.clock.monotonic_s() + retry_timeout_s
         while True:
             try:
-                await self._call(key, attempt)
+                await self._call(key, attempt, is_write=True)
                 return
             except CopiesUnsafeError as unsafe:
                 attempt, in_parts, failure = whole, None, unsafe.message
@@ -531,11 +537,22 @@ class RemoteObjectStore:
         except _TransientFailure:
             return False
 
-    async def _call(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Make one attempt, and a second if it is refused and there are new credentials.
+    async def _call(self, key: str, attempt: Callable[[], Awaitable[T]], *, is_write: bool = False) -> T:
+        """Make one attempt, and report its outcome.
 
         Raises ObjectNotFoundError, ObjectExistsError, StorageError or `_TransientFailure`.
         """
+        try:
+            result = await self._call_with_credentials(key, attempt)
+        except StorageError as error:
+            if not isinstance(error, _RangeError | _UnexplainedNotFound):  # Those may be the store's answers.
+                self._listener(is_write=is_write, has_failed=True)
+            raise
+        self._listener(is_write=is_write, has_failed=False)
+        return result
+
+    async def _call_with_credentials(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Make the attempt, and repeat it if it is refused and there are new credentials."""
         if self._runtime.clock.monotonic_s() - self._credentials_read_s >= CREDENTIALS_READ_S:
             await self._renew_credentials()
         used_keys = self._current_keys()

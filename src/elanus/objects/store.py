@@ -259,6 +259,31 @@ class CopyingStore(Protocol):
         ...
 
 
+class RequestListener(Protocol):
+    """Is told of the requests to a store that succeed or fail. A missing object or a taken key is neither."""
+
+    def __call__(self, *, is_write: bool, has_failed: bool) -> None: ...
+
+
+def ignore_request(*, is_write: bool, has_failed: bool) -> None:
+    """The `RequestListener` of a store that is not watched."""
+
+
+@runtime_checkable
+class WatchableStore(Protocol):
+    """An `ObjectStore` that reports each request, also those that it goes on to retry."""
+
+    def watch_requests(self, listener: RequestListener) -> None:
+        """Report to this listener from now on."""
+        ...
+
+
+def watch_requests(store: ObjectStore, listener: RequestListener) -> None:
+    """Have the store report its requests, if it can."""
+    if isinstance(store, WatchableStore):
+        store.watch_requests(listener)
+
+
 @runtime_checkable
 class PinningStore(Protocol):
     """An `ObjectStore` with a size-limited cache whose files can be pinned."""

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects.store import Content, ObjectStore, buffers
 from elanus.wal.log import (
+    BrokeredLog,
     BucketLog,
     Confirm,
     Extent,
@@ -169,6 +170,10 @@ class RecordingLog:
         """Delegate to the wrapped `SharedLog`, recording what the follower reads."""
         assert isinstance(self._log, SharedLog)
         return _RecordingFollower(self._log.follow(pchannel, after), pchannel, self._history)
+
+    async def check_broker(self) -> None:
+        if isinstance(self._log, BrokeredLog):
+            await self._log.check_broker()
 
     def replay_horizon(self, pchannel: str) -> Position:
         return self._log.replay_horizon(pchannel) if isinstance(self._log, BucketLog) else ORIGIN

@@ -222,6 +222,15 @@ class SharedLog(Log, Protocol):
         ...
 
 
+@runtime_checkable
+class BrokeredLog(Protocol):
+    """What a `Log` adds that depends on a message broker."""
+
+    async def check_broker(self) -> None:
+        """Make a request that only reads. Raises StorageError if the broker does not serve it."""
+        ...
+
+
 class TruncationNote(msgspec.Struct, frozen=True, kw_only=True):
     """What made a truncation safe. Without the meta store, only this tells a missing manifest from an idle shard."""
 

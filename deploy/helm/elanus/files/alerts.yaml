@@ -45,6 +45,27 @@ groups:
             DDL fails, and writes stop when their timestamps run out. Check that a coordinator runs and reaches etcd,
             and that Prometheus scrapes it. `elanus status --meta URL` works without a coordinator and shows etcd.
 
+      - alert: ElanusNodeUnfit
+        expr: elanus_node_unfit_seconds{evicted="false"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.role }} {{ $labels.node }} of {{ $labels.job }} fails its check of the {{ $labels.check }}, and still has its work"
+          description: >-
+            It has not been able to use the object store, the broker, its disk or another node for
+            {{ $value | humanizeDuration }}, so calls may fail. `elanus status` gives the cause, and why no other node
+            has taken over.
+
+      - alert: ElanusNodeEvicted
+        expr: elanus_node_unfit_seconds{evicted="true"}
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.role }} {{ $labels.node }} of {{ $labels.job }} is evicted, as it fails its check of the {{ $labels.check }}"
+          description: >-
+            Other nodes have done its work for up to {{ $value | humanizeDuration }}. `elanus status` gives the cause.
+            Mend it, and it returns by itself; or replace it.
+
       - alert: ElanusWritesRefused
         expr: elanus_warnings{kind="writes_refused"} > 0
         for: 2m

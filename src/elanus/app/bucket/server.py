@@ -113,6 +113,9 @@ class BucketServer(SingleServer):
         self._store = StandaloneRoles(Roles(context))
         self.roles = self._store.roles
         self._leadership = await self._store.start()
+        checks = self._create_checks()
+        checks.add_store(bucket, writes=True)  # It needs no idle probe, since the claim is confirmed every second.
+        checks.add_disk(self._cache.directory, checks.period_s)
         clean_up = partial(self._clean_up, stores.objects)
         Loop(runtime, "leftovers", clean_up, LoopSchedule(CLEANUP_S), self.events).start(at_once=True)
         self._wire, self.address = await open_listener(self.roles.proxy, host, settings, node_id=NODE_ID)

@@ -4,7 +4,7 @@ On startup it reads the membership, allocates an id, creates and serves the role
 node is called before it can answer. A coordinator registers like any other node and stands for election for its whole
 life. On shutdown the node marks itself as draining, waits for its work to move away, and leaves. An operator can
 also drain it while it keeps running. A killed node is noticed when its port refuses a connection, or else when its
-lease expires.
+lease expires. One that is alive but broken is noticed by its checks (`nodes.cluster.fitness`).
 """
 
 from __future__ import annotations
@@ -19,9 +19,12 @@ from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError
 from elanus.meta.records import NodeRecord
 from elanus.model.errors import RequestError
+from elanus.model.fitness import BROKER, Check, Verdict
 from elanus.nodes.cluster.coordinator_client import RETRY_DEADLINE_S, active_coordinator
+from elanus.nodes.cluster.fitness import Fitness
 from elanus.nodes.cluster.membership import Membership, Registration, allocate_node_id
 from elanus.nodes.cluster.protocol_version import VersionUpgrade
+from elanus.nodes.cluster.self_checks import SelfChecks
 from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, run_election_loop
@@ -36,8 +39,12 @@ from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.replication import ReplicationPeers
+from elanus.objects.cache import CachedObjectStore
+from elanus.wal.log import BrokeredLog
 
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
+WRITING_ROLES: Final = ("coordinator", "streaming", "data")
+"""Those whose ordinary work stores objects."""
 DRAIN_POLL_S: Final = 0.1
 PROGRESS_POLL_S: Final = 0.5
 TAKE_OVER_S_MAX: Final = 10.0
@@ -47,8 +54,9 @@ TAKE_OVER_S_MAX: Final = 10.0
 class ClusterProcess:
     """Runs one role as a member of a cluster. Exactly one of the role attributes is set."""
 
-    def __init__(self, roles: Roles, transport: Transport, role_name: str) -> None:
+    def __init__(self, roles: Roles, transport: Transport, role_name: str, port_group: str = "") -> None:
         context = roles.context
+        self._port_group = port_group
         self.role_name = role_name
         self.node_id = 0
         self.address = ""
@@ -68,17 +76,18 @@ class ClusterProcess:
         self._context = context
         self._transport = transport
         self._registration: Registration | None = None
+        self._fitness: Fitness | None = None
 
     @classmethod
-    async def start(cls, roles: Roles, transport: Transport, role_name: str) -> ClusterProcess:
-        """Join the cluster and serve the role; a coordinator stands for election.
+    async def start(cls, roles: Roles, transport: Transport, role_name: str, port_group: str = "") -> ClusterProcess:
+        """Join the cluster and serve the role; a coordinator stands for election. See `NodeRecord` for `port_group`.
 
         Raises IncompatibleReleaseError if this release cannot run together with the cluster, and
         ChannelCountError if a coordinator's `log.pchannel_count` is too low.
         """
         roles.context.protocol.active = roles.context.protocol.oldest  # until the registration tells the real one
         transport = SpillingTransport(transport, roles.spills())
-        process = cls(roles, transport, role_name)
+        process = cls(roles, transport, role_name, port_group)
         await process.membership.start()
         if role_name == "proxy":
             process._agree_on_access()
@@ -97,6 +106,11 @@ class ClusterProcess:
             process.awaits_handover = True
             roles.context.runtime.tasks.spawn(process._await_handover(), name="wait for a handover")
         return process
+
+    @property
+    def eviction(self) -> Verdict | None:
+        """The verdict by which this node is out of service, if it is."""
+        return None if self._fitness is None else self._fitness.own_eviction
 
     async def _await_handover(self) -> None:
         """Clear `awaits_handover` once no draining node of this role holds work, or after `cluster.handover_s_max`.
@@ -149,9 +163,13 @@ class ClusterProcess:
         runtime = self._context.runtime
         return active_coordinator(runtime.clock, self._context.meta, self._transport, retry_timeout_s, runtime.tasks)
 
+    @property
+    def _has_wal_in_store(self) -> bool:
+        return self._context.settings.cluster.wal.lower().startswith("store:")
+
     def _replication_peers(self) -> ReplicationPeers | None:
         """Return None for a WAL on a broker, which pushes records to its followers itself."""
-        if not self._context.settings.cluster.wal.lower().startswith("store:"):
+        if not self._has_wal_in_store:
             return None
 
         def connect(node_id: int) -> Replication | None:
@@ -201,18 +219,44 @@ class ClusterProcess:
             memory_bytes=resources.memory_bytes,
             controls_access=self._context.settings.access.enabled,
             labels=self._labels,
+            port_group=self._port_group,
         )
         context = self._context
         self._registration = Registration(runtime, context.meta, record, lease_s, context.protocol)
         await self._registration.start()
         delay_s = context.settings.cluster.rollback_window_s
         VersionUpgrade(runtime, context.meta, context.events, context.protocol, delay_s).start(lease_s / 2)
+        await self._start_fitness(self._registration)
         if (coordinator := self.coordinator) is not None:
-            self.membership.start_probing(context.events, lambda: coordinator.is_started)
-            candidate = Candidate(self._roles.coordinator_context(self.node_id), self.address, lease_s)
+            self.membership.start_probing(context.events, lambda: coordinator.is_leading)
+            candidate = Candidate(
+                self._roles.coordinator_context(self.node_id),
+                self.address,
+                lease_s,
+                is_evicted=lambda: self.eviction is not None,
+            )
             runtime.tasks.spawn(
                 run_election_loop(candidate, coordinator, self._roles.log_leadership_end), name="candidacy"
             )
+
+    async def _start_fitness(self, registration: Registration) -> None:
+        context, monitor = self._context, self._roles.monitor
+        checks = SelfChecks(context.runtime, context.settings.cluster.lease_s)
+        checks.add_store(context.objects, writes=self.role_name in WRITING_ROLES, idle_s=checks.period_s)
+        if isinstance(context.objects, CachedObjectStore):
+            checks.add_disk(context.objects.directory, checks.period_s / 3)
+        if self.streaming is not None and not self._has_wal_in_store and isinstance(context.log, BrokeredLog):
+            checks.add(Check(BROKER), context.log.check_broker, checks.period_s / 3)
+        fitness = self._fitness = Fitness(
+            context.runtime,
+            context.events,
+            checks=checks,
+            membership=self.membership,
+            registration=registration,
+            coordinator=self.coordinator,
+        )
+        monitor.verdicts, monitor.doubt_storage = lambda: fitness.verdicts, checks.doubt_storage
+        await fitness.start()
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
     async def set_draining(self, is_draining: bool) -> None:
@@ -239,6 +283,8 @@ class ClusterProcess:
         self._is_leaving = True
         end_s = clock.monotonic_s() + retry_timeout_s
         last_s = end_s + self._context.settings.cluster.handover_s_max
+        if self.eviction is not None:  # Others have its work already.
+            return True
         if self.streaming is not None and self._has_other(self.membership.peers.streaming):
             with suppress(TimeoutError):
                 await runtime.tasks.timeout(retry_timeout_s / 2, self.streaming.prepare_handover())
@@ -266,7 +312,9 @@ class ClusterProcess:
         return True
 
     def _has_other(self, nodes: Mapping[int, object]) -> bool:
-        return any(one != self.node_id for one in self.membership.peers.non_draining(nodes))
+        verdicts = () if self._fitness is None else self._fitness.verdicts
+        unavailable_ids = {self.node_id, *(verdict.node_id for verdict in verdicts if verdict.is_evicted)}
+        return not unavailable_ids.issuperset(self.membership.peers.non_draining(nodes))
 
     async def _holds(self, is_busy: Callable[[], bool]) -> bool:
         """Return whether this node has work to finish, or work that another node is available to take over."""
@@ -279,6 +327,8 @@ class ClusterProcess:
 
     async def stop(self) -> None:
         """Finish in-flight work, release everything and leave, without a handover; see `drain`."""
+        if self._fitness is not None:
+            await self._fitness.stop()
         if self._registration is not None:
             await self._registration.end()
         if self.streaming is not None:

@@ -5,11 +5,15 @@ so the root file system may be read-only.
 
 On shutdown, a proxy stops accepting connections and lets its calls finish. Any other role first drains, handing over
 its work, and gives up after `server.stop_grace_s` without progress. A killed process is noticed when its lease expires.
+
+A proxy that is evicted as unfit is not ready, and keeps closing its connections gracefully, so that clients move to
+another. No other role's readiness depends on its fitness: a restart would not mend it, and would stall a rollout.
 """
 
 from __future__ import annotations
 
 import os
+import socket
 import ssl
 from functools import partial
 from typing import cast
@@ -45,6 +49,8 @@ from elanus.wire.serving.certificates import ends_ms
 from elanus.wire.serving.http_server import HttpServer
 
 KEEP_ALIVE_S_MIN = 0.25
+SHEDDING_S = 2.0
+"""How often an evicted proxy closes its connections. A load balancer sends new ones until it has noticed."""
 NO_LIMIT = 1 << 62
 CACHING_ROLES = ("query", "data")
 
@@ -110,6 +116,7 @@ class Node:
                 run_step=partial(self._wait.until_available, "coordinator"),
             )
             await self._wait.until_available("object store", partial(record_secured, objects, settings))
+            Loop(host.runtime, "eviction of the proxy", self._shed_clients, LoopSchedule(SHEDDING_S)).start()
         if self._metrics_slot is not None:
             publish = partial(self._publish_metrics, self._metrics_slot)
             Loop(host.runtime, "metrics for other processes", publish, LoopSchedule(PUBLISH_INTERVAL_S)).start(
@@ -163,7 +170,9 @@ class Node:
             ends_at_ms = ends_ms(host.runtime.files.read(absolute(cluster.tls_certificate)))
             host.certificate_ends("cluster.tls_certificate", ends_at_ms)
         transport.offer(Process, self)
-        self.process: ClusterProcess = await ClusterProcess.start(Roles(context), transport, self.role_name)
+        # The processes that share a port are the children of one supervisor.
+        port_group = "" if self._metrics_slot is None else f"{socket.gethostname()}/{os.getppid()}"
+        self.process: ClusterProcess = await ClusterProcess.start(Roles(context), transport, self.role_name, port_group)
         self._node_id, self.address = self.process.node_id, self.process.address.partition("#")[0]
 
     async def _check_etcd_version(self) -> None:
@@ -209,7 +218,16 @@ class Node:
 
     def _serving_fault(self) -> str:
         """Return why the process cannot serve, or an empty string."""
-        return self._host.failure() or ("leaving" if self._leaving else "")
+        return self._host.failure() or ("leaving" if self._leaving else "") or self._describe_eviction()
+
+    def _describe_eviction(self) -> str:
+        """Return why a proxy is evicted, or an empty string. The health port is public, so it gets no details."""
+        verdict = None if self._wire is None else self.process.eviction
+        return "" if verdict is None else f"evicted as unfit (check: {verdict.kind}); `elanus status` has the cause"
+
+    async def _shed_clients(self) -> None:
+        if self._wire is not None:
+            self._wire.set_shedding(self.process.eviction is not None)
 
     def metrics(self) -> bytes:
         """Return Prometheus text, including slightly older metrics of other processes on the same port."""

@@ -45,6 +45,8 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import load_sqlite, open_sqlite
+from elanus.nodes.cluster.self_checks import SelfChecks
+from elanus.nodes.cluster.verdicts import judge_alone
 from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.wal.local.log import FileLog
 
@@ -70,6 +72,13 @@ class SingleServer(ABC):
     @abstractmethod
     async def stop(self, grace_s: float) -> None:
         """Reject new calls, wait up to `grace_s` for in-flight ones, and close everything."""
+
+    def _create_checks(self) -> SelfChecks:
+        """Return a set of checks, still empty, whose failures the status reports."""
+        checks, monitor = SelfChecks(self.runtime, self._settings.cluster.lease_s), self._host.telemetry.monitor
+        monitor.verdicts = lambda: judge_alone(NODE_ID, checks.list_results())
+        monitor.doubt_storage = checks.doubt_storage
+        return checks
 
     def fault(self) -> str:
         """Return why the server cannot serve, or an empty string."""
@@ -199,6 +208,7 @@ class Standalone(SingleServer):
         if not self._is_read_only:
             self._reserve.refill()
             Loop(self.runtime, "disk reserve", self._refill_reserve, LoopSchedule(REFILL_S)).start()
+            self._create_checks().add_disk(directory)
         self._wire, self.address = await open_listener(
             self.roles.proxy,
             host,

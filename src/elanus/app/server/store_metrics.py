@@ -100,9 +100,19 @@ def _add_state(registry: Registry, report: StatusReport) -> None:
     collections = registry.gauge("elanus_collections", "Loaded, loading, released and quarantined ones.", ("state",))
     for state in STATES:
         collections.of(state).set(_collection_count(report, state))
-    nodes = registry.gauge("elanus_nodes", "Registered nodes that answer, by role.", ("role",))
+    nodes = registry.gauge("elanus_nodes", "Registered nodes that answer and are not evicted, by role.", ("role",))
     for role in ROLES:
         nodes.of(role).set(_node_count(report, role))
+    unfit = registry.gauge(
+        "elanus_node_unfit_seconds",
+        "How long a node has been unfit, by the check that it fails and whether it is evicted.",
+        ("role", "node", "check", "evicted"),
+    )
+    for node in report.nodes:
+        if node.unfit is not None:
+            role = node.roles[0] if len(node.roles) == 1 else "standalone"
+            labels = (role, str(node.id), node.unfit.check, str(node.unfit.evicted).lower())
+            unfit.of(*labels).set(max(0, report.at_ms - node.unfit.since_ms) / 1000)
     loaded = registry.gauge("elanus_loaded_bytes", "Memory that the segments on all query nodes need, with replicas.")
     loaded.of().set(sum(one.segment_bytes for one in report.nodes))
     warnings = registry.gauge("elanus_warnings", "The warnings that `elanus status` shows.", ("severity", "kind"))
@@ -188,4 +198,4 @@ def _collection_count(report: StatusReport, state: str) -> int:
 
 
 def _node_count(report: StatusReport, role: str) -> int:
-    return sum(role in one.roles and one.state != "silent" for one in report.nodes)
+    return sum(role in one.roles and one.state not in ("silent", "evicted") for one in report.nodes)

@@ -15,7 +15,7 @@ from elanus.app.server.metrics import ServerMetrics, cpu_seconds, is_client_call
 from elanus.app.server.process_report import disk_use, process_warnings, setting_values
 from elanus.app.server.request_metrics import RequestMetrics
 from elanus.app.server.store_metrics import choose_largest, recall_metrics, store_metrics
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import available_cores
@@ -104,6 +104,8 @@ class Telemetry:
         metrics.on_failure = self._record_failure
 
     def _record_failure(self, method: str, code: int, seconds: float) -> None:
+        if code in (StorageError.code, OutcomeUnknownError.code):
+            self.monitor.doubt_storage()
         if is_client_call(method):
             self._failing_calls.record(method, code, seconds, self._metrics.call_count)
 

@@ -5,7 +5,8 @@ data; terms do. The node registers again as soon as it can, under the same id, b
 useful. Only a coordinator stops when its lease expires, since it may no longer be the leader (`coordinator.election`).
 
 The leading coordinator does not wait for the lease of a streaming or query node whose port refuses connections. It
-treats the node as absent until it responds again, which is as safe as an expired lease.
+treats the node as absent until it responds again, which is as safe as an expired lease. Every coordinator does the
+same with a node that is evicted as unfit (`fitness`).
 
 A process gets a new id from a counter in the meta store at each start, so two processes never share an id.
 """
@@ -13,7 +14,7 @@ A process gets a new id from a counter in the meta store at each start, so two p
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Set
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
@@ -29,6 +30,7 @@ from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.follow import follow
 from elanus.meta.records import NODE_ID_BOUND, NODES, NodeIdBound, NodeRecord, decode, encode
 from elanus.meta.store import MetaStore, Put, Snapshot, unchanged
+from elanus.model.fitness import CheckResult, Evictions
 from elanus.nodes.cluster.protocol_version import ClusterProtocol, admission
 from elanus.nodes.protocols.contracts import Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
@@ -146,6 +148,9 @@ class Membership:
         self._draining: set[int] = set()
         self._monitors: dict[int, ProcessMonitoring] = {}
         self._listed = asyncio.Event()
+        self._evicted_ids: Set[int] = frozenset()
+        self.refusing_ids: set[int] = set()
+        """The registered nodes whose ports refuse connections."""
         self.peers = Peers(
             streaming=self._nodes["streaming"],
             query=self._nodes["query"],
@@ -167,31 +172,53 @@ class Membership:
         async def probe_all() -> None:
             records = [one for one in self._records.values() if one.role in ("streaming", "query")]
             if not is_leading():
-                records = [one for one in records if one.node_id not in self._nodes[one.role]]
+                records = [one for one in records if one.node_id in self.refusing_ids]
             await asyncio.gather(*(self._probe(record, events) for record in records))
 
         Loop(self._runtime, "ports of nodes", probe_all, LoopSchedule(PORT_PROBE_S), events).start()
 
     async def _probe(self, record: NodeRecord, events: Events) -> None:
-        node_id, nodes = record.node_id, self._nodes[record.role]
+        node_id = record.node_id
         if (monitor := self._monitors.get(node_id)) is None:
             return
         try:
             with suppress(NotOfferedError):  # The node runs an older release.
                 await self._runtime.tasks.timeout(PORT_PROBE_S, monitor.ping())
         except ProcessGoneError as error:
-            if nodes.pop(node_id, None) is not None:
+            if node_id in self._records and node_id not in self.refusing_ids:
                 events.warning("node.gone", role=record.role, node=node_id, error=error.message)
-                self.peers.changes.notify()
+                self.refusing_ids.add(node_id)
+                self._update_presence([node_id])
             return
         except (ElanusError, TimeoutError):
-            return  # Silence proves nothing; the lease decides.
-        if node_id in self._records and node_id not in nodes:
+            return  # Silence proves nothing; the lease and the checks of fitness decide.
+        if node_id in self.refusing_ids:
+            self.refusing_ids.remove(node_id)
+            self._update_presence([node_id])
+
+    def set_evicted(self, node_ids: Set[int]) -> None:
+        """Treat exactly these nodes as absent for being unfit. A proxy stays, since its caches must be kept current."""
+        changed_ids, self._evicted_ids = node_ids ^ self._evicted_ids, node_ids
+        if changed_ids:
+            self._update_presence(sorted(changed_ids & self._records.keys()))
+
+    def _update_presence(self, node_ids: Iterable[int]) -> None:
+        for node_id in node_ids:
+            self._connect_if_present(self._records[node_id])
+        self.peers.changes.notify()
+
+    def _connect_if_present(self, record: NodeRecord) -> None:
+        node_id, nodes = record.node_id, self._nodes.get(record.role)
+        if nodes is None:
+            return
+        if node_id in self.refusing_ids or (node_id in self._evicted_ids and record.role != "proxy"):
+            nodes.pop(node_id, None)
+        else:
             nodes[node_id] = self._transport.connect(record.address, PROTOCOLS[record.role])
-            self.peers.changes.notify()
 
     async def _follow(self) -> None:
         async for step in follow(self._runtime.clock, self._meta, NODES):
+            is_changed = isinstance(step, Snapshot)
             if isinstance(step, Snapshot):
                 present = {item.key: item.value for item in step.items}
                 for record in [one for one in self._records.values() if one.key not in present]:
@@ -202,10 +229,14 @@ class Membership:
                 for event in step.events:
                     if event.item is None:
                         self._leave(_id_of(event.key))
+                        is_changed = True
                     else:
-                        self._join(decode(NodeRecord, event.item.value, f"meta key {event.key}"))
+                        record = decode(NodeRecord, event.item.value, f"meta key {event.key}")
+                        is_changed |= not _is_report(self._records.get(record.node_id), record)
+                        self._join(record)
             self._listed.set()
-            self.peers.changes.notify()
+            if is_changed:
+                self.peers.changes.notify()
 
     def _join(self, record: NodeRecord) -> None:
         known = self._records.get(record.node_id)
@@ -216,16 +247,22 @@ class Membership:
             self._draining.discard(record.node_id)
         if known is None or known.address != record.address:
             self._monitors[record.node_id] = self._transport.connect(record.address, ProcessMonitoring)
-        protocol = PROTOCOLS.get(record.role)
-        if protocol is not None and (known is None or known.address != record.address):
-            self._nodes[record.role][record.node_id] = self._transport.connect(record.address, protocol)
+            self._connect_if_present(record)
 
     def _leave(self, node_id: int) -> None:
         record = self._records.pop(node_id, None)
         self._monitors.pop(node_id, None)
         self._draining.discard(node_id)
+        self.refusing_ids.discard(node_id)
         if record is not None and record.role in self._nodes:
             self._nodes[record.role].pop(node_id, None)
+
+
+def _is_report(known: NodeRecord | None, record: NodeRecord) -> bool:
+    """Return whether the record only brings news of fitness, for which no work has to be planned again."""
+    if known is None or known == record:
+        return False
+    return known == msgspec.structs.replace(record, checks=known.checks, evictions=known.evictions)
 
 
 def _id_of(key: str) -> int:
@@ -248,6 +285,7 @@ class Registration:
         self._meta = meta
         self._lease_s = lease_s
         self._lease = 0
+        self._writing = asyncio.Lock()
         self._renewal_loop = Loop(
             runtime, "lease of this node", self._keep, LoopSchedule(lease_s / 3, RETRY_S, lease_s / 3)
         )
@@ -262,6 +300,30 @@ class Registration:
         """Mark the node as draining, or take that back."""
         self.record = msgspec.structs.replace(self.record, draining=draining)
         await self._announce()
+
+    def set_fitness(self, checks: tuple[CheckResult, ...], evictions: Evictions | None) -> bool:
+        """Change these fields of the record. Return whether they differ, so that `store_record` is due."""
+        before = self.record
+        self.record = msgspec.structs.replace(before, checks=checks, evictions=evictions)
+        return self.record != before
+
+    async def store_record(self) -> None:
+        """Write the record under its present lease. Raises a transient error if that is to be repeated.
+
+        The compare keeps an attempt with an unknown outcome from undoing a later write.
+        """
+        async with self._writing:
+            key = self.record.key
+            item = await self._meta.get(key)
+            if item is None:
+                raise UnavailableError("this node's lease has expired")
+            try:
+                put = Put(key, encode(self.record), self._lease)
+                outcome = await self._meta.transact((unchanged(key, item.mod_revision),), (put,))
+            except ElanusError as error:
+                raise UnavailableError(f"this node's record was not stored: {error.message}") from error
+            if not outcome.succeeded:
+                raise UnavailableError("this node's record has changed meanwhile")
 
     async def end(self) -> None:
         """Deregister now if the meta store is reachable; otherwise the record expires with its lease."""
@@ -278,6 +340,10 @@ class Registration:
             await self._announce()
 
     async def _announce(self) -> None:
+        async with self._writing:
+            await self._register()
+
+    async def _register(self) -> None:
         """Write the record under a new lease, replacing the current one.
 
         An attempt with unknown outcome could commit after a later attempt has succeeded, and attach the record to a

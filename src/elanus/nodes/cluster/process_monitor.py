@@ -12,6 +12,7 @@ from elanus.base.limits import MIB
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, MemoryBudget
 from elanus.base.telemetry.events import Events, Level
 from elanus.functions.providers.local import LocalModels
+from elanus.model.fitness import Verdict
 from elanus.model.recall import IndexRecall
 from elanus.model.status import MemoryUse, MethodCounts, SettingValue, SlowQuery, StatusWarning
 from elanus.nodes.protocols.monitoring import ProcessReport
@@ -46,6 +47,9 @@ class ProcessMonitor:
         """A proxy registers its measurements here when it is created."""
         self.local_models: LocalModels | None = None
         self.purge_cache: Callable[[], Awaitable[None]] | None = None
+        self.verdicts: Callable[[], tuple[Verdict, ...]] = tuple
+        self.doubt_storage: Callable[[], None] = lambda: None
+        """Has the process's checks look for the cause of a failed call."""
 
     @property
     def log_level(self) -> str:
@@ -62,6 +66,7 @@ class ProcessMonitor:
             warnings=(*report.warnings, *_memory_warnings(memory)),
             requests=self.requests(),
             built_rows=self.built_rows(),
+            verdicts=self.verdicts(),
             misread_models=() if self.local_models is None else self.local_models.list_misread(),
         )
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
+from elanus.meta.records import NodeRecord
+from elanus.nodes.cluster.verdicts import NO_ROOM, NOT_DECIDED
 from elanus.nodes.coordinator.api.aliases import AliasDdl
 from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.balancing import BalanceService
@@ -25,6 +27,7 @@ from elanus.nodes.coordinator.api.resource_groups import ResourceGroups
 from elanus.nodes.coordinator.api.row_policies import RowPolicies
 from elanus.nodes.coordinator.api.snapshot_exports import SnapshotExports
 from elanus.nodes.coordinator.api.snapshots import Snapshots
+from elanus.nodes.coordinator.balance.eviction_room import has_room
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
 from elanus.nodes.coordinator.jobs.idle_recorder import IdleRecorder
@@ -76,6 +79,27 @@ class Coordinator:
     def leader(self) -> Leader:
         """The state of this process as the active coordinator. Raises NotLeadingError on a standby."""
         return self._ddl.leader
+
+    @property
+    def is_leading(self) -> bool:
+        """Whether this is the active coordinator, even if it is still starting."""
+        return self._ddl.active is not None
+
+    def object_to_eviction(self, record: NodeRecord, taker_ids: Sequence[int]) -> str:
+        """Implement `fitness.Evictor`."""
+        leader = self._ddl.active
+        if leader is None:
+            return NOT_DECIDED
+        if record.role != "query":
+            return ""
+        takers = [leader.peers.records[node_id] for node_id in taker_ids]
+        held, group_of = leader.placement.held, leader.node_groups.group_of
+        return "" if has_room(record.node_id, takers, held, group_of, leader.catalog.group_configs) else NO_ROOM
+
+    def resign(self) -> None:
+        """Implement `fitness.Evictor`."""
+        if self._ddl.active is not None:
+            self._ddl.active.step_down()
 
     async def take_over(self, leadership: Leadership) -> None:
         """Become the active coordinator. Reads are served once the catalog is read, DDL once everything has started."""

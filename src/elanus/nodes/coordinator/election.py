@@ -36,12 +36,14 @@ class Candidate:
     """A process that stands for election.
 
     `lease_s` is 0 for a sole coordinator. `has_led`: it was the leader before, and the nodes retain that term's state.
+    While `is_evicted`, it leaves the election to others.
     """
 
     context: CoordinatorContext
     address: str = ""
     lease_s: float = 0.0
     has_led: bool = False
+    is_evicted: Callable[[], bool] = bool
 
 
 class Leadership:
@@ -87,9 +89,11 @@ class Leadership:
             ).start()
 
     async def _try(self) -> int:
-        """Try once to win the election. Return the term, or 0 if another coordinator is active."""
+        """Try once to win the election. Return the term, or 0 if another coordinator is or should be active."""
         candidate = self._candidate
         meta = candidate.context.meta
+        if candidate.is_evicted():
+            return 0
         if candidate.lease_s and not self._lease:
             self._lease = await meta.grant(candidate.lease_s)
         elif self._lease:

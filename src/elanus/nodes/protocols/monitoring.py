@@ -11,6 +11,7 @@ from typing import Protocol
 import msgspec
 
 from elanus.model.collection_pages import ALL_COLLECTIONS, CollectionPage
+from elanus.model.fitness import Verdict
 from elanus.model.recall import IndexRecall, RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
@@ -32,7 +33,7 @@ class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
 
     `built_rows`: by index id, about how many rows its running builds have indexed.
     `misread_models`: the name, revision and pooling of local models whose export pools in another way.
-    `now_ms`: its wall clock; 0 if it does not say.
+    `now_ms`: its wall clock; 0 if it does not say. `verdicts`: on all nodes that it knows to be unfit.
     """
 
     node: NodeSummary = NodeSummary()
@@ -42,6 +43,7 @@ class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
     built_rows: dict[int, int] = {}
     misread_models: tuple[tuple[str, str, str], ...] = ()
     now_ms: int = 0
+    verdicts: tuple[Verdict, ...] = ()
 
 
 class ShardUsage(msgspec.Struct, frozen=True, kw_only=True):

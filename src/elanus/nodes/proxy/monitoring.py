@@ -22,6 +22,7 @@ from elanus.model.status import (
     StatusReport,
     StatusWarning,
 )
+from elanus.nodes.cluster.fitness_warnings import mark_unfit, warn_of_verdict
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.cache import CollectionCache
@@ -69,8 +70,8 @@ class MonitoringCalls:
         return StatusReport(
             at_ms=self._runtime.clock.now_ms(),
             health="unavailable",
-            warnings=(warning, *own.warnings),
-            nodes=(own.node,),
+            warnings=(warning, *map(warn_of_verdict, own.verdicts), *own.warnings),
+            nodes=(mark_unfit(own.node, own.verdicts),),
             requests=RequestCounts(methods=own.requests),
         )
 

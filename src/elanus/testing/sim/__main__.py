@@ -1,4 +1,4 @@
-"""Run the simulator: `python -m elanus.testing.sim replay SEED`, `hunt` or `batch`. See internals/simulator.md.
+"""Run the simulator: `python -m elanus.testing.sim replay SEED`, `hunt`, `batch` or `heal` (internals/simulator.md).
 
 The command re-executes itself with a fixed hash seed and one thread per library, so that a seed produces the same run
 in every shell.
@@ -18,6 +18,7 @@ from itertools import count, islice
 from typing import Final
 
 from elanus.testing.sim.forked import run_forked, settle
+from elanus.testing.sim.healing import plan_healing, play_healing
 from elanus.testing.sim.plan import SHAPES, plan_of
 from elanus.testing.sim.report import Tally
 from elanus.testing.sim.run import Outcome, play
@@ -116,6 +117,27 @@ def _tally_of(seeds: Sequence[int], shape: str) -> bytes:
     return pickle.dumps(tally)
 
 
+def heal(seeds: range) -> int:
+    """Run seeds in which a fault is not mended, and print those that fail. For a single seed, print its timeline."""
+    outcome = play_healing(plan_healing(seeds[0]))
+    if len(seeds) == 1 and outcome.trace is not None:
+        _print_line([*outcome.trace.lines(messages=False), str(plan_healing(seeds[0]).fault), *_verdict(outcome)])
+        return _FAILED if outcome.failure else 0
+    settle()
+    failure_count = 0
+    for start in range(0, len(seeds), _SEEDS_APART):
+        output, _ = run_forked(partial(_list_healing_failures, seeds[start : start + _SEEDS_APART]))
+        failures = output.decode().splitlines()
+        failure_count += len(failures)
+        _print_line([*failures, f"{min(len(seeds), start + _SEEDS_APART)} runs, {failure_count} failed"])
+    return _FAILED if failure_count else 0
+
+
+def _list_healing_failures(seeds: range) -> bytes:
+    failures = {seed: play_healing(plan_healing(seed)).failure for seed in seeds}
+    return "\n".join(f"seed {seed}: {failure!r}" for seed, failure in failures.items() if failure).encode()
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return the exit code."""
     parser = argparse.ArgumentParser(prog="elanus.testing.sim", description=__doc__)
@@ -138,7 +160,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     some.add_argument("--cpu", type=float, default=600.0, help="CPU time limit in seconds")
     some.add_argument("--report", default="", help="write the totals to this file as JSON")
+    lasting = commands.add_parser("heal", help="run seeds in which a fault is not mended")
+    lasting.add_argument("seed", type=int, help="the first seed")
+    lasting.add_argument("--count", type=int, default=1)
     args = parser.parse_args(arguments)
+    if args.command == "heal":
+        return heal(range(args.seed, args.seed + args.count))
     if args.command == "replay":
         return replay(args.seed, args.shape, messages=args.messages)
     if args.command == "batch":

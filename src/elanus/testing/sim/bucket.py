@@ -19,7 +19,15 @@ from typing import Final
 
 from elanus.base.errors import StorageError
 from elanus.objects.memory import MemoryObjectStore
-from elanus.objects.store import Content, ObjectExistsError, ObjectInfo, ObjectNotFoundError, buffers
+from elanus.objects.store import (
+    Content,
+    ObjectExistsError,
+    ObjectInfo,
+    ObjectNotFoundError,
+    RequestListener,
+    buffers,
+    ignore_request,
+)
 from elanus.testing.history import ObjectHistory
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.loop import current_incarnation, nap
@@ -28,6 +36,7 @@ from elanus.testing.sim.trace import Trace
 ATTEMPTS_MAX: Final = 3
 GET_S: Final = (0.0005, 0.002)
 PUT_S: Final = (0.002, 0.008)
+ATTEMPT_S: Final = 5.0
 LATE_S_MAX: Final = 4.0
 LIST_LAG_S: Final = 2.0
 _RETAINED_CHANGES_MAX: Final = 4096
@@ -51,6 +60,10 @@ class BucketFaults:
         """The put takes effect after the client has given up."""
         self.stale_list = 0.0
         self.slow_s = 0.0
+        self.is_silent = False
+        """No request gets an answer, so each attempt takes `ATTEMPT_S` to fail."""
+        self.refused_write = 0.0
+        """403 for a put, as with credentials that may only read."""
 
 
 class Bucket:
@@ -138,13 +151,19 @@ class BucketClient:
 
     def __init__(self, bucket: Bucket, host: Host) -> None:
         self._bucket = bucket
-        self._host = host
+        self.host = host
         self._faults = bucket.faults(host.name)
+        self._listener: RequestListener = ignore_request
+
+    def watch_requests(self, listener: RequestListener) -> None:
+        self._listener = listener
 
     async def put(self, key: str, data: Content) -> None:
         content = b"".join(buffers(data))
         for _ in range(ATTEMPTS_MAX):
-            if await self._put_once(key, content):
+            is_confirmed = await self._put_once(key, content)
+            self._listener(is_write=True, has_failed=not is_confirmed)
+            if is_confirmed:
                 return
             await self._travel((0.01, 0.05))
         raise StorageError(f"put {key}: no answer from the bucket")
@@ -153,6 +172,8 @@ class BucketClient:
         """Try once and return whether the put is confirmed. Raises `ObjectExistsError` if other content exists."""
         faults = self._faults
         await self._travel(PUT_S)
+        if await self._times_out(key) or self._strikes("object_403", faults.refused_write, key):
+            return False
         if self._strikes("object_503", faults.unavailable, key) or self._strikes("object_409", faults.conflict, key):
             return False
         if self._strikes("object_late", faults.late, key):
@@ -178,7 +199,7 @@ class BucketClient:
         damage, middle = self._bucket.damaged.get(key), len(data) // 2
         if damage is None:
             return data
-        self._bucket.trace.strike("damage", self._host.role, self._host.name, f"{key} {damage}")
+        self._bucket.trace.strike("damage", self.host.role, self.host.name, f"{key} {damage}")
         if damage == "missing":
             raise ObjectNotFoundError(f"object {key} not found")
         return (
@@ -192,8 +213,8 @@ class BucketClient:
 
     async def delete(self, key: str) -> None:
         await self._call(key)
-        await self._bucket.delete(key, self._host.name)
-        self._bucket.trace.note(self._host.name, "delete", key)
+        await self._bucket.delete(key, self.host.name)
+        self._bucket.trace.note(self.host.name, "delete", key)
 
     async def stat(self, key: str) -> ObjectInfo | None:
         await self._call(key)
@@ -209,9 +230,18 @@ class BucketClient:
         """Simulate a round trip, retrying a few times on 503."""
         for _ in range(ATTEMPTS_MAX):
             await self._travel(GET_S)
-            if not self._strikes("object_503", self._faults.unavailable, key):
+            has_failed = await self._times_out(key) or self._strikes("object_503", self._faults.unavailable, key)
+            self._listener(is_write=False, has_failed=has_failed)
+            if not has_failed:
                 return
         raise StorageError(f"{key}: no answer from the bucket")
+
+    async def _times_out(self, key: str) -> bool:
+        if not self._faults.is_silent:
+            return False
+        self._bucket.trace.strike("object_silent", self.host.role, self.host.name, key)
+        await self._travel((ATTEMPT_S, ATTEMPT_S))
+        return True
 
     async def _travel(self, between_s: tuple[float, float]) -> None:
         rng, least = self._bucket.rng, between_s[0]
@@ -222,6 +252,6 @@ class BucketClient:
 
     def _strikes(self, fault: str, likely: float, key: str) -> bool:
         if likely and self._bucket.rng.random() < likely:
-            self._bucket.trace.strike(fault, self._host.role, self._host.name, key)
+            self._bucket.trace.strike(fault, self.host.role, self.host.name, key)
             return True
         return False

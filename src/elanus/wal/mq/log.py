@@ -35,7 +35,7 @@ from typing import Final
 from elanus.base.errors import CorruptedError, FencedError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.model.channel import ORIGIN, Position
+from elanus.model.channel import ORIGIN, Position, pchannel_name
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
 from elanus.wal.mq.client import Broker, FirstMessage, Offset, Topic
 from elanus.wal.mq.fencing import CUT, WHOLE, FencingState, Kind
@@ -132,6 +132,12 @@ class BrokerLog:
         self._broker = broker
         self._writers: dict[str, BrokerWriter] = {}
         self._opened: dict[str, _OpenState] = {}
+        self._checked_topic: Topic | None = None
+
+    async def check_broker(self) -> None:
+        if self._checked_topic is None:
+            self._checked_topic = await self._broker.topic(pchannel_name(0))
+        await self._checked_topic.beginning()
 
     # --- opening ----------------------------------------------------------------------------------------------------
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> BrokerWriter:

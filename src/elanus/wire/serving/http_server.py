@@ -158,6 +158,12 @@ class HttpServer:
         except OSError as error:
             raise address_in_use(address) from error
 
+    def set_shedding(self, is_shedding: bool) -> None:
+        """Set whether clients should go elsewhere. If so, close the present connections gracefully."""
+        self._health.is_shedding = is_shedding
+        if is_shedding and self._server is not None:
+            self._server.retire_connections()
+
     async def stop(self, grace_s: float) -> None:
         """Reject new calls, wait up to `grace_s` for those in flight, and cancel the rest."""
         self._health.stopping.set()

@@ -30,6 +30,7 @@ from elanus.model.status import (
     SlowQuery,
     StatusReport,
 )
+from elanus.nodes.cluster.fitness_warnings import mark_unfit, warn_of_verdict
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
@@ -80,9 +81,15 @@ class StoreMonitor(Service):
         model_users = self._find_records(leader.catalog.created_ids) if is_misread else records
         for vchannel in self._sums.keys() - {vchannel for record in records for vchannel in record.vchannels}:
             del self._sums[vchannel]
-        nodes = tuple(self._node(one, reports.get(one), loaded.get(one)) for one in sorted(leader.peers.monitors))
+        # All processes judge alike, but only this one knows why it has not evicted a node.
+        verdicts = (reports.get(leader.context.node_id) or next(iter(reports.values()), ProcessReport())).verdicts
+        nodes = tuple(
+            mark_unfit(self._node(node_id, reports.get(node_id), loaded.get(node_id)), verdicts)
+            for node_id in sorted(leader.peers.monitors)
+        )
         channels = tuple(self._channels(records, wals, counts))
         found = [
+            *map(warn_of_verdict, verdicts),
             *map(warnings.of_condition, conditions),
             *warnings.of_nodes(nodes, channels),
             *warnings.of_processes(reports),
@@ -94,7 +101,7 @@ class StoreMonitor(Service):
         ]
         return StatusReport(
             at_ms=leader.context.runtime.clock.now_ms(),
-            health="degraded" if conditions or any(one.severity == CRITICAL for one in found) else "ok",
+            health="degraded" if conditions or verdicts or any(one.severity == CRITICAL for one in found) else "ok",
             warnings=tuple(sorted(found, key=lambda one: one.severity != CRITICAL)),
             collections=tuple(sorted(summaries, key=lambda one: (one.database, one.name))),
             unlisted=unlisted,
@@ -161,7 +168,8 @@ class StoreMonitor(Service):
             offset = ClockOffset(report.now_ms - clock.now_ms(), report.now_ms - sent_ms)
             return report, offset if report.now_ms else None
 
-        responses = await self._call_nodes(self.leader.peers.monitors, fetch_report, (ProcessReport(), None))
+        older: tuple[ProcessReport, ClockOffset | None] = ProcessReport(), None
+        responses = await self._call_nodes(self.leader.peers.monitors, fetch_report, older)
         reports = {node_id: report for node_id, (report, _) in responses.items()}
         return reports, {node_id: offset for node_id, (_, offset) in responses.items() if offset is not None}
 

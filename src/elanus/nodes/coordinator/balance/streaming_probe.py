@@ -3,16 +3,19 @@
 A node's lease proves only that it reaches the meta store. It may still be partitioned from the coordinator, in which
 case it gets no timestamps, its channels accept no writes, and it cannot report this. So the coordinator pings each node
 periodically. A node that is silent for `UNREACHED_S` gets no channels as long as other nodes respond.
+
+That is sooner than its lease or an eviction (`nodes.cluster.fitness`), since its shards take no writes meanwhile. A
+late reply counts, so a node that is only slow keeps its channels.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
-from elanus.base.errors import OutcomeUnknownError, UnavailableError
-from elanus.base.runtime.interfaces import Runtime
+from elanus.base.errors import ElanusError, OverloadedError
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.protocols.contracts import Streaming
 
@@ -36,6 +39,7 @@ class StreamingProbe:
         self._ping = ping
         self._changed = changed
         self._responded_s: dict[int, float] = {}
+        self._pings: dict[int, Job] = {}
 
     def within(self, node_ids: list[int]) -> list[int]:
         """Return the reachable nodes, or all nodes if none is reachable, since then the coordinator is the one
@@ -49,16 +53,27 @@ class StreamingProbe:
     async def _ping_all(self) -> None:
         now_s = self._runtime.clock.monotonic_s()
         self._responded_s = {node_id: self._responded_s.get(node_id, now_s) for node_id in self._nodes}
-        await asyncio.gather(*(self._probe(node_id, node) for node_id, node in list(self._nodes.items())))
+        self._pings = {node_id: job for node_id, job in self._pings.items() if not job.done()}
+        for node_id, node in self._nodes.items():
+            if node_id not in self._pings:
+                self._pings[node_id] = self._runtime.tasks.spawn(self._probe(node_id, node), name="ping")
+        with suppress(TimeoutError):
+            await self._runtime.tasks.timeout(PROBE_S, self._wait_for_pings())
         now_s = self._runtime.clock.monotonic_s()
         lost = frozenset(one for one, responded_s in self._responded_s.items() if now_s - responded_s >= UNREACHED_S)
         if lost != self.lost:
             self.lost = lost
             self._changed()
 
+    async def _wait_for_pings(self) -> None:
+        for job in self._pings.values():
+            await job.wait()
+
     async def _probe(self, node_id: int, node: Streaming) -> None:
         try:
-            await self._runtime.tasks.timeout(PROBE_S, self._ping(node_id, node))
-        except (UnavailableError, OutcomeUnknownError, TimeoutError):
+            await self._runtime.tasks.timeout(UNREACHED_S, self._ping(node_id, node))
+        except OverloadedError:
+            pass  # That is an answer too.
+        except (ElanusError, TimeoutError):
             return
         self._responded_s[node_id] = self._runtime.clock.monotonic_s()

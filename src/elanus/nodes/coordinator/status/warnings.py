@@ -65,7 +65,7 @@ def of_processes(reports: Mapping[int, ProcessReport]) -> Iterator[StatusWarning
 def of_nodes(nodes: Sequence[NodeSummary], channels: Sequence[ChannelSummary]) -> Iterator[StatusWarning]:
     """Yield warnings about silent nodes, missing roles and channels without an owner."""
     for node in nodes:
-        if node.state == "silent":
+        if node.state == "silent" and node.unfit is None:
             yield StatusWarning(
                 kind="node_silent",
                 message=f"{', '.join(node.roles)} {node.id} does not answer",

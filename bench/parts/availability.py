@@ -7,6 +7,9 @@ etcd and MinIO. One collection has four shards and two replicas. Three pymilvus 
 searches and single-row inserts. A cell is a client's longest time without a success, less that of a run without a
 fault. The exit code is 1 if the rows are wrong afterwards, and 3 if a goal is missed or a call fails that must not.
 
+Further events break a node and leave it so. They need root, `ip`, `nft` and nginx, and have a cluster of their own: two
+processes of each role in network namespaces, one replica, and also clients for DDL and imports.
+
 Run it on an idle machine: the processes share its cores, so other work lengthens every gap.
 """
 
@@ -16,6 +19,7 @@ import argparse
 import itertools
 import json
 import logging
+import os
 import shutil
 import signal
 import subprocess
@@ -32,8 +36,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from pymilvus import DataType, MilvusClient
+from tests.cluster import broken_nodes, clusters
 from tests.cluster.clusters import RoleProcess
 from tests.support.services import BUCKET, Service, free_port, s3_environment, start_etcd, start_minio
+from tests.support.waiting import wait_until
 
 from bench.support.results import GOAL_MISSED, print_row, print_table
 
@@ -53,6 +59,10 @@ STEADY_S = 3.0
 NONE_S = 0.25
 """The goal where there should be no gap: the noise of the measurement."""
 LEASE_S = 15.0
+HEALED_S_MAX = 2 * LEASE_S + 5
+BROKEN_S = 4 * LEASE_S
+RETURN_S_MAX = 20 * LEASE_S
+"""A node returns later after each relapse."""
 STREAMS = ("Bounded", "Strong", "insert")
 
 
@@ -314,20 +324,9 @@ def _locations(status: Any) -> set[tuple[str, int]]:
     return segments | {(shard["vchannel"], shard["owner"]) for shard in status["shards"]}
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("events", nargs="*", metavar="EVENT", help=f"default: all of {', '.join(EVENTS)}")
-    parser.add_argument("--logs", type=Path, metavar="DIR", help="copy the processes' logs there afterwards")
-    args = parser.parse_args()
-    if unknown := set(args.events) - EVENTS.keys():
-        parser.error(f"no such event: {', '.join(sorted(unknown))}")
-    logging.disable()  # pymilvus logs a traceback for each failed call.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+def measure_events(names: list[str], directory: Path) -> int:
+    """Print the table of these `EVENTS`, and return the exit code."""
     with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-availability-")))
-        if args.logs:
-            args.logs.mkdir(parents=True, exist_ok=True)
-            stack.callback(lambda: [shutil.copy(log, args.logs) for log in directory.glob("*.log")])
         cluster = Cluster(directory, stack)
         cluster.restore()
         load = Load(f"http://{cluster.of('proxy')[0].address}")
@@ -337,10 +336,70 @@ def main() -> int:
         baseline_s = [stream.gap_s(since_s) for stream in load.streams.values()]
         print(f"Without a fault, the longest gaps are {', '.join(f'{one:.2f} s' for one in baseline_s)}.")
         print_table(["Event", *STREAMS, "Shards and segments moved", "Goal"])
-        outcomes = [measure(name, cluster, load, baseline_s) for name in args.events or EVENTS]
+        outcomes = [measure(name, cluster, load, baseline_s) for name in names]
         if not load.verify():
             return 1
         return 0 if all(outcomes) else GOAL_MISSED
+
+
+def measure_broken_nodes(names: list[str], directory: Path) -> int:
+    """Print the table of these `broken_nodes.FAULTS`, and return the exit code. Raises if a read was wrong."""
+
+    def add_processes(cluster: clusters.Cluster) -> None:
+        cluster.lease_s, cluster.settings = LEASE_S, {}
+        clusters.add_two_of_each_role(cluster)
+
+    with ExitStack() as stack:
+        cluster = stack.enter_context(clusters.real_cluster(directory, start_minio, BUCKET, add_processes))
+        clients = broken_nodes.Clients(cluster)
+        stack.callback(clients.stop)
+        clients.wait_well(CALL_S_MAX)
+        since_s = time.monotonic()
+        time.sleep(BASELINE_S)
+        baseline_s = clients.measure_gaps(since_s)
+        print_table(["Broken node", *baseline_s, "Goal"])
+        outcomes = []
+        for name in names:
+            wait_until(lambda: clients.fetch_status()["health"] == "ok", "all nodes", within_s=RETURN_S_MAX, pause_s=1)
+            time.sleep(JOIN_S)  # A node that has returned gets work again.
+            with broken_nodes.broken(cluster, name):
+                since_s = time.monotonic()
+                time.sleep(BROKEN_S)
+                gaps_s = [max(0.0, gap_s - baseline_s[kind]) for kind, gap_s in clients.measure_gaps(since_s).items()]
+            outcomes.append(max(gaps_s) <= HEALED_S_MAX)
+            print_row(name, *(f"{gap_s:.1f} s" for gap_s in gaps_s), "met" if outcomes[-1] else "MISSED")
+        clients.verify()
+        return 0 if all(outcomes) else GOAL_MISSED
+
+
+def main() -> int:
+    known = [*EVENTS, *broken_nodes.FAULTS]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("events", nargs="*", metavar="EVENT", help=f"default: all of {', '.join(known)}")
+    parser.add_argument("--logs", type=Path, metavar="DIR", help="copy the processes' logs there afterwards")
+    args = parser.parse_args()
+    if unknown := set(args.events).difference(known):
+        parser.error(f"no such event: {', '.join(sorted(unknown))}")
+    events = [name for name in args.events or known if name in EVENTS]
+    faults = [name for name in args.events or known if name not in EVENTS]
+    if faults and os.geteuid():
+        parser.error(f"{', '.join(faults)} need root: name other events")
+    logging.disable()  # pymilvus logs a traceback for each failed call.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-availability-")))
+        if args.logs:
+            args.logs.mkdir(parents=True, exist_ok=True)
+            stack.callback(
+                lambda: [
+                    shutil.copy(log, args.logs / f"{log.parent.name}-{log.name}") for log in directory.glob("*/*.log")
+                ]
+            )
+        codes = set()
+        for names, measure_all in ((events, measure_events), (faults, measure_broken_nodes)):
+            if names:
+                codes.add(measure_all(names, Path(tempfile.mkdtemp(prefix="cluster-", dir=directory))))
+        return 1 if 1 in codes else max(codes)
 
 
 if __name__ == "__main__":

@@ -118,6 +118,7 @@ class Cluster:
     processes: dict[str, RoleProcess] = field(default_factory=dict)
     balancer: Service | None = None
     lease_s: float = LEASE_S
+    settings: Mapping[str, str] = field(default_factory=BUSY.copy)
 
     @property
     def uri(self) -> str:
@@ -135,7 +136,7 @@ class Cluster:
         command += ["--cache", str(cache), "--host", address, "--port", str(CLIENT_PORT), "--metrics-port", "9091"]
         command += ["--peer-host", address, "--peer-port", str(PEER_PORT), "--lease", str(self.lease_s)]
         command += ["--log-level", "info"]
-        for setting, value in {**BUSY, **settings}.items():
+        for setting, value in {**self.settings, **settings}.items():
             command += ["--set", f"{setting}={value}"]
         made = RoleProcess(name, command, self.environment, self.folder / f"{name}.log")
         self.processes[name] = made

@@ -109,6 +109,11 @@ class Hosts:
         run(*self._nft(name), "add", "rule", "ip", "cut", "in", "ip", "saddr", address, *ports[0], "drop")
         run(*self._nft(name), "add", "rule", "ip", "cut", "out", "ip", "daddr", address, *ports[1], "drop")
 
+    def block_port(self, name: str, port: int) -> None:
+        """Drop the other hosts' packets to this port of the host, as a wrong firewall rule does."""
+        rule = f"iifname != lo ip saddr != {self.gateway} tcp dport {port} drop"
+        run(*self._nft(name), "add", "rule", "ip", "cut", "in", *rule.split())
+
     def mend(self, name: str) -> None:
         """Undo all cuts at the host."""
         run(*self._nft(name), "flush", "table", "ip", "cut")

@@ -70,6 +70,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'elanus_node_unfit_seconds{job="kept", evicted="false"}', values: 15+60x10}
+      - {series: 'elanus_node_unfit_seconds{job="evicted", evicted="true"}', values: 15+60x10}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ElanusNodeUnfit", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{job="kept"}', value: 1}]
+      - expr: count by (job) (ALERTS{alertname="ElanusNodeEvicted", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{job="evicted"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'elanus_calls_total{job="bad", method="Search", code="0"}', values: 0+100x20}
       - {series: 'elanus_calls_total{job="bad", method="Search", code="5"}', values: 0+5x20}
       - {series: 'elanus_calls_total{job="good", method="Search", code="1100"}', values: 0+50x20}

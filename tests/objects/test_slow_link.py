@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import random
+import threading
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from typing import Any
 
 import pytest
 
@@ -19,7 +22,7 @@ from elanus.objects.store import ObjectExistsError
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.objects import CASES, Case
 from elanus.wal.object_store.log import ObjectLog
-from tests.objects.slow_s3 import SlowS3, slow_s3
+from tests.objects.slow_s3 import Cut, SlowS3, slow_s3
 
 pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
 pytestmark = pytest.mark.slow
@@ -239,3 +242,34 @@ def test_large_file_of_a_collection_is_uploaded_in_parts_and_never_overwritten(
         assert server.objects == {f"p/{key}": data}
 
     play(server, scenario)
+
+
+def test_dead_idle_connections_cost_one_timeout_together(server: SlowS3) -> None:
+    connections: set[object] = set()
+    are_forgotten, has_ended = threading.Event(), threading.Event()
+    swallowed_paths, outcomes = [], []
+    all_open = threading.Barrier(8)
+
+    def intercept(request: Any) -> None:
+        if not are_forgotten.is_set():
+            connections.add(request.client_address)
+            with suppress(threading.BrokenBarrierError):  # A repeated request has no companions.
+                all_open.wait(0.3)
+        elif request.client_address in connections:
+            swallowed_paths.append(request.path)
+            has_ended.wait()
+            raise Cut
+
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
+        server.refusal = intercept
+        await asyncio.gather(*(store.put(f"key{number}", b"data") for number in range(8)))
+        are_forgotten.set()
+        store.watch_requests(lambda is_write, has_failed: outcomes.append(has_failed))
+        assert await store.get("key0") == b"data"
+
+    try:
+        play(server, scenario)
+    finally:
+        has_ended.set()
+    assert len(connections) > 1 >= len(swallowed_paths)
+    assert outcomes[-1] is False and sum(outcomes) >= len(swallowed_paths)

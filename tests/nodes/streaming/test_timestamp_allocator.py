@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from elanus.base.limits import TIMESTAMP_WINDOW_MS
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import elected
 from elanus.meta.memory import open_memory
 from elanus.meta.store import Put
-from elanus.model.timestamp import compose
+from elanus.model.timestamp import compose, physical_ms
 from elanus.nodes.coordinator.allocators import TimestampOracle
 from elanus.nodes.protocols.contracts import Coordinator, Range
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
@@ -72,5 +75,27 @@ def test_windows_are_monotonic_when_clock_goes_back() -> None:
             window = await oracle.window()
             assert window.first >= last.first and window.end >= last.end
             last = window
+
+    run(main)
+
+
+@pytest.mark.parametrize("lead_ms", [0, 2900, 5000, 600_000])
+def test_clock_that_is_ahead_costs_no_further_windows_and_may_be_corrected(lead_ms: int) -> None:
+    async def main(runtime: Runtime) -> None:
+        clock, grants = runtime.clock, []
+
+        async def allocate_timestamps() -> Range:
+            grants.append(Range(compose(clock.now_ms()), compose(clock.now_ms() + TIMESTAMP_WINDOW_MS)))
+            return grants[-1]
+
+        own_clock: Any = SimpleNamespace(now_ms=lambda: clock.now_ms() + lead_ms, monotonic_s=clock.monotonic_s)
+        stamps = TimestampAllocator(own_clock, cast("Any", SimpleNamespace(allocate_timestamps=allocate_timestamps)))
+        for number in range(200):
+            if number == 100:
+                own_clock.now_ms = clock.now_ms
+            await stamps.reserve(1)
+            assert 0 <= clock.now_ms() - physical_ms(stamps.draw()) <= (TIMESTAMP_WINDOW_MS if number >= 100 else 1)
+            await clock.sleep(0.1)
+        assert len(grants) <= 8
 
     run(main)

@@ -94,7 +94,7 @@ def _job_row(one: JobSummary) -> tuple[str, ...]:
 
 def _node_row(one: NodeSummary) -> tuple[str, ...]:
     roles = "all" if len(one.roles) > 1 else "".join(one.roles) + " (active)" * one.leader
-    if one.state == "silent":
+    if one.state == "silent" or (one.state == "evicted" and not one.up_s):  # It has sent no report.
         return str(one.id), roles, one.state, "", "", "", ""
     limit = f" of {size(one.memory.limit_bytes)}" if one.memory.limit_bytes else ""
     return (

@@ -346,7 +346,7 @@ class CachedObjectStore:
             self._remove_soon(unused)
 
     def _create_sparse(self, files: SparseFiles, ref: FileRef, path: str, tail: bytes) -> SparseCopy | None:
-        self._files.make_directory(self._root)
+        self._restore_directory()
         try:
             file = files.create_sparse(path, ref.size_bytes)
         except FileNotFoundError:
@@ -374,6 +374,13 @@ class CachedObjectStore:
         finally:
             self.disk_bytes -= size_bytes
             self._arriving_bytes -= size_bytes
+
+    def _restore_directory(self) -> None:
+        """Create the directory if it was wiped. Raises StorageError or DiskFullError. Blocking."""
+        try:
+            self._files.make_directory(self._root)
+        except FileExistsError:
+            raise StorageError(f"the cache directory {self._root} is a file: remove that") from None
 
     def _follow_free_space(self) -> None:
         """Set the limit from the volume's free space, which other programs change too."""
@@ -475,7 +482,7 @@ class CachedObjectStore:
         """Download the object with concurrent range requests into a temporary file, and rename it when complete."""
         temporary = f"{self._root}/{self._runtime.random.token()}{_TEMPORARY}"
         run_io, files = self._runtime.compute.run_io, self._files
-        await run_io(files.make_directory, self._root)
+        await run_io(self._restore_directory)
         file = await run_io(files.create, temporary)
         try:
             state = 0

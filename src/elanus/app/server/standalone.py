@@ -208,7 +208,7 @@ class Standalone(SingleServer):
         if not self._is_read_only:
             self._reserve.refill()
             Loop(self.runtime, "disk reserve", self._refill_reserve, LoopSchedule(REFILL_S)).start()
-            self._create_checks().add_disk(directory)
+            self._create_checks().add_disk(directory, syncs=True)
         self._wire, self.address = await open_listener(
             self.roles.proxy,
             host,

@@ -195,10 +195,10 @@ class SelfChecks:
             self.add(Check(STORE_WRITES), partial(self._write_object, objects))
         watch_requests(objects, self._record_request)
 
-    def add_disk(self, directory: str, idle_s: float = math.inf) -> None:
-        """Check that a file can be written in this directory."""
+    def add_disk(self, directory: str, idle_s: float = math.inf, *, syncs: bool = False) -> None:
+        """Check that a file can be written in this directory. A cache never syncs, which is slow on a busy disk."""
         runtime = self._runtime
-        self.add(Check(DISK), partial(runtime.compute.run_io, _write_file, runtime.files, directory), idle_s)
+        self.add(Check(DISK), partial(runtime.compute.run_io, _write_file, runtime.files, directory, syncs), idle_s)
 
     def doubt_storage(self) -> None:
         """Probe everything but the peers soon, since a call has failed in a way that storage could explain."""
@@ -229,8 +229,8 @@ class SelfChecks:
             await objects.delete(key)
 
 
-def _write_file(files: Files, directory: str) -> None:
-    """Write, sync and remove a small file. Raises StorageError or DiskFullError. Blocking."""
+def _write_file(files: Files, directory: str, syncs: bool) -> None:
+    """Write and remove a small file. Raises StorageError or DiskFullError. Blocking."""
     path = f"{directory}/{DISK_PROBE_NAME}"
     try:
         if not files.exists(directory):
@@ -241,7 +241,8 @@ def _write_file(files: Files, directory: str) -> None:
         raise StorageError(f"cannot create {path}: {error}") from error
     try:
         file.append(b"probe")
-        file.sync()
+        if syncs:
+            file.sync()
     finally:
         file.close()
         files.remove(path)

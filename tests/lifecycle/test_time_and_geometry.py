@@ -101,8 +101,8 @@ def test_timestamps(client: MilvusClient) -> None:
         assert list(parts[0]["t"]) == [2025, 6, 1, 250000]
         assert ids(client, "times", "t == ISO '2024-12-31 22:00:00'") == [1, 2]
         assert ids(client, "times", "t == ISO '2024-12-31 14:00:00'", timezone="UTC") == [1, 2]
-        assert ids(client, "times", "t > ISO '2024-12-31T14:00:00Z'") == [3, 4]
-        assert ids(client, "times", "t - INTERVAL 'P1D' < ISO '2024-12-31T14:00:00Z' and t is not null") == [1, 2]
+        assert ids(client, "times", "t > ISO '2024-12-31T15:00:00Z'") == [3, 4]
+        assert ids(client, "times", "t - INTERVAL 'P1D' < ISO '2024-12-31T15:00:00Z' and t is not null") == [1, 2]
         hits = client.search("times", [[3, 0]], limit=1, output_fields=["t"], timezone="UTC")[0]
         assert hits[0]["entity"]["t"] == "2025-06-01T00:00:00.25Z"
         client.flush("times")

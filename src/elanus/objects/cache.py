@@ -60,10 +60,12 @@ from elanus.objects.store import (
     ObjectInfo,
     ObjectNotFoundError,
     ObjectStore,
+    RequestListener,
     check_key,
     check_readable_key,
     list_versions,
     read_version,
+    watch_requests,
 )
 from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
 
@@ -166,7 +168,15 @@ class CachedObjectStore:
         for path in self._free_space():
             self._files.remove(path)
 
+    @property
+    def directory(self) -> str:
+        """Where the copies are."""
+        return self._root
+
     # --- pass-through operations ------------------------------------------------------------------------------------
+    def watch_requests(self, listener: RequestListener) -> None:
+        watch_requests(self._remote, listener)
+
     async def put(self, key: str, data: Content) -> None:
         await self._remote.put(key, data)
 
@@ -336,7 +346,7 @@ class CachedObjectStore:
             self._remove_soon(unused)
 
     def _create_sparse(self, files: SparseFiles, ref: FileRef, path: str, tail: bytes) -> SparseCopy | None:
-        self._files.make_directory(self._root)
+        self._restore_directory()
         try:
             file = files.create_sparse(path, ref.size_bytes)
         except FileNotFoundError:
@@ -364,6 +374,13 @@ class CachedObjectStore:
         finally:
             self.disk_bytes -= size_bytes
             self._arriving_bytes -= size_bytes
+
+    def _restore_directory(self) -> None:
+        """Create the directory if it was wiped. Raises StorageError or DiskFullError. Blocking."""
+        try:
+            self._files.make_directory(self._root)
+        except FileExistsError:
+            raise StorageError(f"the cache directory {self._root} is a file: remove that") from None
 
     def _follow_free_space(self) -> None:
         """Set the limit from the volume's free space, which other programs change too."""
@@ -465,7 +482,7 @@ class CachedObjectStore:
         """Download the object with concurrent range requests into a temporary file, and rename it when complete."""
         temporary = f"{self._root}/{self._runtime.random.token()}{_TEMPORARY}"
         run_io, files = self._runtime.compute.run_io, self._files
-        await run_io(files.make_directory, self._root)
+        await run_io(self._restore_directory)
         file = await run_io(files.create, temporary)
         try:
             state = 0

@@ -11,6 +11,9 @@ continues as long as it makes progress.
 A read's timeout restarts with every chunk received, which distinguishes a slow link from a dead one. A put reports no
 progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_MinimumThroughput`).
 
+After a timeout, the idle connections are dropped together. A NAT or load balancer that lost its state has silenced them
+all, and each would cost a timeout of its own.
+
 Each error is classified as a conflict, a permanent failure or a retryable failure (`remote_errors`). Two refusals of S3
 change how requests are sent instead: Object Lock needs checksums, and some compatible stores lack batch deletes. At
 most `REQUESTS_MAX` requests are in flight; the rest wait.
@@ -46,9 +49,11 @@ from elanus.objects.store import (
     ObjectExistsError,
     ObjectInfo,
     ObjectNotFoundError,
+    RequestListener,
     buffers,
     check_key,
     check_readable_key,
+    ignore_request,
     size_of,
 )
 from elanus.objects.transfers import WINDOW_BYTES_MAX, TransferWindow
@@ -183,6 +188,10 @@ class RemoteObjectStore:
         self._missing_wording = ""
         """Of the store's own 404, if it is known."""
         self._credentials_read_s = runtime.clock.monotonic_s()
+        self._listener: RequestListener = ignore_request
+
+    def watch_requests(self, listener: RequestListener) -> None:
+        self._listener = listener
 
     async def learn_missing_wording(self, stored_key: str) -> None:
         """Learn how the store words its 404, from reads of an absent key between reads of one that exists.
@@ -236,7 +245,7 @@ class RemoteObjectStore:
         deadline_s = self._runtime.clock.monotonic_s() + retry_timeout_s
         while True:
             try:
-                await self._call(key, attempt)
+                await self._call(key, attempt, is_write=True)
                 return
             except CopiesUnsafeError as unsafe:
                 attempt, in_parts, failure = whole, None, unsafe.message
@@ -448,12 +457,15 @@ class RemoteObjectStore:
 
     def _try_reconnect(self, options: Mapping[str, Any]) -> bool:
         location = msgspec.structs.replace(self._location, options=options)
-        if location != self._location:  # A concurrent request may have been first.
-            try:
-                _, self._store = connect_library(location)
-            except StoreRefusesError:
-                return False
-            self._location, self._uploaders = location, {}
+        return location == self._location or self._try_connect(location)  # A concurrent request may have been first.
+
+    def _try_connect(self, location: Location) -> bool:
+        """Send later requests through a new pool of connections. Those in flight keep theirs."""
+        try:
+            _, self._store = connect_library(location)
+        except StoreRefusesError:
+            return False
+        self._location, self._uploaders = location, {}
         return True
 
     async def _read(self, key: str, received: _ResumableRead) -> bytes:
@@ -525,11 +537,22 @@ class RemoteObjectStore:
         except _TransientFailure:
             return False
 
-    async def _call(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Make one attempt, and a second if it is refused and there are new credentials.
+    async def _call(self, key: str, attempt: Callable[[], Awaitable[T]], *, is_write: bool = False) -> T:
+        """Make one attempt, and report its outcome.
 
         Raises ObjectNotFoundError, ObjectExistsError, StorageError or `_TransientFailure`.
         """
+        try:
+            result = await self._call_with_credentials(key, attempt)
+        except StorageError as error:
+            if not isinstance(error, _RangeError | _UnexplainedNotFound):  # Those may be the store's answers.
+                self._listener(is_write=is_write, has_failed=True)
+            raise
+        self._listener(is_write=is_write, has_failed=False)
+        return result
+
+    async def _call_with_credentials(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Make the attempt, and repeat it if it is refused and there are new credentials."""
         if self._runtime.clock.monotonic_s() - self._credentials_read_s >= CREDENTIALS_READ_S:
             await self._renew_credentials()
         used_keys = self._current_keys()
@@ -565,6 +588,7 @@ class RemoteObjectStore:
     async def _in_time(self, key: str, request: Awaitable[T], size: int = 0) -> T:
         """Await a response, or its next chunk, to a request that sends `size` bytes. Raises `_TimeOut`."""
         limit_s = self._timeouts.attempt_s + size / self._pace.bytes_per_s
+        used_store = self._store
 
         async def wait() -> T:
             return await request
@@ -572,6 +596,8 @@ class RemoteObjectStore:
         try:
             return await self._runtime.tasks.timeout(limit_s, wait())
         except TimeoutError:
+            if self._store is used_store:  # Otherwise the request used a pool that has been dropped already.
+                self._try_connect(self._location)
             raise _TimeOut(f"{self._name}: no answer for {key} within {limit_s:.0f} s") from None
 
     def _classify_failure(self, key: str, error: Exception) -> StorageError | ObjectExistsError:

@@ -30,15 +30,17 @@ from elanus.model.status import (
     SlowQuery,
     StatusReport,
 )
+from elanus.nodes.cluster.fitness_warnings import mark_unfit, warn_of_verdict
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
+from elanus.nodes.coordinator.status.clocks import ClockOffset, warn_of_clocks
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
 from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
-from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage, WalUsage
+from elanus.nodes.protocols.monitoring import ProcessMonitoring, ProcessReport, ShardUsage, WalUsage
 from elanus.nodes.protocols.transport import NotOfferedError
 
 N = TypeVar("N")
@@ -62,9 +64,9 @@ class StoreMonitor(Service):
 
     async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
         leader = self.leader
-        conditions, reports, (wals, loaded), backup = await asyncio.gather(
+        conditions, (reports, clock_offsets), (wals, loaded), backup = await asyncio.gather(
             self._health.conditions(),
-            self._call_nodes(leader.peers.monitors, lambda node: node.process_report(), ProcessReport()),
+            self._fetch_reports(),
             self._call_proxies(),
             self._backup_status(),
         )
@@ -79,12 +81,19 @@ class StoreMonitor(Service):
         model_users = self._find_records(leader.catalog.created_ids) if is_misread else records
         for vchannel in self._sums.keys() - {vchannel for record in records for vchannel in record.vchannels}:
             del self._sums[vchannel]
-        nodes = tuple(self._node(one, reports.get(one), loaded.get(one)) for one in sorted(leader.peers.monitors))
+        # All processes judge alike, but only this one knows why it has not evicted a node.
+        verdicts = (reports.get(leader.context.node_id) or next(iter(reports.values()), ProcessReport())).verdicts
+        nodes = tuple(
+            mark_unfit(self._node(node_id, reports.get(node_id), loaded.get(node_id)), verdicts)
+            for node_id in sorted(leader.peers.monitors)
+        )
         channels = tuple(self._channels(records, wals, counts))
         found = [
+            *map(warn_of_verdict, verdicts),
             *map(warnings.of_condition, conditions),
             *warnings.of_nodes(nodes, channels),
             *warnings.of_processes(reports),
+            *warn_of_clocks(clock_offsets, leader.peers.records),
             *warnings.of_backup(backup),
             *warn_of_protections(leader, records),
             *warn_of_pooling(model_users, reports.values(), leader.catalog.database_name),
@@ -92,7 +101,7 @@ class StoreMonitor(Service):
         ]
         return StatusReport(
             at_ms=leader.context.runtime.clock.now_ms(),
-            health="degraded" if conditions or any(one.severity == CRITICAL for one in found) else "ok",
+            health="degraded" if conditions or verdicts or any(one.severity == CRITICAL for one in found) else "ok",
             warnings=tuple(sorted(found, key=lambda one: one.severity != CRITICAL)),
             collections=tuple(sorted(summaries, key=lambda one: (one.database, one.name))),
             unlisted=unlisted,
@@ -148,6 +157,21 @@ class StoreMonitor(Service):
 
         await asyncio.gather(*(request(node_id, node) for node_id, node in list(nodes.items())))
         return dict(sorted(responses.items()))
+
+    async def _fetch_reports(self) -> tuple[dict[int, ProcessReport], dict[int, ClockOffset]]:
+        """Return the processes' reports, and how far their clocks are from this one's."""
+        clock = self.leader.context.runtime.clock
+
+        async def fetch_report(node: ProcessMonitoring) -> tuple[ProcessReport, ClockOffset | None]:
+            sent_ms = clock.now_ms()
+            report = await node.process_report()
+            offset = ClockOffset(report.now_ms - clock.now_ms(), report.now_ms - sent_ms)
+            return report, offset if report.now_ms else None
+
+        older: tuple[ProcessReport, ClockOffset | None] = ProcessReport(), None
+        responses = await self._call_nodes(self.leader.peers.monitors, fetch_report, older)
+        reports = {node_id: report for node_id, (report, _) in responses.items()}
+        return reports, {node_id: offset for node_id, (_, offset) in responses.items() if offset is not None}
 
     async def _check_models(self, records: Sequence[Collection]) -> None:
         """Have one proxy compare the pooling of earlier releases' functions with their models'."""

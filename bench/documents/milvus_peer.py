@@ -25,6 +25,7 @@ class MilvusPeer:
         self._client = MilvusClient(f"http://127.0.0.1:{port}")
         self._caller = Elanus(process, port, self._client)
         self._width = 0
+        self.pid = process.pid
 
     def can_express(self, call: Call) -> bool:
         searches_text = any(path == "text" for path, _, _ in call.where)

@@ -43,7 +43,9 @@ class Served:
             b"/test.Service/Fail": Method(self._fail),
             TALK.encode(): Method(handle_each=lambda message: bytes(int(message))),
         }
-        self.server = Server(Site(methods, self._respond), report=self.reports.append, limits=limits)
+        self.is_backlogged = False
+        site = Site(methods, self._respond, is_backlogged=lambda _: self.is_backlogged)
+        self.server = Server(site, report=self.reports.append, limits=limits)
         self.port = 0
 
     @property

@@ -133,6 +133,19 @@ def test_peer_flow_control_windows_are_respected(serving: Serving) -> None:
         assert len(client.until(frames.DATA, 1)[3]) == 2005
 
 
+def test_connection_with_a_backlog_gets_no_window_but_its_pings_are_answered(serving: Serving) -> None:
+    with serving() as served, RawClient(served.port) as client:
+        served.is_backlogged = True
+        client.until(frames.WINDOW, 0)  # That of the preface.
+        client.send(client.request(1), *[frame(frames.DATA, 0, 1, bytes(1 << 20))] * 16)
+        client.send(frame(frames.PING, 0, 0, bytes(8)))
+        while (received := client.read()) is not None and received[0] != frames.PING:
+            assert (received[0], received[2]) != (frames.WINDOW, 0)
+        assert received is not None
+        served.is_backlogged = False
+        assert int.from_bytes(client.until(frames.WINDOW, 0)[3], "big") == 16 << 20
+
+
 def test_plain_requests_and_padding(serving: Serving) -> None:
     with serving() as served, RawClient(served.port) as client:
         headers = [(":method", "PUT"), (":scheme", "http"), (":path", "/a?b=c"), (":authority", "there")]

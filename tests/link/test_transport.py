@@ -13,7 +13,8 @@ from typing import Protocol
 
 import pytest
 
-from elanus.base.errors import Action, InvariantError, ReplyLostError, UnavailableError
+from elanus.base.call_ticket import CURRENT_TICKET, Ticket, current_ticket
+from elanus.base.errors import Action, InvariantError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.link.transport import FORMAT, Hello, Link, StreamTransport, mismatch
 from elanus.nodes.protocols.call_traits import Effect, call
@@ -94,6 +95,39 @@ def test_long_running_call_keeps_a_node_busy_but_does_not_delay_its_close() -> N
         await until(member.is_busy)
         await asyncio.wait_for(member.close(), 60.0)
         assert isinstance(await running, ReplyLostError)
+
+    play(scenario)
+
+
+class RowReader(Protocol):
+    @call(Effect.NOTHING, is_queued=True)
+    async def read(self, number: int) -> tuple[str, float]: ...
+    @call(Effect.NOTHING)
+    async def ping(self) -> tuple[str, float]: ...
+
+
+def test_read_waits_under_its_clients_ticket_and_other_calls_have_none() -> None:
+    async def scenario(network: Loopback) -> None:
+        now_s = network.runtime.clock.monotonic_s
+
+        class Node:
+            async def read(self, number: int) -> tuple[str, float]:
+                return await self.ping()
+
+            async def ping(self) -> tuple[str, float]:
+                ticket = current_ticket()
+                return ("", 0.0) if ticket is None else (ticket.account[0], ticket.deadline_s - now_s())
+
+        member = network.join()
+        node = network.join().connect(await member.serve({RowReader: Node()}), RowReader)
+        assert await node.read(0) == ("", 0.0)
+        CURRENT_TICKET.set(ticket := Ticket(("ada", "shop"), ("127.0.0.1:5", 1), now_s() + 1000))
+        user, remaining_s = await node.read(1)
+        assert user == "ada" and 500 < remaining_s <= 1000 and await node.ping() == ("", 0.0)
+        ticket.deadline_s = now_s() - 1
+        outcomes = await asyncio.gather(*map(node.read, range(200)), return_exceptions=True)
+        assert any(isinstance(outcome, OverloadedError) for outcome in outcomes)
+        await member.close()
 
     play(scenario)
 

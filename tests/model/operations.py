@@ -17,6 +17,7 @@ import elanus
 from tests.model.filters import EVERY_ROW
 from tests.model.reads import (
     begin_long_read,
+    check_concurrent_searches,
     check_export,
     check_long_read,
     check_reads,
@@ -345,6 +346,11 @@ def rotate_partitions(session: Session) -> None:
     drop_partition(session)
     create_partition(session)
     insert(session, 20, session.state.partitions[-1] if not session.config.has_partition_key else "")
+
+
+@operation(3)
+def search_concurrently(session: Session) -> None:
+    check_concurrent_searches(session)
 
 
 @operation(0.5)

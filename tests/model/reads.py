@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -17,6 +18,7 @@ from tests.model.session import NAME, LongRead, Session, is_refused
 from tests.model.state import Row, State, newest_by_key, random_values
 
 LONG_READ_ROWS = 400
+CONCURRENT_SEARCHES = 12
 REPEATED = Filter("note < 3", lambda row: row["note"] < 3)
 """It is read after every operation, so its cached plans and masks must follow every change."""
 
@@ -73,11 +75,32 @@ def _check_query(session: Session, condition: Filter, principal: str) -> None:
     check_rows(state, query(state.field_names, limit=limit), newest_by_key(matching)[:limit])
 
 
+def check_concurrent_searches(session: Session) -> None:
+    """Send searches at once, which the server merges, with one that is invalid and one that its client gives up."""
+    conditions = REPEATED, session.choose_filter()
+    with ThreadPoolExecutor(CONCURRENT_SEARCHES) as threads:
+        invalid = threads.submit(session.client.search, NAME, [[1.0] * 99], REPEATED.text, **session.acting_as())
+        vector = random_values(session.rng, 0)["vector"]
+        threads.submit(session.client.search, NAME, [vector], REPEATED.text, timeout=0.001, **session.acting_as())
+        checks = []
+        for _ in range(4 * CONCURRENT_SEARCHES):
+            condition, vector = session.rng.choice(conditions), random_values(session.rng, 0)["vector"]
+            checks.append(
+                threads.submit(_compare_hits, session, condition, session.choose_principal(), vector, "plain")
+            )
+    for check in checks:
+        check.result()
+    assert isinstance(invalid.exception(), MilvusException)
+
+
 def _check_search(session: Session, condition: Filter, principal: str) -> None:
-    state, client, limit = session.state.loaded(), session.client, 12
     vector = random_values(session.rng, 0)["vector"]
+    _compare_hits(session, condition, principal, vector, session.rng.choice(("plain", "plain", "iterator", "hybrid")))
+
+
+def _compare_hits(session: Session, condition: Filter, principal: str, vector: list[float], kind: str) -> None:
+    state, client, limit = session.state.loaded(), session.client, 12
     options = {"limit": limit, "output_fields": state.field_names, **session.acting_as(principal)}
-    kind = session.rng.choice(("plain", "plain", "iterator", "hybrid"))
     if kind == "plain":
         (hits,) = client.search(NAME, [vector], condition.text, **options)
     elif kind == "iterator":

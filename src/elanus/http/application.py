@@ -102,3 +102,5 @@ class Site:
     respond: Respond = not_found
     has_direct_protocol: bool = True
     """Whether a client may upgrade to the protocol of `direct.py`."""
+    is_backlogged: Callable[[Peer], bool] = lambda _: False
+    """Returns whether so many of a connection's requests wait that it should get no further flow control window."""

@@ -42,6 +42,7 @@ _IDLE_FRAMES_ALLOWED: Final = 4
 """Idle frames credited per response and per frame of a large one, since clients send window updates and pings."""
 _CLOSE_S_MAX: Final = 10.0
 """How long a peer has to read the GOAWAY after a connection error."""
+_BACKLOG_POLL_S: Final = 0.01
 _FAREWELL: Final = b"farewell"
 _NO_MEMORY: Final = "too many requests are being received at once: try again"
 
@@ -68,6 +69,8 @@ class Http2Connection(asyncio.Protocol):
         self._first_window = frames.FIRST_WINDOW_BYTES
         self._received = 0
         """Received bytes not yet returned to the connection's window."""
+        self._window_timer: asyncio.TimerHandle | None = None
+        """Set while the server withholds those bytes."""
         self._idle_frames = 0
         self._idle_since = (host.loop.time(), 0, 0.0)
         """The time, response count and sent frame count when idle frames were last credited."""
@@ -105,6 +108,8 @@ class Http2Connection(asyncio.Protocol):
         self._is_closing = True
         for timer in self._timers:
             timer.cancel()
+        if self._window_timer is not None:
+            self._window_timer.cancel()
         self._calls.drop_all()
         self._sender.forget_all()
         self._host.ended(self)
@@ -157,6 +162,8 @@ class Http2Connection(asyncio.Protocol):
     # --- stalls and floods ------------------------------------------------------------------------------------------
     def _waits(self) -> bool:
         """Return whether the server is waiting for the peer to finish a request or to read a response."""
+        if self._window_timer is not None:
+            return bool(self._sender.waiting)
         return bool(
             self._rest
             or self._partial
@@ -407,12 +414,24 @@ class Http2Connection(asyncio.Protocol):
     def _replenish_window(self, number: int, size: int) -> None:
         """Account for received bytes, and return them to the peer's flow control window in batches."""
         self._received += size
-        if self._received >= CONNECTION_WINDOW_BYTES // 2:
-            self._sender.write(frames.window(0, self._received))
-            self._received = 0
+        if self._received >= CONNECTION_WINDOW_BYTES // 2 and self._window_timer is None:
+            self._return_window()
         exchange = self._calls.open.get(number)
         if exchange is not None:
             exchange.received += size
+
+    def _return_window(self) -> None:
+        """Return the received bytes to the connection's window, as soon as the application has no backlog of it.
+
+        Meanwhile the peer can send no more than it was granted, and the server goes on reading its other frames.
+        """
+        if self._host.site.is_backlogged(self._peer):
+            self._window_timer = self._host.loop.call_later(_BACKLOG_POLL_S, self._return_window)
+            return
+        self._window_timer = None
+        self._sender.write(frames.window(0, self._received))
+        self._received = 0
+        self._idle_timeout.schedule_check()
 
     def _data(self, flags: int, number: int, payload: bytes) -> None:
         size = len(payload)

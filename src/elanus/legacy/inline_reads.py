@@ -17,6 +17,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import Filter
+from elanus.legacy.plain_search import is_plain_search
 from elanus.model.channel import pchannel_of
 from elanus.model.columns import STRING, Column
 from elanus.model.history import AS_OF_PARAMETER
@@ -31,7 +32,7 @@ from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import query_reply
 from elanus.nodes.proxy.reads.reader import Reader, check_loaded, page_reply, queried_shards, searched_partitions
 from elanus.nodes.proxy.reads.reduce import reduce_hits
-from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, is_plain_search, search_plan
+from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, search_plan
 from elanus.nodes.proxy.reads.shards import read_of_shard
 from elanus.nodes.proxy.row_security import action_of
 from elanus.nodes.streaming import shard_plan, shard_reader

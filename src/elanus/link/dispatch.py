@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final, TypeAlias
 
+from elanus.base.call_ticket import Ticket
 from elanus.base.errors import ElanusError, InvariantError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
@@ -22,8 +23,10 @@ Report: TypeAlias = Callable[[BaseException], None]
 """Called with every unexpected exception."""
 Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with `Role.method`, the error code (0: success) and the duration in seconds."""
-CallHandler: TypeAlias = Callable[[bytes | memoryview], Awaitable[bytes]]
+CallHandler: TypeAlias = Callable[[bytes | memoryview], Coroutine[Any, Any, bytes]]
 
+CLIENT_CALLS_SHARE: Final = 0.9
+"""Clients' reads leave the rest of the calls in flight to those that keep the cluster together."""
 ERROR_MARK: Final = b"\xc1"
 """Prefix of a reply that carries an error: the one byte that MessagePack never uses."""
 
@@ -51,11 +54,11 @@ class CallDispatcher:
                 found[protocol.__name__, name] = call
         return found
 
-    def refusal(self) -> bytes | None:
+    def refusal(self, *, is_for_client: bool = False) -> bytes | None:
         """Return an error reply if a new call must be rejected, else None. Such a reply proves that nothing ran."""
         if self._leaving:
             return encode_error_reply(UnavailableError("this node is leaving"))
-        if self._running >= INTERNAL_CALLS_MAX:
+        if self._running >= (CLIENT_CALLS_SHARE if is_for_client else 1) * INTERNAL_CALLS_MAX:
             return encode_error_reply(OverloadedError("this node has too many calls under way"))
         return None
 
@@ -78,6 +81,15 @@ class CallDispatcher:
         self._check_idle()
         with contextlib.suppress(TimeoutError):
             await self._runtime.tasks.timeout(grace_s, self._idle.wait())
+
+    async def handle_in_turn(self, ticket: Ticket, handler: CallHandler, data: bytes | memoryview) -> bytes:
+        """Run a client's read once the process's queue lets it, and return the encoded reply."""
+        try:
+            return await self._runtime.calls.run(ticket, handler, data)
+        except OverloadedError as error:
+            return encode_error_reply(error)
+        finally:
+            ticket.has_ended = True
 
     async def _handle(self, name: str, call: Callable[..., Any], method: RoleCall, data: bytes | memoryview) -> bytes:
         """Run a call and return the encoded reply. Raises nothing but cancellation.

@@ -44,6 +44,8 @@ class FrameKind(IntEnum):
     REPLY = 3
     CANCEL = 4
     LEAVING = 5
+    CLIENT_CALL = 6
+    """A call whose body starts with a ticket (`tickets`). It is sent only to a server that has said it takes one."""
 
 
 _KINDS: Final = {int(kind): kind for kind in FrameKind}

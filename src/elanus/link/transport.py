@@ -12,6 +12,8 @@ Delivery. A call that fails before its frame is handed to the socket was not del
 only the server can prove that a call did not run, either by rejecting it or with its final frame, which names the last
 call that it started. If the connection ends in any other way, its calls have an unknown outcome: ReplyLostError.
 
+Reads for a client carry its ticket, and wait in the server's call queue. Every other call starts at once.
+
 Limits. There are bounds on the message size, the send buffer (requests and replies wait in `room`, and a waiting reply
 still counts as a call in flight), the calls in flight per process, and the calls in flight per connection. The last
 includes unsent rejections, so a peer that keeps calling without reading replies is disconnected.
@@ -30,12 +32,15 @@ from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
+from elanus.base.call_ticket import Ticket, current_ticket
 from elanus.base.errors import InUseError, OverloadedError, ReplyLostError, UnavailableError
-from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
+from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX, MIB
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.link.dispatch import ERROR_MARK, CallDispatcher, Observe, Report
 from elanus.link.frames import Body, Connection, FrameKind
+from elanus.link.tickets import prepend_ticket, split_ticket
+from elanus.nodes.protocols.call_traits import Traits
 from elanus.nodes.protocols.codec import RoleCall, decode_error, methods
 from elanus.nodes.protocols.transport import NotOfferedError, ProcessGoneError
 
@@ -54,7 +59,10 @@ UNANSWERED_MAX: Final = 2 * INTERNAL_CALLS_MAX
 FLUSH_S_MAX: Final = 1.0
 """Time that a closing connection gets to flush its send buffer."""
 _CALL: Final = FrameKind.CALL
+_CLIENT_CALL: Final = FrameKind.CLIENT_CALL
 _REPLY: Final = FrameKind.REPLY
+_TICKETED_BYTES_MAX: Final = INTERNAL_MESSAGE_BYTES_MAX - MIB
+"""It leaves room for the ticket in the frame."""
 _UNCOUNTED: Final = contextlib.nullcontext()
 
 
@@ -101,6 +109,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True):
 
     hello: Hello
     calls: tuple[tuple[str, str], ...]
+    takes_tickets: bool = False
 
 
 class StreamTransport:
@@ -197,9 +206,12 @@ class _Server:
 
     def _take(self, connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
         serving = self._open.get(connection) or self._open.setdefault(connection, _ServerConnection())
+        ticket = None
+        if kind is _CLIENT_CALL and (parts := split_ticket(body, self._runtime.clock.monotonic_s())) is not None:
+            kind, (ticket, body) = _CALL, parts
         if kind is _CALL and self._may_begin(serving, method, number):
             serving.last_begun = number
-            job = self._runtime.tasks.spawn(self._serve(connection, serving, method, number, body), name="call")
+            job = self._runtime.tasks.spawn(self._serve(connection, serving, method, number, body, ticket), name="call")
             serving.under_way[number] = job if self._reads[method] else None
         elif kind is FrameKind.HELLO and not serving.greeted and not self._stopped:
             self._greet(connection, serving, body)
@@ -217,7 +229,7 @@ class _Server:
 
     def _greet(self, connection: Connection, serving: _ServerConnection, body: Body) -> None:
         """Send our identity, and accept calls only if the peer asked for exactly this server."""
-        greeting = Welcome(hello=self._hello, calls=self._names)
+        greeting = Welcome(hello=self._hello, calls=self._names, takes_tickets=True)
         connection.send(FrameKind.HELLO, 0, msgspec.msgpack.encode(greeting))
         try:
             serving.greeted = msgspec.msgpack.decode(body, type=Hello) == self._hello
@@ -229,11 +241,22 @@ class _Server:
             connection.close()
 
     async def _serve(
-        self, connection: Connection, serving: _ServerConnection, method: int, number: int, body: Body
+        self,
+        connection: Connection,
+        serving: _ServerConnection,
+        method: int,
+        number: int,
+        body: Body,
+        ticket: Ticket | None,
     ) -> None:
-        refusal = self._dispatcher.refusal()
+        refusal = self._dispatcher.refusal(is_for_client=ticket is not None)
         with self._dispatcher if refusal is None else _UNCOUNTED:
-            reply = refusal or await self._calls[method](body)
+            if refusal is not None:
+                reply = refusal
+            elif ticket is None:
+                reply = await self._calls[method](body)
+            else:
+                reply = await self._dispatcher.handle_in_turn(ticket, self._calls[method], body)
             if not connection.is_ready:
                 await connection.wait_writable()
             connection.send(_REPLY, number, reply)
@@ -284,6 +307,7 @@ class _ClientConnection:
         self.waiting: dict[int, _Call] = {}
         self.greeting: asyncio.Future[Welcome] = create_detached_future()
         self.methods: dict[tuple[str, str], int] = {}
+        self._takes_tickets = False
         self._next = 0
         self._create_future = asyncio.get_running_loop().create_future
 
@@ -291,12 +315,18 @@ class _ClientConnection:
     def is_open(self) -> bool:
         return self.connection.is_open
 
-    def begin(self, method: int, data: bytes, seconds: float) -> tuple[int, asyncio.Future[Body]]:
+    def begin(
+        self, method: int, data: bytes, seconds: float, ticket: Ticket | None
+    ) -> tuple[int, asyncio.Future[Body]]:
         """Send a call. Return its number and a future of the reply, which gets TimeoutError soon after `seconds`."""
         self._next += 1
         reply: asyncio.Future[Body] = self._create_future()
-        self.waiting[self._next] = _Call(reply, self._clock.monotonic_s() + seconds)
-        self.connection.send(_CALL, self._next, data, method)
+        now_s = self._clock.monotonic_s()
+        self.waiting[self._next] = _Call(reply, now_s + seconds)
+        if ticket is not None and self._takes_tickets and len(data) <= _TICKETED_BYTES_MAX:
+            self.connection.send(_CLIENT_CALL, self._next, prepend_ticket(ticket, now_s, data), method)
+        else:
+            self.connection.send(_CALL, self._next, data, method)
         return self._next, reply
 
     async def greet(self) -> None:
@@ -307,6 +337,7 @@ class _ClientConnection:
             message = mismatch(greeting.hello, self._identity.cluster_id, self._identity.token)
             raise ProcessGoneError(f"{self._target} {message}")
         self.connection.trust()
+        self._takes_tickets = greeting.takes_tickets
         self.methods = {name: number for number, name in enumerate(greeting.calls)}
 
     def _take(self, connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
@@ -351,7 +382,7 @@ class _Peer:
         self._attempt: asyncio.Future[_ClientConnection] | None = None
         self._closed = False
 
-    async def call(self, name: tuple[str, str], seconds: float, is_raw: bool, data: bytes) -> Body:
+    async def call(self, name: tuple[str, str], seconds: float, traits: Traits, data: bytes) -> Body:
         """Send a request and return the encoded reply, or raise the error that it carries."""
         if len(data) > INTERNAL_MESSAGE_BYTES_MAX:
             raise OverloadedError(f"a message of {len(data)} bytes is too large to send")
@@ -364,7 +395,7 @@ class _Peer:
                 f"{self._target} does not offer the call {'.'.join(name)}, because it runs another release: retry once "
                 "every process has been upgraded"
             )
-        number, reply = line.begin(method, data, seconds)
+        number, reply = line.begin(method, data, seconds, current_ticket() if traits.is_queued else None)
         try:
             body = await reply
         except TimeoutError:
@@ -374,7 +405,7 @@ class _Peer:
                 line.connection.send(FrameKind.CANCEL, number)
         if body[:1] == ERROR_MARK:
             raise decode_error(bytes(body[1:]))
-        return bytes(body) if is_raw else body
+        return bytes(body) if traits.is_raw else body
 
     async def _wait_ready(self) -> _ClientConnection:
         """Return an open connection with room in its send buffer. Raises UnavailableError."""
@@ -447,7 +478,7 @@ class _Client:
 
     def __init__(self, peer: _Peer, protocol: type) -> None:
         for name, method in methods(protocol).items():
-            send = partial(peer.call, (protocol.__name__, name), _seconds(method), method.traits.is_raw)
+            send = partial(peer.call, (protocol.__name__, name), _seconds(method), method.traits)
             setattr(self, name, send if method.traits.is_raw else partial(_call, send, method))
 
 

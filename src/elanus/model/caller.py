@@ -22,6 +22,8 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
     deadline_s: float = inf
     traceparent: str = ""
     tracestate: str = ""
+    connection_id: int = 0
+    """Tells apart the connections that have one address, as those of a Unix socket do."""
 
     def __repr__(self) -> str:
         return f"Caller({self.address!r})"

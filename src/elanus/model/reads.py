@@ -85,6 +85,8 @@ class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
     segment_chain: Chain | None = None
     node_chain: Chain | None = None
     refusal: str = ""
+    is_merged: bool = False
+    """Whether the queries come from several searches, so that each must be planned as if it were alone."""
 
     @property
     def is_plain(self) -> bool:

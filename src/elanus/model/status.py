@@ -276,6 +276,8 @@ class SlowQuerySummary(StatusValue, frozen=True, kw_only=True):
     dropped: bool = False
     user: str = ""
     seconds: float
+    queue_s: float = 0.0
+    """The part of `seconds` that it waited in the proxy's queue."""
     code: int = 0
     trace_id: str = ""
     shape: dict[str, Any] = {}

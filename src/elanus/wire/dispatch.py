@@ -1,6 +1,6 @@
 """Runs the calls of `wire.rpc_table`: access control, quotas, metrics and error handling.
 
-- gRPC, REST and prepared statements differ only in their encoding: each call is authenticated and admitted here.
+- gRPC, REST and prepared statements differ only in their encoding: each is authenticated, queued and admitted here.
 - Every error is returned as a `Status` in the call's own response type. Only an unparsable request gets none.
 - `RpcDispatcher.handle_bytes` turns every exception into a response. The client gets a generic message with code 5, and
   the exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
@@ -13,11 +13,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from math import inf
 from operator import attrgetter
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
+import msgspec
 from google.protobuf.message import DecodeError
 
+from elanus.base.call_ticket import Ticket
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
@@ -35,7 +38,7 @@ from elanus.wire.rpc_spec import Call
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.status import INTERNAL_CODE, in_response, internal_status, status_field, status_of
 from elanus.wire.telemetry.audit import AuditLog
-from elanus.wire.telemetry.observer import EndedRequest, RequestObserver
+from elanus.wire.telemetry.observer import EndedRequest, Recording, RequestObserver
 
 T = TypeVar("T")
 Report: TypeAlias = Callable[[BaseException], None]
@@ -44,6 +47,8 @@ Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with its name, its Milvus code (0: success) and its duration in seconds."""
 CheckWrite: TypeAlias = Callable[[str, Caller], None]
 """Called with the name of every mutating call. Raises to refuse it."""
+UNQUEUED_CALLS: Final = frozenset(("CheckHealth", "GetComponentStates", "GetMetrics", "GetStatus", "ListSlowQueries"))
+"""An operator needs them most when the queue is long."""
 ANALYZED_BYTE_COST: Final = 500
 """Cost of tokenizing one byte of text, relative to encoding one byte."""
 _FIELD_BYTES: Final[Callable[[OutgoingField], int]] = attrgetter("column.nbytes")
@@ -51,6 +56,14 @@ _DECODED_BYTE_US: Final = 0.004
 """Cost of decoding one byte of a request. Most bytes are copied; strings become objects."""
 _DEADLINE_SLACK_S: Final = 0.1
 """A client starts its timer first, so its cancellation can arrive this much before the deadline that it sent."""
+
+
+class _Progress(msgspec.Struct):
+    """How far a call has got, for its report."""
+
+    request: Any
+    reply: Any = None
+    recording: Recording | None = None
 
 
 class Gate(Protocol):
@@ -95,6 +108,7 @@ class RpcDispatcher:
         self.gate = gate
         self.observer = observer
         self._monotonic_s = runtime.clock.monotonic_s
+        self._queue = runtime.calls
         self._frontend = frontend
         self._runtime = runtime
         self.report = report
@@ -137,49 +151,66 @@ class RpcDispatcher:
         return self._run(caller, call, request, None)
 
     async def _run(self, caller: Caller, call: Call, request: Any, data: bytes | None) -> Any:
-        """Authenticate, run, time and count a call. With `data`, encode the outcome, and decode a missing request."""
-        name, observer, compute = call.name, self.observer, self._runtime.compute
-        user, reply, recording, code = "", None, None, ABANDONED_CODE  # Only a cancellation leaves this code.
+        """Authenticate, queue, time and count a call. With `data`, encode the outcome, and decode a missing request."""
+        name, observer = call.name, self.observer
+        user, ticket, code = "", None, ABANDONED_CODE  # Only a cancellation leaves this code.
+        progress = _Progress(request)
         started_s = self._monotonic_s()
         try:
             if self.gate is not None:
                 user = await self.identify(caller, name)
-            if data is not None and request is None:
-                is_small = _DECODED_BYTE_US * len(data) <= INLINE_US_MAX
-                request = (
-                    call.decode(data, caller.database)
-                    if is_small
-                    else await compute.run(call.decode, data, caller.database)
-                )
-            if call.mutates and self._check_write is not None:
-                self._check_write(name, caller)
-            handling = self._run_handler(caller, call, request, user)
-            if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
-                handling = recording.run(handling)
-            if data is None:
-                reply, code = await (self.run_shielded(name, handling) if call.mutates else handling), 0
-                return reply
-            reply = await handling
-            is_small = BYTE_US * _column_bytes(reply) <= INLINE_US_MAX
-            response = call.encode(request, reply) if is_small else await compute.run(call.encode, request, reply)
-            if len(response) > RESPONSE_BYTES_MAX:
-                raise AnswerTooLargeError(len(response))
+            if name in UNQUEUED_CALLS:
+                response = await self._serve(caller, call, user, data, progress)
+            else:
+                deadline_s = inf if call.mutates else caller.deadline_s
+                connection = caller.address, caller.connection_id
+                ticket = Ticket((str(user), caller.database), connection, deadline_s, len(data or b""))
+                response = await self._queue.run(ticket, self._serve, caller, call, user, data, progress)
             code = 0
             return response
         except Exception as error:
             code = _code_of(error)
             if data is None or isinstance(error, CallerError):
                 raise
-            return self._encode_error(call, request, error)
+            return self._encode_error(call, progress.request, error)
         finally:
             ended_s = self._monotonic_s()
             seconds = ended_s - started_s
             is_late = code == 0 and started_s <= caller.deadline_s < ended_s
             if is_late or (code == ABANDONED_CODE and ended_s > caller.deadline_s - _DEADLINE_SLACK_S):
                 code = EXPIRED_CODE
+            if ticket is not None:
+                ticket.has_ended = True
             self._observe(name, code, seconds)
-            if observer is not None and (observer.count(name, request, reply, code, seconds) or recording):
-                observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording))
+            request, recording = progress.request, progress.recording
+            if observer is not None and (observer.count(name, request, progress.reply, code, seconds) or recording):
+                queue_s = 0.0 if ticket is None else ticket.waited_s
+                observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording, queue_s))
+
+    async def _serve(self, caller: Caller, call: Call, user: str, data: bytes | None, progress: _Progress) -> Any:
+        """Decode, run and encode a call whose turn has come."""
+        name, observer, compute, request = call.name, self.observer, self._runtime.compute, progress.request
+        if data is not None and request is None:
+            is_small = _DECODED_BYTE_US * len(data) <= INLINE_US_MAX
+            request = progress.request = (
+                call.decode(data, caller.database)
+                if is_small
+                else await compute.run(call.decode, data, caller.database)
+            )
+        if call.mutates and self._check_write is not None:
+            self._check_write(name, caller)
+        handling = self._run_handler(caller, call, request, user)
+        if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
+            handling, progress.recording = recording.run(handling), recording
+        if data is None:
+            progress.reply = await (self.run_shielded(name, handling) if call.mutates else handling)
+            return progress.reply
+        reply = progress.reply = await handling
+        is_small = BYTE_US * _column_bytes(reply) <= INLINE_US_MAX
+        response = call.encode(request, reply) if is_small else await compute.run(call.encode, request, reply)
+        if len(response) > RESPONSE_BYTES_MAX:
+            raise AnswerTooLargeError(len(response))
+        return response
 
     async def _run_handler(self, caller: Caller, call: Call, request: Any, user: str) -> Any:
         """Admit, run and audit the call, and return the filtered reply."""

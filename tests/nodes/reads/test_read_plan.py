@@ -18,13 +18,14 @@ from elanus.base.errors import ElanusError, UnavailableError
 from elanus.index.effort import plan_with_effort
 from elanus.index.planner import VectorSearchPlan
 from elanus.index.scan import interim
+from elanus.legacy.plain_search import is_plain_search
 from elanus.model.columns import Column
 from elanus.model.requests import AddFieldRequest, Consistency, SearchReply, SearchRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.proxy.reads.search_plan import is_plain_search, search_plan
+from elanus.nodes.proxy.reads.search_plan import search_plan
 from elanus.nodes.streaming import sealed_sources, shard_plan, shard_reader
 from elanus.search.plan import searches
 from elanus.testing.harness.standalone import Options, World

@@ -71,6 +71,7 @@ class Host:
         )
         memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes)
         self.runtime: RealRuntime = replace(runtime, memory=memory)
+        runtime.calls.join_budget(memory)
         self._heap = HeapGrowth()
         keep_removing(runtime)
         level = Level[settings.logging.level.upper()]

@@ -12,6 +12,7 @@ import elanus
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.server.failing_calls import FailingCalls
 from elanus.app.server.metrics import ServerMetrics, cpu_seconds, is_client_call, resident_bytes
+from elanus.app.server.overload import warn_of_overload
 from elanus.app.server.process_report import disk_use, process_warnings, setting_values
 from elanus.app.server.request_metrics import RequestMetrics
 from elanus.app.server.store_metrics import choose_largest, recall_metrics, store_metrics
@@ -139,7 +140,12 @@ class Telemetry:
         open_address = identity.client_address if identity.is_open else ""
         warnings = process_warnings(disk, self.certificates, clock.now_ms(), open_address)
         failing = self._failing_calls.warnings(self._metrics.call_count)
-        return ProcessReport(node=node, mode=identity.mode, warnings=(*warnings, *failing), now_ms=clock.now_ms())
+        return ProcessReport(
+            node=node,
+            mode=identity.mode,
+            warnings=(*warnings, *failing, *warn_of_overload(self._runtime)),
+            now_ms=clock.now_ms(),
+        )
 
     # --- the metrics page -------------------------------------------------------------------------------------------
     async def collect_store(self, coordinator: StoreMonitoring) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 from elanus.base.process.memory_budget import MemoryBudget
+from elanus.base.runtime.call_queue import CallQueue
 from elanus.base.thresholds import Thresholds, load_thresholds
 
 T = TypeVar("T")
@@ -279,6 +280,9 @@ class Files(Protocol):
         ...
 
 
+_NEW_QUEUE: Final[Any] = object()
+
+
 @dataclass(frozen=True, slots=True)
 class Runtime:
     """The bundle of runtime services, passed down from `app/`."""
@@ -290,3 +294,9 @@ class Runtime:
     files: Files
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     thresholds: Thresholds = field(default_factory=load_thresholds)
+    calls: CallQueue = _NEW_QUEUE
+    """Shared by the copies that `dataclasses.replace` makes, so that a process has one."""
+
+    def __post_init__(self) -> None:
+        if self.calls is _NEW_QUEUE:
+            object.__setattr__(self, "calls", CallQueue(self.clock.monotonic_s))

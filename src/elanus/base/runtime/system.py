@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.call_queue import CallQueue
 from elanus.base.runtime.core_reservation import available_cores as available_cores
 from elanus.base.runtime.deferred_removal import DeferredRemovalFiles
 from elanus.base.runtime.interfaces import Files, Runtime
@@ -88,10 +89,13 @@ def real_runtime(
     adds threads for a data node's concurrent tasks.
     """
     sys.setswitchinterval(max(SWITCH_S, SYSTEM.wait_s_min))
+    clock = SystemClock()
+    calls = CallQueue(clock.monotonic_s)
     return RealRuntime(
-        clock=SystemClock(),
+        clock=clock,
         random=SystemRandom(),
         tasks=LoopTasks(on_failure, on_fault),
-        compute=PoolCompute(cores or available_cores(), initialize_serving, initialize_background, task_cores),
+        compute=PoolCompute(cores or available_cores(), initialize_serving, initialize_background, task_cores, calls),
+        calls=calls,
         files=local_files(),
     )

@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from elanus.base.errors import OverloadedError
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.call_queue import CallQueue, ThreadQueue
 from elanus.base.runtime.tasks import settle
 
 T = TypeVar("T")
@@ -179,6 +180,7 @@ class PoolCompute:
 
     `initialize_serving` and `initialize_background` run once on each new thread of their pool. `app/` uses them to set
     the thread counts of faiss and Arrow, which `base` does not import. `task_cores` are those of a data node.
+    Clients' calls wait for the serving threads in the queue `calls`.
     """
 
     def __init__(
@@ -187,6 +189,7 @@ class PoolCompute:
         initialize_serving: Callable[[], None] | None = None,
         initialize_background: Callable[[], None] | None = None,
         task_cores: int = 0,
+        calls: CallQueue | None = None,
     ) -> None:
         def background() -> None:
             lower_thread_priority()
@@ -200,6 +203,8 @@ class PoolCompute:
         self._aside = ThreadPool("aside", 1)
         # Bound once, because these are called for every batch.
         self.run = self._serving.run
+        if calls is not None:
+            self.run = ThreadQueue(calls.thread_lane, self._serving.run, at_once=2 * (cores + 1)).run
         self.run_background = self._background.run
         self.run_io = self._disk.run
         self.run_aside = self._aside.run

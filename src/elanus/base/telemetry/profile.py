@@ -18,6 +18,8 @@ from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
+from elanus.base.call_ticket import current_ticket
+
 T = TypeVar("T")
 
 STAGES_MAX: Final = 5000
@@ -180,6 +182,9 @@ def record(name: str, now_s: Callable[[], float], node: str = "", **details: Any
 
 def record_apart(name: str, now_s: Callable[[], float], node: str = "", **details: Any) -> Span:
     """Return the root span of a profile that is no part of any other."""
+    ticket = current_ticket()
+    if ticket is not None and ticket.waited_s:
+        details["queue_ms"] = round(1000 * ticket.waited_s, 3)  # before the profile's start
     return Span(_Recording(now_s), name, node, details)
 
 

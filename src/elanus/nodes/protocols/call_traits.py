@@ -35,12 +35,14 @@ class Traits:
 
     `lasts`: it may take hours and gets a matching timeout. `spills`: its reply may exceed one message.
     `is_raw`: its one argument and its result are MessagePack that the roles encode themselves.
+    `is_queued`: it reads rows for a client, and so waits in the callee's queue under that client's name and deadline.
     """
 
     effect: Effect = Effect.REFUSED
     lasts: bool = False
     spills: bool = False
     is_raw: bool = False
+    is_queued: bool = False
 
     @property
     def reads(self) -> bool:
@@ -56,9 +58,11 @@ class Traits:
 _ATTRIBUTE: Final = "__call_traits__"
 
 
-def call(effect: Effect, *, lasts: bool = False, spills: bool = False, is_raw: bool = False) -> Callable[[F], F]:
+def call(
+    effect: Effect, *, lasts: bool = False, spills: bool = False, is_raw: bool = False, is_queued: bool = False
+) -> Callable[[F], F]:
     """Return a decorator that attaches these traits to a method."""
-    traits = Traits(effect, lasts, spills, is_raw)
+    traits = Traits(effect, lasts, spills, is_raw, is_queued)
 
     def attach(method: F) -> F:
         setattr(method, _ATTRIBUTE, traits)

@@ -81,11 +81,11 @@ def _with_vector(read: SegmentRead, vector: VectorQuery | None) -> SegmentRead:
 class ShardReading(Protocol):
     """A streaming node's calls for reading shards."""
 
-    @call(Effect.NOTHING, spills=True)
+    @call(Effect.NOTHING, spills=True, is_queued=True)
     async def search(self, read: ShardRead) -> Hits: ...
-    @call(Effect.NOTHING, spills=True)
+    @call(Effect.NOTHING, spills=True, is_queued=True)
     async def query(self, read: ShardRead) -> QueryResult: ...
-    @call(Effect.NOTHING, spills=True)
+    @call(Effect.NOTHING, spills=True, is_queued=True)
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
         """Search (if there is a `vector`) or query each shard. Answers are in shard order."""
         ...
@@ -99,11 +99,11 @@ class ShardReading(Protocol):
 class SegmentReading(Protocol):
     """A query node's calls for reading segments."""
 
-    @call(Effect.NOTHING, spills=True)
+    @call(Effect.NOTHING, spills=True, is_queued=True)
     async def search(self, read: SegmentRead) -> Hits: ...
-    @call(Effect.NOTHING, spills=True)
+    @call(Effect.NOTHING, spills=True, is_queued=True)
     async def query(self, read: SegmentRead) -> QueryResult: ...
-    @call(Effect.NOTHING, spills=True)
+    @call(Effect.NOTHING, spills=True, is_queued=True)
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         """Like `ShardReading.read_shards`, for sealed segments."""
         ...

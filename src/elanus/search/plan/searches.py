@@ -205,8 +205,14 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         with stage("vector_search", k=request.k) as span:
             if span is not None:
                 note_vector_search(span, self.readers[source.position], self.vector)
-            kernel = plan_with_effort(planner, request, source.mask)
-            cost_us = SEGMENT_US + kernel.cost_us + HIT_US * request.k * len(queries)
+            if self.vector.is_merged:  # A scan is cheaper for many queries, and would find other rows than an index.
+                single = VectorSearch(queries[:1], request.k, request.metric, request.params)
+                kernel = plan_with_effort(planner, single, source.mask)
+                kernel_us = kernel.cost_us * len(queries)
+            else:
+                kernel = plan_with_effort(planner, request, source.mask)
+                kernel_us = kernel.cost_us
+            cost_us = SEGMENT_US + kernel_us + HIT_US * request.k * len(queries)
             if budget.covers(cost_us):
                 return kernel.run(request)
             if cost_us <= INLINE_US_MAX or self.threads < 2 or len(queries) < PARALLEL_QUERIES_MIN:

@@ -57,6 +57,7 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
         deadline_s=deadline_s,
         traceparent=traceparent.decode("latin-1"),
         tracestate=tracestate,
+        connection_id=id(peer),
     )
 
 

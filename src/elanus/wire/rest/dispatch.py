@@ -144,6 +144,7 @@ class RestDispatcher:
             traceparent=headers.get(b"traceparent", b"").decode("latin-1"),
             tracestate=headers.get(b"tracestate", b"").decode("latin-1"),
             address=request.peer.address,
+            connection_id=id(request.peer),
             certificate=request.peer.subject,
             deadline_s=self.runtime.clock.monotonic_s() + _seconds(headers),
         )

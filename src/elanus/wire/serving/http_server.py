@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from typing import Final
 
@@ -14,7 +15,7 @@ from elanus.base.limits import REQUEST_BYTES_MAX
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
-from elanus.http.application import GrpcCall, GrpcError, Method, Site
+from elanus.http.application import GrpcCall, GrpcError, Method, Peer, Site
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
@@ -139,12 +140,16 @@ class HttpServer:
         bound.
         """
         site = require_token(self._build_site(), self.token, self._reader_token) if self.token else self._build_site()
+        site = replace(site, is_backlogged=self._is_backlogged)
         limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large, connections_max=connections_max())
         self._server = server = Server(site, report=self.calls.report, limits=limits)
         server.set_clock(lambda: self._runtime.clock.now_ms() / 1000)
         if self._connection_age_s_max:
             server.limit_age(self._connection_age_s_max, self._runtime.random.uniform)
         return tuple([await self._listen(server, address, shares_port) for address in addresses])
+
+    def _is_backlogged(self, peer: Peer) -> bool:
+        return self._runtime.calls.is_over_share((peer.address, id(peer)))
 
     async def _listen(self, server: Server, address: str, shares_port: bool) -> int:
         path, certificates = socket_path(address), self.certificates

@@ -98,6 +98,8 @@ class EndedRequest(NamedTuple):
     code: int
     seconds: float
     recording: Recording | None
+    queue_s: float = 0.0
+    """The part of `seconds` that it waited in this process's queue."""
 
 
 class RequestObserver:
@@ -229,6 +231,7 @@ class RequestObserver:
                             collection_id=str(collection_id),
                             user=ended.user,
                             seconds=ended.seconds,
+                            queue_s=ended.queue_s,
                             code=ended.code,
                             trace_id=trace_id,
                             shape=shape,
@@ -278,7 +281,8 @@ def _log_fields(ended: EndedRequest, trace_id: str) -> dict[str, Any]:
         "code": ended.code,
         "ms": round(1000 * ended.seconds, 3),
     }
-    optional = {"user": ended.user, "client": ended.caller.address, "trace_id": trace_id}
+    queue_ms = round(1000 * ended.queue_s, 3)
+    optional = {"queue_ms": queue_ms, "user": ended.user, "client": ended.caller.address, "trace_id": trace_id}
     return fields | {name: value for name, value in optional.items() if value}
 
 

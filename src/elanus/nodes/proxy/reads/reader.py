@@ -49,13 +49,14 @@ from elanus.nodes.proxy.reads.filters import (
 )
 from elanus.nodes.proxy.reads.function_chains import chained_hits, checked_chains
 from elanus.nodes.proxy.reads.grouping import outgoing_groups
+from elanus.nodes.proxy.reads.merged_searches import SearchMerger
 from elanus.nodes.proxy.reads.outputs import outgoing
 from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, round_scores
 from elanus.nodes.proxy.reads.rerank import check_model, deepen, deepen_for_mmr, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, read_of_ids, spread, with_vectors
-from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, is_plain_search, iterates, search_plan
+from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import ShardFanOut
 from elanus.nodes.proxy.reads.strict_groups import FurtherRead, fill_groups, further_reads, needs_filling
 from elanus.nodes.proxy.recall.monitor import RecallMonitor, RecallSampling
@@ -86,6 +87,7 @@ class Reader:
         self.compute = runtime.compute
         self._routes = routes
         self._shards = ShardFanOut(routes)
+        self._merger = SearchMerger(runtime, self._search_once)
         self.recall = RecallMonitor(runtime, self._search_shards, sampling)
 
     def search(self, request: SearchRequest) -> Coroutine[Any, Any, SearchReply]:
@@ -99,22 +101,16 @@ class Reader:
     async def search_entry(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
         """Like `search`, in a collection that the caller has looked up."""
         plan = search_plan(entry, request)
-        if is_plain_search(plan, request):
-            read = await self.search_read(entry, request, plan, freshness(request.consistency, entry))
-            assert read.vector is not None
-            parts = await self._shards.read_once(entry.shards, read, Hits)
-            self.recall.offer(entry, read, read.vector.queries)
-            if len(parts) == 1:
-                return page_reply(entry, plan, parts[0])
-            with stage("reduce", parts=len(parts)):
-                return page_reply(entry, plan, reduce_hits(parts, read.vector))
         if request.function_score is None and not request.chains:
             hits, recalls = await self._search_hits(entry, request, plan, (), plan.calculates_recall)
         else:
             hits, recalls = await self._search_and_rerank(entry, request, plan)
             plan = msgspec.structs.replace(plan, offset=0, order=())
         with stage("reply"):
-            reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
+            if len(hits.scores) <= SMALL_ROWS:
+                reply = page_reply(entry, plan, hits)
+            else:
+                reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
         return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
 
     async def _search_and_rerank(
@@ -183,7 +179,14 @@ class Reader:
             request, positions = await self.with_stored_vectors(entry, request, plan, fresh)
             if not len(positions):
                 return no_hits(entry, query_count), recalls
-        read = with_fields(entry, await self.search_read(entry, request, plan, fresh), further_ids)
+        read = await self.search_read(entry, request, plan, fresh)
+        if further_ids:
+            read = with_fields(entry, read, further_ids)
+        if recalls is None and not is_page:
+            assert read.vector is not None
+            hits = await self._merger.search(entry, read)
+            self.recall.offer(entry, read, read.vector.queries)
+            return hits if positions is None else spread(hits, positions, query_count), None
         reads = [read] if recalls is None else [read, exact(read)]
         hits, *truth = found = await self.search_shards(entry, reads, one_timestamp=is_page)
         if recalls is not None:
@@ -316,17 +319,25 @@ class Reader:
 
         Each shard serves all reads at one timestamp; with `one_timestamp`, the same one. `read_at` receives them.
         """
-        size_bytes = sum([working_bytes(entry, read) for read in reads])
-        if not size_bytes:
-            found = await self._search_shards(entry, reads, one_timestamp, read_at)
-        else:
-            size_bytes += self._sorting_bytes(reads)
-            async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
-                found = await self._search_shards(entry, reads, one_timestamp, read_at)
+        found = await self._search_in_budget(entry, reads, one_timestamp, read_at)
         for read in reads:
             assert read.vector is not None
             self.recall.offer(entry, read, read.vector.queries)
         return found
+
+    async def _search_once(self, entry: AdmittedEntry, read: ShardRead) -> Hits:
+        (hits,) = await self._search_in_budget(entry, (read,), False, None)
+        return hits
+
+    async def _search_in_budget(
+        self, entry: AdmittedEntry, reads: Sequence[ShardRead], one_timestamp: bool, read_at: list[int] | None
+    ) -> list[Hits]:
+        size_bytes = sum([working_bytes(entry, read) for read in reads])
+        if not size_bytes:
+            return await self._search_shards(entry, reads, one_timestamp, read_at)
+        size_bytes += self._sorting_bytes(reads)
+        async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
+            return await self._search_shards(entry, reads, one_timestamp, read_at)
 
     def _sorting_bytes(self, reads: Sequence[ShardRead]) -> int:
         """Return the memory for sorting one query's hits above `TOP_K_MAX`, which cannot be split into chunks.
@@ -354,6 +365,8 @@ class Reader:
         )
         if read_at is not None:
             read_at[:] = [hits[0].read_timestamp for hits in by_shard]
+        if len(by_shard) == 1 and not any(map(needs_filling, reads, by_shard[0])):
+            return list(by_shard[0])
         return [
             await self._reduce(entry, read, [hits[number] for hits in by_shard]) for number, read in enumerate(reads)
         ]

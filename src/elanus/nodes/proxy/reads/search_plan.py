@@ -7,8 +7,7 @@ index change discards it.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
-from operator import attrgetter
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -42,7 +41,6 @@ from elanus.nodes.proxy.reads.outputs import Outputs, resolve_outputs
 from elanus.rows.time_and_geometry import TimeForm, time_form_of
 from elanus.rows.validate_column import check_finite, check_finite_vectors, validate_column_values
 from elanus.search.grouping.collapse import BEST, Collapse
-from elanus.search.sizing import SMALL_ROWS
 
 _OTHER_ENGINE_KEYS: Final = frozenset(["element_scope", ENABLE_RECALL_CALCULATION, TARGET_RECALL])
 """Search parameters that the proxy reads, and no index."""
@@ -114,11 +112,10 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
     one_query_shape: tuple[int, ...] = ()
     """The shape of `queries` in a search for one dense vector."""
     is_plain: bool = False
-    """Whether the reply is a few hits, merged from one call to each shard. See `is_plain_search`."""
     row_names: tuple[str, ...] | None = None
     """The names of the output fields, if the reply is just the nearest rows with numbers and strings."""
     identity: object = None
-    """Unused, like `row_names`. Programs for release 0.2.0 may pass or read both."""
+    """Unused, like `is_plain` and `row_names`. Programs for earlier releases may pass or read them."""
 
     @property
     def metric(self) -> str:
@@ -153,33 +150,6 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
     def grouped(self, grouping: Grouping) -> SearchPlan:
         """Return a copy of the plan with this grouping."""
         return msgspec.structs.replace(self, vector=msgspec.structs.replace(self.vector, grouping=grouping))
-
-
-def _other_fields(kind: type[msgspec.Struct], named: str) -> tuple[Callable[[Any], Any], Any]:
-    """Return a getter of a struct's fields apart from those named, and what it returns if they have their defaults."""
-    others = [field for field in msgspec.structs.fields(kind) if field.name not in named.split()]
-    defaults = [one.default if one.default_factory is msgspec.NODEFAULT else one.default_factory() for one in others]
-    return attrgetter("__class__", *[field.name for field in others]), (kind, *defaults)
-
-
-# These name what a plain search may have. So a feature that is added to one of the structs is never skipped by mistake.
-_REQUEST_FEATURES, _NO_REQUEST_FEATURES = _other_fields(
-    SearchRequest,
-    "database collection collection_id authorized_id params partitions output_fields filter templates consistency "
-    "queries query_type query_count principal skip_rls skip_denied_to",
-)
-_PLAN_FEATURES, _NO_PLAN_FEATURES = _other_fields(
-    SearchPlan, "field read vector limit offset round_decimal outputs time_form iterator order one_query_shape identity"
-)
-_VECTOR_FEATURES, _NO_VECTOR_FEATURES = _other_fields(
-    VectorQuery, "field_id metric k queries params radius range_filter refusal"
-)
-
-
-def is_plain_search(plan: SearchPlan, request: SearchRequest) -> bool:
-    """Return whether the search has one query and needs none of the reader's optional stages."""
-    is_one = len(request.queries) == 1 and request.query_count in (0, 1)
-    return plan.is_plain and is_one and _REQUEST_FEATURES(request) == _NO_REQUEST_FEATURES
 
 
 def search_plan(entry: CollectionEntry, request: SearchRequest, *, is_part: bool = False) -> SearchPlan:
@@ -243,10 +213,8 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
         collapse=_collapse(engine.get("element_scope"), field, Metric(vector.metric)),
         calculates_recall=boolean(params, engine, ENABLE_RECALL_CALCULATION, f"invalid {ENABLE_RECALL_CALCULATION}"),
     )
-    has_features = _PLAN_FEATURES(plan) != _NO_PLAN_FEATURES or _VECTOR_FEATURES(vector) != _NO_VECTOR_FEATURES
-    needs_more = has_features or vector.metric == Metric.BM25 or iterates(params) or vector.k > SMALL_ROWS
     row_names = None if offset or keys or round_decimal >= 0 else outputs.plain_names
-    return msgspec.structs.replace(plan, is_plain=not needs_more, row_names=row_names)
+    return msgspec.structs.replace(plan, row_names=row_names)
 
 
 def _vector_query(

@@ -65,6 +65,8 @@ class ShardFanOut:
         A shard serves all the reads at one timestamp: its entry in `timestamps`, if given. With `one_timestamp`, all
         shards use the same timestamp.
         """
+        if len(reads) == 1 and not timestamps and not one_timestamp:
+            return list(zip(await self.read_once(shards, reads[0], kind), strict=True))
         found = await self._read(shards, reads, kind, timestamps)
         if not one_timestamp:
             return found

@@ -1,0 +1,164 @@
+"""The call queue shares time fairly, starts nothing that is cancelled or too late, and holds no turn for a wait."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+import pytest
+
+from elanus.base.call_ticket import CURRENT_TICKET, Ticket
+from elanus.base.errors import OverloadedError
+from elanus.base.process.memory_budget import Consumer, MemoryBudget
+from elanus.base.runtime import fair_queue
+from elanus.base.runtime.call_queue import TURN_S, CallQueue, ThreadQueue
+from elanus.base.runtime.fair_queue import FairQueue
+
+
+class Server:
+    """A queue whose clock advances only by the work that its calls do."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.queue = CallQueue(lambda: self.now_s)
+        self.started: list[Any] = []
+
+    async def work(self, name: Any, cost_s: float, wait: asyncio.Event | None = None) -> None:
+        self.started.append(name)
+        self.now_s += cost_s
+        if wait is not None:
+            await wait.wait()
+
+    def call(
+        self, user: str, connection: int, name: Any, *arguments: Any, timeout_s: float = inf, size_bytes: int = 0
+    ) -> asyncio.Task[None]:
+        async def run() -> None:
+            await self.queue.run(ticket, self.work, name, *arguments)
+
+        ticket = Ticket((user, ""), ("", connection), self.now_s + timeout_s, size_bytes)
+        return asyncio.create_task(run())
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_accounts_get_equal_time_and_then_their_connections(seed: int) -> None:
+    rng, queue = random.Random(seed), FairQueue[tuple[int, int, int]]()
+    flows = [(account, connection) for account in range(rng.randint(2, 4)) for connection in range(rng.randint(1, 6))]
+    costs_s = {flow: rng.choice((0.0002, 0.001, 0.005)) for flow in flows}
+    used_s, next_numbers = Counter[Any](), Counter[Any]()
+    for flow in flows:
+        for number in range(3):
+            queue.push(*flow, (*flow, number))
+    while sum(used_s[flow] for flow in flows) < 2:
+        (account, connection, number), share, estimate_s = queue.pop()
+        flow = account, connection
+        assert number == next_numbers[flow]
+        next_numbers[flow] += 1
+        share.settle(estimate_s, costs_s[flow])
+        used_s.update({account: costs_s[flow], flow: costs_s[flow]})
+        queue.push(*flow, (*flow, number + 3))
+    for account, connection in flows:
+        assert used_s[account] == pytest.approx(used_s[0], abs=0.015)
+        assert used_s[account, connection] == pytest.approx(used_s[account, 0], abs=0.015)
+
+
+def test_idle_flows_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fair_queue, "IDLE_FLOWS_MAX", 5)
+    queue = FairQueue[int]()
+    for number in range(100):
+        queue.push(number, number, number)
+        assert queue.pop()[0] == number
+    assert len(queue._flows) <= 6 and len(queue._accounts) <= 6
+
+
+def play(scenario: Callable[[Server], Any]) -> None:
+    asyncio.run(scenario(Server()))
+
+
+def test_call_beside_a_backlog_waits_for_a_few_turns_at_most() -> None:
+    async def scenario(server: Server) -> None:
+        backlog = [server.call("greedy", number % 32, "heavy", 0.004) for number in range(320)]
+        await backlog[100]
+        sent_s = server.now_s
+        await server.call("modest", 99, "light", 0.0001)
+        assert server.now_s - sent_s < 6 * max(TURN_S, 0.004)
+        await asyncio.gather(*backlog)
+
+    play(scenario)
+
+
+def test_late_and_cancelled_calls_never_start_and_one_without_a_deadline_always_does() -> None:
+    async def scenario(server: Server) -> None:
+        timed = [server.call("", 0, number, 0.001, timeout_s=0.1) for number in range(200)]
+        patient, cancelled = server.call("", 0, "patient", 0.001), server.call("", 0, "cancelled", 0.001)
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        outcomes = await asyncio.gather(*timed, patient, return_exceptions=True)
+        started_count = len(server.started) - 1
+        assert server.started == [*range(started_count), "patient"] and 55 < started_count < 70
+        assert all(isinstance(outcome, OverloadedError) for outcome in outcomes[started_count:-1])
+        overload = server.queue.loop_lane.find_overload()
+        assert overload is not None and overload.refused_count == 200 - started_count
+        server.now_s += 31
+        assert server.queue.loop_lane.find_overload() is None
+
+    play(scenario)
+
+
+def test_call_that_waits_for_something_holds_no_turn() -> None:
+    async def scenario(server: Server) -> None:
+        event = asyncio.Event()
+        waiting = [server.call("", 0, number, 0.001, event) for number in range(50)]
+        await server.call("", 0, "last", 0.001)
+        waiting[10].cancel()
+        event.set()
+        await asyncio.gather(*waiting, return_exceptions=True)
+        assert server.started == [*range(50), "last"] and waiting[10].cancelled()
+
+    play(scenario)
+
+
+def test_waiting_bytes_count_toward_the_budget_and_a_share() -> None:
+    async def scenario(server: Server) -> None:
+        budget = MemoryBudget(32 * 1000)
+        server.queue.join_budget(budget)
+        calls = [server.call("", int(number > 8), number, 0.01, size_bytes=100) for number in range(10)]
+        await asyncio.sleep(0)
+        assert budget.held_bytes(Consumer.REQUESTS) == 900
+        assert server.queue.is_over_share(("", 0)) and not server.queue.is_over_share(("", 1))
+        await asyncio.gather(*calls)
+        assert not budget.held_bytes(Consumer.REQUESTS) and not server.queue.is_over_share(("", 0))
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_threads_are_shared_and_no_cancellation_loses_a_place(seed: int) -> None:
+    async def scenario(server: Server) -> None:
+        rng = random.Random(seed)
+
+        async def run_in_pool(function: Callable[..., Any], *arguments: Any) -> Any:
+            await asyncio.sleep(0)
+            return function(*arguments)
+
+        def scan(user: str) -> None:
+            server.started.append(user)
+            server.now_s += 0.01
+
+        async def call(user: str, connection: int) -> None:
+            CURRENT_TICKET.set(Ticket((user, ""), ("", connection)))
+            await threads.run(scan, user)
+
+        threads = ThreadQueue(server.queue.thread_lane, run_in_pool, at_once=2)
+        greedy = [asyncio.create_task(call("greedy", number)) for number in range(60)]
+        await asyncio.create_task(call("modest", 0))
+        assert server.started.index("modest") < 6
+        while not all(task.done() for task in greedy):
+            rng.choice(greedy).cancel()
+            await asyncio.sleep(0)
+        assert threads._free_count == 2 and not server.queue.thread_lane.waiters.length
+
+    play(scenario)

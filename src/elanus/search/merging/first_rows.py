@@ -62,7 +62,8 @@ async def merge_first_rows(
             templates = {**read.templates, _KEYS: first.keys.values.tolist()}
             try:
                 bound = await parse_filter_offloaded(compute, text, schema, templates, read.timezone, read.casts)
-            except FilterError:  # The filter is as long or as deep as any may be.
+            except FilterError:  # The filter is as long or as deep as any may be, so only all its rows can tell.
+                parts = await read_sources(replace(read, limit=-1), filter_, range(len(parts)))
                 break
             lookup = replace(read, filter=text, templates=templates, order=(), limit=-1, output_field_ids=())
             others += await read_sources(lookup, bound, due)

@@ -152,3 +152,25 @@ def test_time_zone_is_inherited_from_database(client: MilvusClient) -> None:
     client.drop_collection("here")
     client.use_database("default")
     client.drop_database("zones")
+
+
+def test_a_template_is_compared_with_a_timestamp_like_an_iso_literal(client: MilvusClient) -> None:
+    create(client, "template_times", properties={"timezone": "Asia/Shanghai"})
+    client.insert("template_times", [{"id": key, "v": [key, 0], "t": time} for key, time in TIMES.items()])
+    times = {"new_year": "2024-12-31 22:00:00", "june": "2025-06-01T00:00:00.25Z"}
+    for _ in range(2):
+        for text, keys in (
+            ("t > {new_year}", [3, 4]),
+            ("{june} == t", [3]),
+            ("{new_year} <= t < {june}", [1, 2]),
+            ("t + INTERVAL 'P1D' > {june}", [3, 4]),
+            ("t in {both}", [1, 2, 3]),
+            ("t not in {both}", [4]),
+        ):
+            assert ids(client, "template_times", text, filter_params=times | {"both": list(times.values())}) == keys
+        client.flush("template_times")
+    for value in (1_700_000_000, "2026-03-01T10:00"):
+        with pytest.raises(MilvusException, match="such as 2026-03-01T10:00:00Z"):
+            ids(client, "template_times", "t > {time}", filter_params={"time": value})
+    with pytest.raises(MilvusException, match="such as 2026-03-01T10:00:00Z"):
+        client.insert("template_times", [{"id": 9, "v": [0, 0], "t": "2026-03-01T10:00"}])

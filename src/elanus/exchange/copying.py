@@ -28,6 +28,7 @@ from elanus.exchange.stored_state import (
 from elanus.exchange.writing import write
 from elanus.model.index import JSON_PATH, flatten_params
 from elanus.model.properties import (
+    ALLOW_INSERT_AUTO_ID_PROPERTY,
     DELETION_PROTECTION_PROPERTY,
     ROW_SECURITY_PROPERTY,
     SKIP_FUNCTION_CHECK_PROPERTY,
@@ -37,7 +38,6 @@ from elanus.model.properties import (
 from elanus.model.schema import DEFAULT_PARTITION, DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 from elanus.quotas.rates import RATE_LIMIT_PROPERTIES
-from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.own_options import LONG_KEYS, ON, SHORT_KEYS
 

@@ -20,9 +20,8 @@ from elanus.exchange.proposal import SurveyResult, is_exported
 from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.type_inference import ColumnSurvey
 from elanus.model.errors import BadParameterError
-from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
+from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema
-from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.own_options import KEEP_KEYS, KEEP_OUTPUTS, ON
 

@@ -14,9 +14,8 @@ from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import Proposal, SurveyResult, describe_generated
 from elanus.exchange.stored_state import restore_properties
 from elanus.exchange.supplied_fields import find_key_column, find_matching_embeddings, has_automatic_keys
-from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
+from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema
-from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 
 
 def find_supplied(

@@ -47,7 +47,9 @@ Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with its name, its Milvus code (0: success) and its duration in seconds."""
 CheckWrite: TypeAlias = Callable[[str, Caller], None]
 """Called with the name of every mutating call. Raises to refuse it."""
-UNQUEUED_CALLS: Final = frozenset(("CheckHealth", "GetComponentStates", "GetMetrics", "GetStatus", "ListSlowQueries"))
+UNQUEUED_CALLS: Final = frozenset(
+    ("CheckHealth", "GetComponentStates", "GetMetrics", "GetStatus", "ListSlowQueries", "ListLeases", "EndLease")
+)
 """An operator needs them most when the queue is long."""
 ANALYZED_BYTE_COST: Final = 500
 """Cost of tokenizing one byte of text, relative to encoding one byte."""

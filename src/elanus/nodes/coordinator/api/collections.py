@@ -77,7 +77,6 @@ from elanus.nodes.coordinator.metadata.ddl_intents import (
 from elanus.nodes.protocols.contracts import CollectionView
 
 PARTITION_KEY_PARTITIONS: Final = 16
-"""The database property that limits its number of collections."""
 
 
 class CollectionDdl(Service):

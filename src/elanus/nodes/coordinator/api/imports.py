@@ -13,14 +13,13 @@ from elanus.model.imports import (
     needs_commit,
     replaces_rows,
 )
-from elanus.model.properties import UNIQUE_KEYS_PROPERTY, is_enabled
+from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.cluster.protocol_version import IMPORTS_FROM_LAKES, TWO_PHASE_IMPORTS
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
 from elanus.nodes.coordinator.enforcement.row_security import import_condition
 from elanus.objects.import_sources import is_url
 from elanus.rows.routing import numbered_partitions
-from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 
 
 class BulkImport(Service):

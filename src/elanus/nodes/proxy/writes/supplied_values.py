@@ -7,12 +7,12 @@ request, of a user who could set those properties. A request with an option and 
 from __future__ import annotations
 
 from elanus.model.errors import BadParameterError, NotPermittedError
-from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
+from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.requests import InsertRequest
 from elanus.nodes.cluster.protocol_version import KEEPS_SUPPLIED_VALUES
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.shard_router import ShardRouter
-from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY, RowRules
+from elanus.rows.rules import RowRules
 
 
 def relax_rules(routes: ShardRouter, entry: CollectionEntry, request: InsertRequest) -> RowRules:
@@ -26,4 +26,4 @@ def relax_rules(routes: ShardRouter, entry: CollectionEntry, request: InsertRequ
     needed = [key for key, is_set in options.items() if is_set and not is_enabled(description.properties, key)]
     if needed and request.keeping_denied_to:
         raise NotPermittedError("CreateCollection", request.keeping_denied_to, description.database)
-    return RowRules(entry.schema, description.properties | dict.fromkeys(needed, "true"))
+    return RowRules(entry.schema, description.properties | dict.fromkeys(needed, "true"), entry.limits)

@@ -24,6 +24,7 @@ from elanus.app.commands import (
     flags,
     fork_args,
     history_args,
+    jobs_args,
     keys_args,
     leases_args,
     migrate_args,
@@ -131,6 +132,7 @@ def parser() -> argparse.ArgumentParser:
     history_args.add(commands)
     keys_args.add(commands)
     erase_args.add(commands)
+    jobs_args.add(commands)
     leases_args.add(commands)
     check_args.add(commands)
     table_args.add(commands)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, cast
 
 from elanus.meta.catalog import elected
@@ -11,7 +11,9 @@ from elanus.meta.manifests import RecentHeads
 from elanus.meta.store import Transaction
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.errors import UnsupportedError
+from elanus.model.jobs import JobDescription, JobKind, JobOwner
 from elanus.model.requests import CompactRequest
+from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
@@ -20,12 +22,15 @@ from elanus.nodes.coordinator.balance.placement import LoadedSegment, Placement
 from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S, StreamingProbe
 from elanus.nodes.coordinator.context import NOT_ELECTED, CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator
-from elanus.nodes.coordinator.jobs.imports import GROUP_S
+from elanus.nodes.coordinator.jobs.erasure import ErasureJob
+from elanus.nodes.coordinator.jobs.imports import GROUP_S, ImportManager
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.nodes.coordinator.jobs.runner import POLL_S, RequestedJob
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
 from elanus.nodes.coordinator.metadata.ddl import ShardDdl
+from elanus.nodes.coordinator.metadata.idle_collections import IdleCollections
 from elanus.objects.export_locations import ExportLocations
 
 
@@ -163,6 +168,52 @@ async def compact(self: BackgroundScheduler, collection: Any, compaction_id: int
 async def run_task(self: TaskSlots, vchannel: str, begin: Callable[..., Any]) -> Any:
     """Run a task of unknown duration among the long ones."""
     return await self.run(vchannel, GROUP_S, begin)
+
+
+async def start_imports(self: ImportManager, *, resumes: bool = True) -> None:
+    self.runner.is_read_only = not resumes
+    await self.load()
+    self.runner.start()
+
+
+async def resume_jobs(self: Service) -> None:
+    """Nothing is left to resume, since a coordinator does that when it takes over."""
+
+
+class _CallbackJob(RequestedJob):
+    kind = JobKind.RESTORE
+
+    def __init__(self, job_id: int, tasks: Any, step: Callable[[], Any], give_up: Callable[[str], Any]) -> None:
+        super().__init__(job_id, tasks)
+        self._step = step
+        self._give_up = give_up
+
+    def describe(self) -> JobDescription:
+        owner = JobOwner("RestoreSnapshot", DEFAULT_DATABASE)
+        return JobDescription(database=DEFAULT_DATABASE, collection="", owner=owner, progress=0.0)
+
+    async def step(self) -> bool:
+        await self._step()
+        return True
+
+    async def clean_up(self, reason: str) -> None:
+        await self._give_up(reason)
+
+
+def run_job(self: Service, job_id: int, step: Callable[[], Any], give_up: Callable[[str], Any]) -> None:
+    self.leader.jobs.add(_CallbackJob(job_id, self.leader.tasks, step, give_up))
+
+
+async def run_erasure(self: ErasureJob) -> None:
+    """Return once the erasure has ended."""
+    self.leader.jobs.add(self)
+    while self.leader.jobs.find(self.job_id) is self:
+        await self.leader.context.runtime.clock.sleep(POLL_S)
+
+
+def take_due(self: IdleCollections) -> Iterator[int]:
+    now_ms = self._context.runtime.clock.now_ms()
+    return iter([record.collection_id for record in self.records.values() if record.due_ms <= now_ms])
 
 
 def _count_slots(self: TaskSlots) -> int:

@@ -32,6 +32,7 @@ from elanus.model.timestamp import physical_ms
 FORMAT_VERSION: Final = 1
 BACKUPS_PREFIX: Final = "backup/"
 BACKUP_ENDING: Final = ".moment"
+PRUNING_ENDING: Final = ".pruning"
 _KIND: Final = "elanus moment"
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 

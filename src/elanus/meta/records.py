@@ -76,6 +76,8 @@ DROPPED: Final = "dropped/"
 IMPORTS: Final = "import/"
 BACKUP_POINTS: Final = "moment/"
 RESTORES: Final = "restore/"
+COMPACTIONS: Final = "compaction/"
+DROP_ERASURES: Final = "drop_erasure/"
 GROUP_CONFIGS: Final = "resource_groups/configs"
 GROUPED_NODES: Final = "resource_groups/nodes"
 READER_LEASES: Final = "reader_leases/"
@@ -346,6 +348,8 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     """Likewise for its names; 0 until a release that records them creates or renames it."""
     erasure: ErasurePoint | None = None
     """The last request to erase its dead rows, which are not retained up to that point."""
+    finished_erasure: ErasurePoint | None = None
+    """The last such request that has left nothing behind."""
     fields_dropped_at: dict[int, int] = {}
     """The timestamp of each dropped field's drop, by field id."""
     origin_id: int = 0
@@ -651,6 +655,36 @@ class RestoreRecord(CatalogRecord, frozen=True, kw_only=True):
         return restore_key(self.restore_id)
 
 
+class CompactionRecord(CatalogRecord, frozen=True, kw_only=True):
+    """A `CompactRequest` that is unfinished, or has failed at `ended_ms`. The names are as of the request."""
+
+    compaction_id: int
+    collection_id: int
+    database: str
+    collection: str
+    major: bool = False
+    deletes_only: bool = False
+    target_bytes: int = 0
+    ended_ms: int = 0
+    reason: str = ""
+
+    @property
+    def key(self) -> str:
+        return compaction_key(self.compaction_id)
+
+
+class DropErasureRecord(CatalogRecord, frozen=True, kw_only=True):
+    """An unfinished erasure of dropped collections, which have no record of their own to hold it."""
+
+    collection_ids: tuple[int, ...]
+    database: str = ""
+    collection: str = ""
+
+    @property
+    def key(self) -> str:
+        return f"{DROP_ERASURES}{max(self.collection_ids):020d}"
+
+
 # --- logs and shards ------------------------------------------------------------------------------------------------
 class Pchannel(CatalogRecord, frozen=True, kw_only=True):
     """The node that may append to a pchannel (`owner` 0: none).
@@ -764,6 +798,10 @@ def backup_point_key(moment_id: int) -> str:
     return f"{BACKUP_POINTS}{moment_id:020d}"
 
 
+def compaction_key(compaction_id: int) -> str:
+    return f"{COMPACTIONS}{compaction_id:020d}"
+
+
 def restore_key(restore_id: int) -> str:
     return f"{RESTORES}{restore_id:020d}"
 
@@ -829,6 +867,8 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     BackupPointRecord: "moment",
     LastBackup: "last_backup",
     RestoreRecord: "restore",
+    CompactionRecord: "compaction",
+    DropErasureRecord: "drop_erasure",
     Pchannel: "pchannel",
     ReplayFrom: "replay_from",
     ShardPointer: "shard_pointer",

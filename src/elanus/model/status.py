@@ -98,9 +98,9 @@ class Totals(StatusValue, frozen=True, kw_only=True):
 
 
 class JobSummary(StatusValue, frozen=True, kw_only=True):
-    """A collection's background work of one kind: `index`, `compaction`, `backfill`, `import` or `load`.
+    """A collection's background work of one kind (`index`, `compaction`, `backfill` or `load`), or a client's job.
 
-    `progress` is 0 to 1.
+    Only the latter has an `id`, and may have a last `error`; see `elanus jobs`. `progress` is 0 to 1.
     """
 
     kind: str
@@ -109,8 +109,10 @@ class JobSummary(StatusValue, frozen=True, kw_only=True):
     collection: str
     running: int = 0
     waiting: int = 0
+    retrying: int = 0
     progress: float | None = None
     detail: str = ""
+    error: str = ""
 
 
 class MemoryUse(StatusValue, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ import msgspec
 from elanus.model.errors import BadParameterError
 from elanus.model.segment import FileRef
 from elanus.objects import paths
+from elanus.objects.external_store import open_external
 from elanus.objects.store import ObjectStore, is_key
 
 _NAMES: Final = "directory names may contain only letters, digits, '_' and '-'"
@@ -54,7 +55,8 @@ class ExportLocations:
     async def open(self, address: str, *, writes: bool) -> ExportLocation:
         """Open a location. Raises BadParameterError if it is not allowed, or the errors of opening its store."""
         url, directory = self._parts(address)
-        return ExportLocation(await self._open_store(url, writes=writes) if url else self._own, directory)
+        objects = await open_external(self._open_store(url, writes=writes)) if url else self._own
+        return ExportLocation(objects, directory)
 
     def _parts(self, address: str) -> tuple[str, str]:
         """Split an address into the allowed URL (empty for the server's own store) and the directory below it."""

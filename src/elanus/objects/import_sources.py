@@ -17,7 +17,8 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import ImportFailedError
 from elanus.objects import paths
 from elanus.objects.export_locations import OpenStore
-from elanus.objects.remote import StoreRefusesError
+from elanus.objects.external_store import open_external
+from elanus.objects.remote import ExpiredCredentialsError, StoreRefusesError
 from elanus.objects.store import (
     FileVersion,
     ObjectNotFoundError,
@@ -226,7 +227,9 @@ class ImportSources:
             assert self._open_store is not None
             url = LOCAL + quote(source.removeprefix(LOCAL), safe="/:") if source.startswith(LOCAL) else source
             query = self._config.queries.get(source)
-            self._stores[source] = await self._open_store(f"{url}?{query}" if query else url, writes=False)
+            self._stores[source] = await open_external(
+                self._open_store(f"{url}?{query}" if query else url, writes=False)
+            )
         return self._stores[source], UserKey(key)
 
     def _locate(self, name: str) -> _Location:
@@ -275,6 +278,8 @@ async def _list_below(store: ObjectStore, directory: str, count_max: int) -> dic
 
 
 def _is_denial(error: StorageError) -> bool:
+    if isinstance(error, ExpiredCredentialsError):
+        return False
     return isinstance(error, StoreRefusesError) or isinstance(error.__cause__, PermissionError)
 
 

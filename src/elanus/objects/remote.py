@@ -95,6 +95,10 @@ class StoreRefusesError(StorageError):
     """The store is misconfigured: the bucket, credentials or options are wrong. Retrying will not help."""
 
 
+class ExpiredCredentialsError(StoreRefusesError):
+    """The credentials have expired, or this machine's clock is too far off. Either may be mended at any time."""
+
+
 class MissingLibraryError(StoreRefusesError):
     """The optional library behind a remote object store is not installed."""
 
@@ -608,7 +612,11 @@ class RemoteObjectStore:
         if reply.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE or "StartTooLarge" in str(error):
             return _RangeError(f"object {key} has no such range")
         if reply.is_permanent or isinstance(error, kinds.PermissionDeniedError | kinds.UnauthenticatedError):
-            refusal = _UnsupportedRequest if reply.may_be_unsupported else StoreRefusesError
+            refusal: type[StoreRefusesError] = StoreRefusesError
+            if reply.has_expired:
+                refusal = ExpiredCredentialsError
+            elif reply.may_be_unsupported:
+                refusal = _UnsupportedRequest
             return refusal(f"{self._name} refuses the request for {key}: {reply.describe()}")
         if isinstance(error, kinds.InvalidPathError | kinds.NotSupportedError):
             return StorageError(f"{self._name}: {reply.describe()}")

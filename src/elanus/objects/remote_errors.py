@@ -36,6 +36,12 @@ _TRANSIENT_CODES: Final = frozenset(
     )
 )
 """Errors with status 400 that are caused by the link or by load."""
+_EXPIRY: Final = re.compile(
+    r"ExpiredToken|TokenRefreshRequired|RequestExpired|RequestTimeTooSkewed|(token|request) (has|is) expired"
+    r"|date header too old|not valid in the specified time frame",
+    re.IGNORECASE,
+)
+"""How stores say that credentials have expired, or that a clock is off. Azure does that only in a detail."""
 _ARCHIVED_CODES: Final = ("InvalidObjectState", "BlobArchived")
 _REGION: Final = "set AWS_REGION to the bucket's region"
 _KEYS: Final = "check the access key and its secret"
@@ -67,6 +73,8 @@ class ErrorReply(NamedTuple):
     message: str
     wording: str = ""
     """What tells one sender's 404 from another's: its code, or else its body without the words that vary."""
+    has_expired: bool = False
+    """Whether the credentials or the request's time are refused as too old."""
 
     @property
     def is_permanent(self) -> bool:
@@ -125,7 +133,8 @@ def parse_error_reply(error: Exception) -> ErrorReply:
     if not status and (cause := _find_innermost_cause(causes)) not in message:
         message = f"{message}: {cause}"
     body = " ".join(_VARYING_WORD.sub("", _first_group(_BODY, text)).split())
-    return ErrorReply(int(status or 0), code, message, code or body[:MESSAGE_LENGTH_MAX])
+    has_expired = _EXPIRY.search(text) is not None
+    return ErrorReply(int(status or 0), code, message, code or body[:MESSAGE_LENGTH_MAX], has_expired)
 
 
 def _find_innermost_cause(causes: str) -> str:

@@ -48,7 +48,17 @@ Observe: TypeAlias = Callable[[str, int, float], None]
 CheckWrite: TypeAlias = Callable[[str, Caller], None]
 """Called with the name of every mutating call. Raises to refuse it."""
 UNQUEUED_CALLS: Final = frozenset(
-    ("CheckHealth", "GetComponentStates", "GetMetrics", "GetStatus", "ListSlowQueries", "ListLeases", "EndLease")
+    (
+        "CheckHealth",
+        "GetComponentStates",
+        "GetMetrics",
+        "GetStatus",
+        "ListSlowQueries",
+        "ListLeases",
+        "EndLease",
+        "ListJobs",
+        "CancelJob",
+    )
 )
 """An operator needs them most when the queue is long."""
 ANALYZED_BYTE_COST: Final = 500

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from elanus.access.authorize import Authorizer
 from elanus.access.policy import ANY
 from elanus.base.errors import ElanusError, InvariantError
+from elanus.model.jobs import JobOwner, JobReport
 from elanus.model.requests import CollectionReply, DatabaseReply
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.status import StatusReport
@@ -69,6 +70,15 @@ def visible_sizes(
         monitors = privileges.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
         return sizes if monitors else StatusReport(at_ms=sizes.at_ms, mode=sizes.mode)
     return tuple([size for size in sizes if privileges.sees_collection(user, size.database, size.collection)])
+
+
+def visible_jobs(privileges: Authorizer, user: str, jobs: Iterable[JobReport]) -> tuple[JobReport, ...]:
+    """Return the jobs that the user may see and cancel."""
+
+    def may_manage(owner: JobOwner) -> bool:
+        return privileges.allows(user, owner.privilege, owner.database, owner.collection or ANY)
+
+    return tuple([job for job in jobs if may_manage(job.description.owner)])
 
 
 Decode: TypeAlias = Callable[[bytes, str], Any]

@@ -41,6 +41,7 @@ from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.backup_manifest import (
     BACKUP_ENDING,
     BACKUPS_PREFIX,
+    PRUNING_ENDING,
     BackupManifest,
     backup_key,
     decode_backup_manifest,
@@ -56,7 +57,6 @@ from elanus.objects.checksums import is_intact
 from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import ObjectNotFoundError, ObjectStore, delete_all
 
-PRUNING_ENDING: Final = ".pruning"
 MARKER_STALE_S: Final = 60.0
 """A marker that is not replaced within this time belongs to a process that has died."""
 DELETES_PER_MARKER: Final = 64

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Final
 
+from elanus.app.commands.terminal import escape_controls
 from elanus.model.status import CollectionSummary, JobSummary, MethodCounts, NodeSummary, RequestCounts, StatusReport
 
 COLLECTIONS_SHOWN_MAX: Final = 30
@@ -89,7 +90,8 @@ def _collection_row(one: CollectionSummary) -> tuple[str, ...]:
 
 def _job_row(one: JobSummary) -> tuple[str, ...]:
     progress = "" if one.progress is None else f"{int(100 * one.progress)} %"
-    return one.kind, f"{one.database}.{one.collection}", str(one.running), str(one.waiting), progress, one.detail
+    detail = escape_controls(one.error) or one.detail
+    return one.kind, f"{one.database}.{one.collection}", str(one.running), str(one.waiting), progress, detail
 
 
 def _node_row(one: NodeSummary) -> tuple[str, ...]:

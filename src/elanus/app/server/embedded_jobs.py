@@ -1,6 +1,6 @@
 """The work that an embedded store's helper finishes before it exits, so that a store of short scripts gets indexed.
 
-It flushes the shards that are slow to replay, and waits for index builds, compactions and bulk imports, which run on
+It flushes the shards that are slow to replay, and waits for index builds, compactions and clients' jobs, which run on
 low-priority threads. It also does what the erasure deadline has made due, and deletes replaced files, since no timer
 fires in so short a life. What it leaves undone starts again with the next helper.
 """
@@ -29,7 +29,7 @@ COMPUTING_CPU_S_MIN: Final = 0.5
 """This much CPU time on other threads counts as progress, since not every step of a build reports its own."""
 SILENT_CPU_S_MAX: Final = 900.0
 """But only up to this much in a row: the job may be in an endless loop, or fail and start again."""
-_AWAITED_JOBS: Final = ("index", "compaction", "import")
+_AWAITED_JOBS: Final = ("index", "compaction")
 
 
 async def finish_jobs(roles: AllRoles) -> None:
@@ -58,8 +58,8 @@ async def _finish_erasure(roles: AllRoles) -> bool:
 
 
 def _is_awaited(job: JobSummary) -> bool:
-    """A backfill that needs a model has no task while the helper is unattended."""
-    return job.kind in _AWAITED_JOBS or (job.kind == "backfill" and job.running > 0)
+    """A backfill that needs a model has no task while the helper is unattended, and a read-only store runs no job."""
+    return job.kind in _AWAITED_JOBS or (job.kind != "load" and job.running > 0)
 
 
 async def _flushing_shards(roles: AllRoles) -> int:

@@ -10,12 +10,13 @@ from typing import Final
 
 from elanus.base.telemetry.metrics import Registry
 from elanus.model.collection_pages import CollectionPage, Order, keep_page
+from elanus.model.jobs import JobKind
 from elanus.model.recall import RecallReport
 from elanus.model.status import CRITICAL, WARNING, CollectionSummary, StatusReport
 from elanus.wire.telemetry.collection_counts import OTHER, Labels
 
 STATES: Final = ("loaded", "loading", "released", "quarantined")
-JOB_KINDS: Final = ("index", "compaction", "backfill", "import", "load")
+JOB_KINDS: Final = ("index", "compaction", "backfill", "load", *(kind.value for kind in JobKind))
 ROLES: Final = ("proxy", "coordinator", "streaming", "query", "data")
 
 
@@ -123,10 +124,15 @@ def _add_state(registry: Registry, report: StatusReport) -> None:
 
 
 def _add_work(registry: Registry, report: StatusReport) -> None:
-    jobs = registry.gauge("elanus_jobs", "Background tasks, running or waiting.", ("kind", "state"))
+    jobs = registry.gauge(
+        "elanus_jobs",
+        "Background tasks and clients' jobs: running, waiting, or retrying after an error.",
+        ("kind", "state"),
+    )
     for kind in JOB_KINDS:
         jobs.of(kind, "running").set(sum(one.running for one in report.jobs if one.kind == kind))
         jobs.of(kind, "waiting").set(sum(one.waiting for one in report.jobs if one.kind == kind))
+        jobs.of(kind, "retrying").set(sum(job.retrying for job in report.jobs if job.kind == kind))
     wal = registry.gauge("elanus_wal_bytes", "WAL that a restart or failover would replay.", ("channel",))
     for channel in report.channels:
         wal.of(channel.name).set(channel.wal_bytes)

@@ -82,6 +82,7 @@ class CollectionRelocator:
             vchannels=destination.vchannels,
             origin_id=old.origin_id or old.collection_id,
             erasure=None,
+            finished_erasure=None,
             partitions=tuple(
                 msgspec.structs.replace(partition, partition_id=partition_ids[partition.partition_id])
                 for partition in old.partitions

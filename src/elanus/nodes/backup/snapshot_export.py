@@ -15,6 +15,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import (
     BACKUP_ENDING,
     BACKUPS_PREFIX,
+    PRUNING_ENDING,
     BackupManifest,
     decode_backup_manifest,
     encode_backup_manifest,
@@ -23,7 +24,7 @@ from elanus.model.errors import BadParameterError
 from elanus.model.segment import FileRef
 from elanus.objects.export_locations import ExportLocation
 from elanus.objects.file_copy import ensure_copy
-from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore, is_key
+from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore, delete_all, is_key
 from elanus.objects.transfers import window_for
 
 DESCRIPTION_BYTES_MAX: Final = 64 * MIB
@@ -48,9 +49,15 @@ def split_address(file: str) -> tuple[str, str]:
 
 
 class Export:
-    """Copies a snapshot's files, then its backup manifest, to an export location. Intact copies are kept."""
+    """Copies a snapshot's files, then its backup manifest, to an export location. Intact copies are kept.
 
-    def __init__(self, runtime: Runtime, objects: ObjectStore, location: ExportLocation) -> None:
+    `written_keys` gets the files that were not there, relative to the location, before each is written.
+    """
+
+    def __init__(
+        self, runtime: Runtime, objects: ObjectStore, location: ExportLocation, written_keys: set[str] | None = None
+    ) -> None:
+        self._written_keys = set() if written_keys is None else written_keys
         self._runtime = runtime
         self._objects = objects
         self._location = location
@@ -60,14 +67,36 @@ class Export:
         try:
             window, files = window_for(self._runtime, self._objects), list(point.files.values())
             await window.map(partial(self._bring, copied=copied), files, lambda file: file.size_bytes)
+            self._written_keys.clear()  # Whatever becomes of the next request, it may commit them.
             await self._location.objects.put(self._location.directory + key, encode_backup_manifest(point))
         except ObjectExistsError as error:
             advice = "delete it if it is a damaged copy, or export to a location that contains nothing else"
             raise BadParameterError(f"{error.message}: {advice}") from error
 
     async def _bring(self, file: FileRef, copied: Callable[[], None]) -> None:
-        await ensure_copy(self._runtime, self._objects, file, self._location.objects, self._location.at(file).key)
+        target, key = self._location.objects, self._location.at(file).key
+        if await target.stat(key) is None:
+            self._written_keys.add(file.key)
+        await ensure_copy(self._runtime, self._objects, file, target, key)
         copied()
+
+    async def remove_written(self) -> None:
+        """Remove the files that this export has written, unless a manifest there has come to share them.
+
+        Like the pruning of backups, it sets a marker first, for which a backup into the same location waits.
+        """
+        store, directory = self._location.objects, self._location.directory
+        marker = f"{directory}{BACKUPS_PREFIX}{self._runtime.random.token()}-0{PRUNING_ENDING}"
+        await store.delete(marker)  # If deletes are forbidden, fail before leaving a marker.
+        await store.put(marker, b"pruning")
+        try:
+            unshared = set(self._written_keys)
+            for key in await store.list(directory + BACKUPS_PREFIX):
+                if key.endswith(BACKUP_ENDING):
+                    unshared -= decode_backup_manifest(await store.get(key), key).files.keys()
+            await delete_all(store, [directory + key for key in sorted(unshared)])
+        finally:
+            await store.delete(marker)
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from elanus.nodes.coordinator.api.erasure import Erasure
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.api.imports import BulkImport
 from elanus.nodes.coordinator.api.indexes import IndexService
+from elanus.nodes.coordinator.api.jobs import JobService
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.monitoring import StoreMonitor
 from elanus.nodes.coordinator.api.nodes import ChannelAssignment, Timestamps
@@ -30,6 +31,7 @@ from elanus.nodes.coordinator.api.snapshots import Snapshots
 from elanus.nodes.coordinator.balance.eviction_room import has_room
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
+from elanus.nodes.coordinator.jobs.compaction_jobs import list_compactions
 from elanus.nodes.coordinator.jobs.idle_recorder import IdleRecorder
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols import contracts
@@ -47,8 +49,10 @@ class Coordinator:
         """The store's channels, as of this coordinator's last leadership."""
         access, indexing, views = AccessControl(ddl), IndexService(ddl), QueryViews(ddl)
         backups, health = Backups(ddl, access), Health(ddl)
-        self._snapshots = Snapshots(ddl, backups)
-        self._exports = SnapshotExports(ddl, self._snapshots)
+        snapshots, erasure = Snapshots(ddl, backups), Erasure(ddl)
+        exports = SnapshotExports(ddl, snapshots)
+        self._job_listers = (snapshots.list_restores, exports.list_exports, erasure.list_erasures, list_compactions)
+        """Each returns the unfinished jobs of one kind. Imports are loaded with the leader's other state."""
         row_policies = RowPolicies(ddl)
         services = (
             DatabaseDdl(ddl, access, views),
@@ -66,12 +70,13 @@ class Coordinator:
             ResourceGroups(ddl),
             BalanceService(ddl),
             Compaction(ddl),
-            Erasure(ddl),
+            erasure,
+            JobService(ddl),
             indexing,
             BulkImport(ddl),
             backups,
-            self._snapshots,
-            self._exports,
+            snapshots,
+            exports,
         )
         attach_calls(self, contracts.Coordinator, services)
 
@@ -106,14 +111,14 @@ class Coordinator:
         async with self._ddl.lock:
             leader = self._make(leadership)
             await leader.prepare()
+            for list_unfinished in self._job_listers:
+                leader.jobs.add(*await list_unfinished(leader))
             self._ddl.active, self.pchannels = leader, leader.pchannels
             allotment = RateLimitShares(leader.context.runtime.clock, leader.peers)
             leader.tasks.spawn(allotment.follow(), name="allotment of limits")
             await leader.start()
             leader.tasks.spawn(IdleRecorder(leader).run(), name="idle records")
             self.is_started = True
-        await self._snapshots.resume()
-        await self._exports.resume()
 
     def step_down(self) -> None:
         """Become a standby, which refuses every call."""

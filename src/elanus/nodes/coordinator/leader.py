@@ -11,11 +11,9 @@ an open DDL intent, which is completed last, and before any new DDL.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
-from weakref import WeakValueDictionary
 
 from elanus.base.errors import (
     Action,
@@ -28,6 +26,7 @@ from elanus.base.lru import LruCache
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Tasks
+from elanus.base.runtime.keyed_queue import KeyedQueue
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import check_guards, create, elected, fetch, run, stored
 from elanus.meta.follow import follow
@@ -60,9 +59,10 @@ from elanus.nodes.coordinator.enforcement.cache_invalidation import CacheInvalid
 from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
-from elanus.nodes.coordinator.jobs.imports import ImportJobRunner
+from elanus.nodes.coordinator.jobs.imports import ImportManager
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.read_only_imports import withdraw_announcements
+from elanus.nodes.coordinator.jobs.runner import JobRunner
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
@@ -98,7 +98,7 @@ class LeaderLimits:
     """Settings of a leader.
 
     `pchannel_count`: 0 if unset (`channel_count`). `adopts`: channel owners may have survived from an earlier
-    leader. `storage`: the disk quotas. `runs_jobs`: whether it starts builds, compactions and unfinished imports.
+    leader. `storage`: the disk quotas. `runs_jobs`: whether it starts builds, compactions and clients' jobs.
     `open_shards_max`: see `Dormancy`.
     """
 
@@ -113,12 +113,16 @@ class LeaderLimits:
 
 
 @dataclass(slots=True)
-class _RetryState:
-    """Retry state of a collection that has not converged. `failure`: last logged error. `waits`: a retry is due."""
+class _PlacementState:
+    """What the leader knows about a collection's rounds. It has a `backoff` while work remains.
 
-    backoff: Backoff
+    `failure` is the last logged error. `serving_followers` has, by shard, those that the proxies were told of.
+    """
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    backoff: Backoff | None = None
     failure: str = ""
-    waits: bool = False
+    serving_followers: tuple[tuple[int, ...], ...] | None = None
 
 
 class Leader:
@@ -160,8 +164,16 @@ class Leader:
             context, self.catalog, self.placement, self.ids, workers, limits.background, self.collector.note_commit
         )
         self.keys = KeyCounter(context.meta, context.runtime.clock, self.guard, self._announce_key_floor)
-        self.imports = ImportJobRunner(
-            context, self.catalog, self.placement, self.ids, workers, limits.background, keys=self.keys
+        self.jobs = JobRunner(context, is_read_only=not limits.runs_jobs)
+        self.imports = ImportManager(
+            context,
+            self.catalog,
+            self.placement,
+            self.ids,
+            workers,
+            limits.background,
+            keys=self.keys,
+            runner=self.jobs,
         )
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.ddl_lock, self.term)
         self.caches = CacheInvalidator(context, peers)
@@ -173,17 +185,9 @@ class Leader:
         self.announced_loads: LruCache[int, int] = LruCache(ANNOUNCED_LOADS_MAX)
         """By collection, the revision of the load record that this leader has announced to the proxies. An earlier
         leader may have failed between storing a load and announcing it."""
-        self._marked: OrderedDict[int, None] = OrderedDict()
-        """The queue of collections to reconcile."""
-        self._placing: set[int] = set()
-        self._unsettled: dict[int, _RetryState] = {}
-        self._placement_loop = Loop(
-            context.runtime, "placement", self._reconcile_marked, LoopSchedule(), context.events
-        )
+        self._queue = KeyedQueue(context.runtime.clock.monotonic_s, _PlacementState)
         self._listed_s = context.runtime.clock.monotonic_s()
         self._no_dropped_left = False
-        self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
-        self._serving_followers: dict[int, tuple[tuple[int, ...], ...]] = {}
         self._leave: Callable[[], None] | None = None
 
     @property
@@ -260,10 +264,12 @@ class Leader:
         Scrubber(self.context, self.catalog, self.placement, self.peers, self.quarantine, self.mark).start(
             self._limits.scrub
         )
-        await self.imports.start(resumes=self._limits.runs_jobs)
+        self.jobs.start()
         self.disk_quotas.start()
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
-        self._placement_loop.start()
+        self.tasks.spawn(
+            self._queue.run(self.tasks, "placement turn", self._take_turn, PLACEMENTS_MAX), name="placement"
+        )
         Loop(
             self.context.runtime, "clock", self.oracle.check_clock, LoopSchedule(CLOCK_CHECK_S), self.context.events
         ).start()
@@ -326,8 +332,7 @@ class Leader:
     # --- reconciliation ---------------------------------------------------------------------------------------------
     def mark(self, collection_id: int) -> None:
         """Schedule placement and background work for a changed collection."""
-        self._marked[collection_id] = None
-        self._placement_loop.wake()
+        self._queue.add(collection_id)
         self.background.mark(collection_id)
         self.idle.note_change(collection_id)
 
@@ -341,20 +346,20 @@ class Leader:
 
     def is_scheduled(self, collection_id: int) -> bool:
         """Return whether a placement round of the collection is queued, running or to be retried."""
-        return collection_id in self._marked or collection_id in self._placing or collection_id in self._unsettled
+        state = self._queue.states.get(collection_id)
+        return self._queue.is_pending(collection_id) or (state is not None and state.backoff is not None)
 
     @property
     def is_reconciling(self) -> bool:
         """Whether placement or garbage collection has work left, other than work that fails."""
-        is_retrying = any(not state.failure for state in self._unsettled.values())
-        return bool(self._marked or self._placing) or is_retrying
+        states = self._queue.states.values()
+        return self._queue.is_busy or any(state.backoff is not None and not state.failure for state in states)
 
     def prioritize(self, collection_id: int) -> None:
         """Move a collection that a client asks for to the head of the queue, which holds all of them after a start."""
         is_starting = self._leave is None
-        if is_starting or collection_id in self._marked:
-            self._marked[collection_id] = None
-            self._marked.move_to_end(collection_id, last=False)
+        if is_starting or self._queue.is_queued(collection_id):
+            self._queue.add(collection_id, is_first=True)
 
     def wake(self, collection_id: int) -> None:
         """Serve a collection for which a read is waiting, before all others."""
@@ -366,7 +371,7 @@ class Leader:
 
     def _mark_first(self, collection_id: int) -> None:
         self.mark(collection_id)
-        self._marked.move_to_end(collection_id, last=False)
+        self._queue.add(collection_id, is_first=True)
 
     def _mark_open(self) -> None:
         """Schedule the collections that a change of the nodes can concern."""
@@ -428,23 +433,9 @@ class Leader:
                     self.context.recent_heads.moved(key.removeprefix(SHARDS), item.mod_revision)
                     self.mark(stored(ShardPointer, item).record.collection_id)
 
-    async def _reconcile_marked(self) -> None:
-        """Reconcile several collections concurrently, so that one waiting for a node blocks no other."""
-        while len(self._placing) < PLACEMENTS_MAX:
-            collection_id = next((one for one in self._marked if one not in self._placing), None)
-            if collection_id is None:
-                break
-            del self._marked[collection_id]
-            self._placing.add(collection_id)
-            self.context.runtime.tasks.spawn(self._reconcile_placement(collection_id), name="placement turn")
-
-    async def _reconcile_placement(self, collection_id: int) -> None:
-        try:
-            await self.reconcile(collection_id)
-            self.disk_quotas.mark(collection_id)
-        finally:
-            self._placing.discard(collection_id)
-            self._placement_loop.wake()
+    async def _take_turn(self, collection_id: int) -> None:
+        await self.reconcile(collection_id)
+        self.disk_quotas.mark(collection_id)
 
     async def _clean_up(self) -> None:
         """Clean up after nodes and tasks that crashed, paused or were abandoned."""
@@ -465,10 +456,11 @@ class Leader:
     async def reconcile(self, collection_id: int) -> None:
         """Run one placement round for a collection, and schedule another if work remains."""
         settled, failure, pause_s = True, "", 0.0
-        async with self._locks.setdefault(collection_id, asyncio.Lock()):
+        state = self._queue.state(collection_id)
+        async with state.lock:
             stored_collection = self.catalog.collections.get(collection_id)
             if stored_collection is None:
-                self._unsettled.pop(collection_id, None)
+                self._queue.forget(collection_id)
                 return
             load = self.catalog.loads.get(collection_id)
             self.channels.want_copies(self.catalog.replicas_by_channel())
@@ -484,9 +476,16 @@ class Leader:
                 settled, failure, pause_s = False, error.message, 0.0 if is_transient(error) else FAULT_S
                 if stored_collection.record.state is CollectionState.CREATED and self.ddl.is_dropping(collection_id):
                     failure = ""  # The shards were dropped under this round; the next one cleans up.
+        self._record_outcome(collection_id, state, failure)
         if collection_id not in self.catalog.collections:
-            self._serving_followers.pop(collection_id, None)
-        self._record_outcome(collection_id, settled, failure, pause_s)
+            self._queue.forget(collection_id)
+            self.disk_quotas.mark(collection_id)
+        elif settled:
+            state.backoff = None
+        else:
+            runtime = self.context.runtime
+            state.backoff = state.backoff or Backoff(runtime.random, SETTLE_S, SETTLE_S_MAX)
+            self._queue.add_at(collection_id, runtime.clock.monotonic_s() + max(pause_s, state.backoff.next_s()))
         self.dormancy.enforce_limit()
 
     async def _step(self, collection: Collection, load: LoadRecord | None) -> bool:
@@ -504,26 +503,16 @@ class Leader:
 
     def load_failure(self, collection_id: int) -> str:
         """Return the error of the collection's last placement step; empty if it succeeded."""
-        known = self._unsettled.get(collection_id)
-        return "" if known is None else known.failure
+        state = self._queue.states.get(collection_id)
+        return "" if state is None else state.failure
 
-    def _record_outcome(self, collection_id: int, settled: bool, failure: str, pause_s: float) -> None:
-        """Log changes in the collection's error state, and schedule a retry if work remains."""
-        if settled and collection_id not in self._unsettled:
-            return
-        known = self._unsettled.setdefault(
-            collection_id, _RetryState(Backoff(self.context.runtime.random, SETTLE_S, SETTLE_S_MAX))
-        )
-        if failure and failure != known.failure:
+    def _record_outcome(self, collection_id: int, state: _PlacementState, failure: str) -> None:
+        """Log a change of the collection's error."""
+        if failure and failure != state.failure:
             self.context.events.warning("placement.failed", collection=collection_id, error=failure)
-        elif settled and known.failure:
+        elif state.failure and not failure:
             self.context.events.info("placement.mended", collection=collection_id)
-        known.failure = failure
-        if settled:
-            del self._unsettled[collection_id]
-        elif not known.waits:
-            known.waits = True
-            self.context.runtime.tasks.spawn(self._retry_later(collection_id, known, pause_s), name="placement retry")
+        state.failure = failure
 
     async def _collect(self, collection: Collection) -> bool:
         number = collection.collection_id
@@ -538,15 +527,10 @@ class Leader:
             self.placement.serving_followers(vchannel, self.channels.delegators(pchannel_of(vchannel))[1:])
             for vchannel in collection.vchannels
         )
-        if self._serving_followers.get(collection.collection_id, ((),) * len(serving)) != serving:
-            self._serving_followers[collection.collection_id] = serving
+        state = self._queue.state(collection.collection_id)
+        if (state.serving_followers or ((),) * len(serving)) != serving:
+            state.serving_followers = serving
             await self.caches.announce(collection.collection_id)
-
-    async def _retry_later(self, collection_id: int, unsettled: _RetryState, pause_s: float) -> None:
-        await self.context.runtime.clock.sleep(max(pause_s, unsettled.backoff.next_s()))
-        unsettled.waits = False
-        self._marked[collection_id] = None
-        self._placement_loop.wake()
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from every proxy's cache, and wait for all of them."""

@@ -88,7 +88,15 @@ from elanus.model.write_ids import WriteId
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
 from elanus.nodes.protocols.balancing import BalanceControl
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
-from elanus.nodes.protocols.data_management import Erasures, ImportJobs, ImportTasks, Leases, SchemaChanges, Snapshots
+from elanus.nodes.protocols.data_management import (
+    Erasures,
+    ImportJobs,
+    ImportTasks,
+    Jobs,
+    Leases,
+    SchemaChanges,
+    Snapshots,
+)
 from elanus.nodes.protocols.dormancy import CollectionWaking, ShardUseSource
 from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
@@ -102,7 +110,7 @@ __all__ = ["Hits", "QueryResult", "SegmentRead", "ShardChange", "ShardRead", "Ve
 
 
 # --- client-facing calls --------------------------------------------------------------------------------------------
-class DdlCalls(Erasures, ImportJobs, Leases, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
+class DdlCalls(Erasures, ImportJobs, Jobs, Leases, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
     """DDL calls on collections, partitions, indexes and so on.
 
     A proxy validates and forwards them to the coordinator.

@@ -19,6 +19,7 @@ from elanus.model.imports import (
     ImportTask,
     KeyCheckTask,
 )
+from elanus.model.jobs import CancelJobRequest, JobReport
 from elanus.model.requests import AddFieldRequest, ChangeFunctionRequest, CollectionRequest, EndLeaseRequest
 from elanus.model.schema_changes import ChangeSchemaRequest
 from elanus.model.snapshots import (
@@ -149,7 +150,21 @@ class Erasures(Protocol):
 
     @idempotent
     async def erasure_state(self, request: CollectionRequest) -> ErasureState:
-        """Return the progress of the last erasure, which this call resumes after a failover. Raises its error."""
+        """Return the progress of the last erasure. Raises its last error, unless that is transient."""
+        ...
+
+
+class Jobs(Protocol):
+    """Lists and cancels the jobs of all kinds that clients have asked for."""
+
+    @reads
+    async def list_jobs(self) -> tuple[JobReport, ...]:
+        """Return the unfinished jobs, oldest first, and then those that have ended lately."""
+        ...
+
+    @idempotent
+    async def cancel_job(self, request: CancelJobRequest) -> None:
+        """Cancel a job, and wait for its end. Raises BadParameterError if it has committed."""
         ...
 
 

@@ -31,6 +31,7 @@ from elanus.model.errors import (
     NotPermittedError,
 )
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, replaces_rows
+from elanus.model.jobs import CancelJobRequest, JobReport
 from elanus.model.properties import ROW_SECURITY_PROPERTIES
 from elanus.model.requests import (
     AddFieldRequest,
@@ -45,7 +46,7 @@ from elanus.model.row_edits import EditRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Authenticator
-from elanus.wire.rpc_spec import Call, RequiredPrivilege
+from elanus.wire.rpc_spec import Call, RequiredPrivilege, visible_jobs
 
 C = TypeVar("C", bound=CollectionRequest)
 
@@ -71,6 +72,8 @@ class AccessState(Protocol):
     async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]: ...
 
     async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]: ...
+
+    async def list_jobs(self) -> tuple[JobReport, ...]: ...
 
 
 class Subject(NamedTuple):
@@ -109,6 +112,9 @@ class AccessGate:
         if isinstance(request, NewKeyRequest | RevokeKey):
             _check_key_change(self._known.rights(), user, request)
             return request
+        if isinstance(request, CancelJobRequest):
+            await self._check_cancel(user, request.job_id)
+            return request
         request = fix_principal(user, request)
         if isinstance(request, InsertRequest) and (request.keeps_keys or request.keeps_outputs):
             request = await self._check_keeping(user, call, request)
@@ -125,6 +131,14 @@ class AccessGate:
         if isinstance(request, AlterPropertiesRequest) and request.changes_any(ROW_SECURITY_PROPERTIES):
             return await self._check_also(user, "ManageRLS", request)
         return request
+
+    async def _check_cancel(self, user: str, job_id: int) -> None:
+        """Raise CallerError unless the user has the job's privilege. Only a superuser learns that there is no job."""
+        if self._known.rights().is_superuser(user):
+            return
+        jobs = [job for job in await self._known.list_jobs() if job.job_id == job_id]
+        if not visible_jobs(self._known.rights(), user, jobs):
+            raise CallerError(f"permission deny: {user} may cancel no job with the id {job_id}")
 
     async def _check_also(self, user: str, privilege: str, request: C) -> C:
         """Check a second privilege on the collection that the call was authorized for."""

@@ -10,6 +10,7 @@ from elanus.wire.rest.api_keys import API_KEY_PATHS
 from elanus.wire.rest.erasure import ERASURE_PATHS
 from elanus.wire.rest.explain import EXPLAIN_PATHS
 from elanus.wire.rest.history import HISTORY_PATHS
+from elanus.wire.rest.jobs import JOB_PATHS
 from elanus.wire.rest.leases import LEASE_PATHS
 from elanus.wire.rest.monitoring import MONITORING
 from elanus.wire.rest.route import Route
@@ -23,6 +24,7 @@ ELANUS_PATHS: Final[Mapping[str, Route]] = {
     **HISTORY_PATHS,
     **ROW_EDIT_PATHS,
     **ERASURE_PATHS,
+    **JOB_PATHS,
     **LEASE_PATHS,
     **ROW_POLICY_PATHS,
     **API_KEY_PATHS,

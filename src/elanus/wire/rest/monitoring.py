@@ -101,7 +101,7 @@ def visible_status(privileges: Authorizer, user: str, report: StatusReport) -> S
         ),
         collections=tuple(one for one in report.collections if sees(one.database, one.name)),
         unlisted=(),
-        jobs=tuple(one for one in report.jobs if sees(one.database, one.collection)),
+        jobs=tuple(replace(job, error="") for job in report.jobs if sees(job.database, job.collection)),
         monitors=False,
         nodes=(),
         channels=(),

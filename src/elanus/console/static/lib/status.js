@@ -34,6 +34,17 @@ import { sum } from "./format.js";
 /** @typedef {{nameContains: string, orderBy: string, descending?: boolean, offset?: number, limit: number}} Page */
 /** @typedef {{count: number, errors: number, buckets: number[]}} Counter */
 /**
+ * @typedef {object} Job
+ * @property {string} id Empty unless a client has asked for it.
+ * @property {string} kind
+ * @property {string} collection
+ * @property {number} waiting
+ * @property {number | null} progress
+ * @property {string} detail
+ * @property {string} error
+ */
+
+/**
  * @typedef {object} Status
  * @property {number} atMs
  * @property {string} mode
@@ -43,7 +54,8 @@ import { sum } from "./format.js";
  * @property {{collections: number, rows: number, segments: number, diskBytes: number}} totals
  * @property {CollectionStatus[]} collections
  * @property {{count: number, sums: CollectionStatus}[]} unlisted
- * @property {{kind: string, collection: string, waiting: number, progress: number | null, detail: string}[]} jobs
+ * @property {Job[]} jobs
+ * @property {{id: string, error: string, canCancel: boolean}[]} [managed] The jobs that the user may cancel.
  * @property {Node[]} nodes
  * @property {{name: string, owner: number, term: number, shards: number, walBytes: number}[]} channels
  * @property {{boundsS: number[], methods: Record<string, Counter>} | null} requests

@@ -6,23 +6,31 @@ may still hold its rows in the WAL or in snapshots, and a user can no longer nam
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from elanus.base.lru import LruCache
 from elanus.meta.catalog import fetch_all
-from elanus.meta.records import DROPPED, Collection, CollectionState, DroppedCollection
+from elanus.meta.records import (
+    DROP_ERASURES,
+    DROPPED,
+    Collection,
+    CollectionState,
+    DropErasureRecord,
+    DroppedCollection,
+)
 from elanus.model.erasure import ErasurePoint, ErasureStage, ErasureState
 from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.history import format_time
 from elanus.model.requests import CollectionRequest
 from elanus.nodes.cluster.protocol_version import ERASES_ROWS
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.backup import capture
 from elanus.nodes.coordinator.jobs.erasure import DropErasureJob, ErasureJob, RowErasureJob
 from elanus.nodes.coordinator.jobs.garbage_collector import tombstone_of
+from elanus.nodes.coordinator.jobs.runner import RequestedJob, is_lasting
+from elanus.nodes.coordinator.leader import Leader
 
 JOBS_MAX: Final = 1024
 """The jobs to remember. Asking for a forgotten one starts it again."""
@@ -45,8 +53,22 @@ class Erasure(Service):
 
     def __init__(self, ddl: DdlRunner) -> None:
         super().__init__(ddl)
-        self._jobs: LruCache[int | tuple[int, ...], ErasureJob] = LruCache(JOBS_MAX)
-        """By the id of a collection, or the ids of dropped ones."""
+        self._jobs: LruCache[int, ErasureJob] = LruCache(JOBS_MAX)
+        """The latest jobs by their id, also those that have ended."""
+
+    async def list_erasures(self, leader: Leader) -> list[RequestedJob]:
+        """Return the unfinished erasures."""
+        jobs: list[ErasureJob] = []
+        for stored in leader.catalog.collections.values():
+            record = stored.record
+            if record.erasure is not None and record.erasure != record.finished_erasure:
+                jobs.append(RowErasureJob(leader, record.collection_id, record.erasure, self._store_end))
+        for dropped in await fetch_all(leader.context.meta, DropErasureRecord, DROP_ERASURES):
+            request = dropped.record
+            jobs.append(DropErasureJob(leader, request.collection_ids, request.database, request.collection))
+        for job in jobs:
+            self._jobs.put(job.job_id, job)
+        return list(jobs)
 
     @uninterrupted
     async def erase(self, request: CollectionRequest) -> None:
@@ -62,29 +84,41 @@ class Erasure(Service):
                 time_ms = leader.context.runtime.clock.now_ms()
                 point = ErasurePoint(await capture.flush_through_now(leader, record), time_ms)
                 await self.ddl.replace(record.collection_id, erasure=point, updated_timestamp=record.updated_timestamp)
-                self._start(record.collection_id, RowErasureJob(leader, record.collection_id, point))
+                self._erase_rows(record.collection_id, point)
         if lineage.dropped:
-            self._start(lineage.dropped_ids, DropErasureJob(leader, lineage.dropped_ids))
+            await self._erase_dropped(lineage, request)
 
     @confirmed
     async def erasure_state(self, request: CollectionRequest) -> ErasureState:
         leader = self.leader
         lineage = await self._find_lineage(request)
-        jobs: list[ErasureJob] = []
+        states: dict[int, ErasureState] = {}
         if (record := lineage.live) is not None:
-            if record.erasure is None:
-                raise BadParameterError(f"no erasure of {record.name} was requested")
-            start_job = partial(RowErasureJob, leader, record.collection_id, record.erasure)
-            job = self._resume(record.collection_id, start_job)
-            jobs.append(job if job.point == record.erasure else self._start(record.collection_id, start_job()))
+            states[record.collection_id] = self._describe_rows(record)
         if lineage.dropped:
-            jobs.append(self._resume(lineage.dropped_ids, partial(DropErasureJob, leader, lineage.dropped_ids)))
-        for job in jobs:
-            if job.error is not None:
-                raise job.error.copy()
-            if job.state.stage is not ErasureStage.DONE:
-                return replace(job.state, as_of=jobs[0].state.as_of)
-        return await self._with_copies(jobs[0].state, lineage, is_confined=bool(request.authorized_id))
+            job = self._find_job(max(lineage.dropped_ids))
+            if not isinstance(job, DropErasureJob) or job.record.collection_ids != lineage.dropped_ids:
+                job = await self._erase_dropped(lineage, request)
+            states[job.job_id] = job.state
+        first = next(iter(states.values()))
+        for job_id, state in states.items():
+            if (error := leader.jobs.last_error(job_id)) is not None and is_lasting(error):
+                raise error.copy()
+            if cause := leader.jobs.explain_wait(job_id):
+                state = replace(state, waiting_for=f"a retry: {cause}")
+            if state.stage is not ErasureStage.DONE:
+                return replace(state, as_of=first.as_of)
+        return await self._with_copies(first, lineage, is_confined=bool(request.authorized_id))
+
+    def _describe_rows(self, record: Collection) -> ErasureState:
+        if record.erasure is None:
+            raise BadParameterError(f"no erasure of {record.name} was requested")
+        job = self._find_job(record.collection_id)
+        if job is not None and job.point == record.erasure:
+            return job.state
+        if record.finished_erasure == record.erasure:
+            return ErasureState(as_of=format_time(record.erasure.time_ms), stage=ErasureStage.DONE)
+        return self._erase_rows(record.collection_id, record.erasure).state
 
     async def _find_lineage(self, request: CollectionRequest) -> _Lineage:
         """Raises CollectionNotFoundError if no collection has had the request's name."""
@@ -110,17 +144,34 @@ class Erasure(Service):
         homes = (database.name for database in databases if database.database_id == tombstone.database_id)
         return {(home, tombstone.name) for home in homes}.union(tombstone.past_names)
 
-    def _resume(self, key: int | tuple[int, ...], make: Callable[[], ErasureJob]) -> ErasureJob:
-        """Return this leader's job, after starting it if there is none."""
-        job = self._jobs.get(key)
-        return job if job is not None and job.leader is self.leader else self._start(key, make())
-
-    def _start(self, key: int | tuple[int, ...], job: ErasureJob) -> ErasureJob:
-        if (earlier := self._jobs.get(key)) is not None:
-            earlier.is_superseded = True
-        self._jobs.put(key, job)
-        self.leader.tasks.spawn(job.run(), name="erasure")
+    def _find_job(self, job_id: int) -> ErasureJob | None:
+        """Return this leader's job of this id."""
+        job = self.leader.jobs.find(job_id) or self._jobs.get(job_id)
+        if not isinstance(job, ErasureJob) or job.leader is not self.leader:
+            return None
+        self._jobs.put(job_id, job)
         return job
+
+    def _erase_rows(self, collection_id: int, point: ErasurePoint) -> ErasureJob:
+        job = RowErasureJob(self.leader, collection_id, point, self._store_end)
+        self._jobs.put(job.job_id, job)
+        self.leader.jobs.add(job)
+        return job
+
+    async def _erase_dropped(self, lineage: _Lineage, request: CollectionRequest) -> ErasureJob:
+        database = self.leader.catalog.database_name(lineage.database_id)
+        job = DropErasureJob(self.leader, lineage.dropped_ids, database, request.collection)
+        await job.begin()
+        self._jobs.put(job.job_id, job)
+        return job
+
+    async def _store_end(self, collection_id: int, point: ErasurePoint) -> None:
+        async with self.ddl.exclusive():
+            record = self.leader.catalog.collection(CollectionRequest(collection_id=collection_id)).record
+            if record.erasure == point:
+                await self.ddl.replace(
+                    collection_id, is_addition=True, finished_erasure=point, updated_timestamp=record.updated_timestamp
+                )
 
     async def _with_copies(self, state: ErasureState, lineage: _Lineage, *, is_confined: bool) -> ErasureState:
         """Add the snapshots and forks. Those that the caller may not see are only counted.

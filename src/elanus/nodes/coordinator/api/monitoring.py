@@ -22,7 +22,6 @@ from elanus.model.status import (
     ChannelSummary,
     CollectionGroup,
     CollectionSummary,
-    JobSummary,
     MethodCounts,
     NodeSummary,
     RequestCounts,
@@ -36,6 +35,7 @@ from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
 from elanus.nodes.coordinator.status.clocks import ClockOffset, warn_of_clocks
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
+from elanus.nodes.coordinator.status.jobs import summarize_job, warn_of_jobs
 from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
@@ -88,6 +88,7 @@ class StoreMonitor(Service):
             for node_id in sorted(leader.peers.monitors)
         )
         channels = tuple(self._channels(records, wals, counts))
+        jobs, now_ms = leader.jobs.list_unfinished(), leader.context.runtime.clock.now_ms()
         found = [
             *map(warn_of_verdict, verdicts),
             *map(warnings.of_condition, conditions),
@@ -95,17 +96,18 @@ class StoreMonitor(Service):
             *warnings.of_processes(reports),
             *warn_of_clocks(clock_offsets, leader.peers.records),
             *warnings.of_backup(backup),
+            *warn_of_jobs(jobs, now_ms),
             *warn_of_protections(leader, records),
             *warn_of_pooling(model_users, reports.values(), leader.catalog.database_name),
             *(warning for one in collections for warning in one.warnings()),
         ]
         return StatusReport(
-            at_ms=leader.context.runtime.clock.now_ms(),
+            at_ms=now_ms,
             health="degraded" if conditions or verdicts or any(one.severity == CRITICAL for one in found) else "ok",
             warnings=tuple(sorted(found, key=lambda one: one.severity != CRITICAL)),
             collections=tuple(sorted(summaries, key=lambda one: (one.database, one.name))),
             unlisted=unlisted,
-            jobs=(*(job for one in collections for job in one.jobs()), *self._imports()),
+            jobs=(*(job for one in collections for job in one.jobs()), *map(summarize_job, jobs)),
             nodes=nodes,
             channels=channels,
             requests=_summed_requests(list(reports.values())),
@@ -285,19 +287,6 @@ class StoreMonitor(Service):
                 wal_bytes=wals.get(owner, WalUsage()).wal_bytes.get(name, 0),
                 pinned_by=f"{leader.catalog.database_name(record.database_id)}.{record.name}" if record else "",
             )
-
-    def _imports(self) -> Iterator[JobSummary]:
-        for job in self.leader.imports.replies():
-            if not job.state.is_over:
-                yield JobSummary(
-                    kind="import",
-                    id=str(job.job_id),
-                    database=self.leader.catalog.database_of(job.collection_id) or job.database,
-                    collection=job.collection,
-                    running=1,
-                    progress=job.progress / 100,
-                    detail=f"{job.row_count:,} rows written",
-                )
 
     def _with_collection_name(self, query: SlowQuery) -> SlowQuery:
         """Give the query its collection's current name, by which access to it is decided."""

@@ -1,22 +1,23 @@
 """Coordinator handlers for snapshot exports: jobs that copy a snapshot to an external location.
 
-Jobs are stored in the snapshot's record, and the snapshot cannot be dropped while one is running. After a failover the
-new leader resumes unfinished jobs and skips files that were already copied.
+Jobs are stored in the snapshot's record, and the snapshot cannot be dropped while one is running. A job that starts
+again skips the files that were already copied. The export's manifest is written last, and commits it.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from functools import partial
+import asyncio
 from typing import Final
 
 import msgspec
 
-from elanus.base.limits import REASON_LENGTH_MAX
+from elanus.base.errors import ElanusError
 from elanus.meta.backup_manifest import backup_key, backup_name
 from elanus.meta.catalog import StoredRecord
 from elanus.meta.records import BackupPointRecord
 from elanus.model.errors import BadParameterError
+from elanus.model.jobs import JobDescription, JobKind, JobOwner
+from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import (
     ExportSnapshotRequest,
     SnapshotExport,
@@ -27,25 +28,70 @@ from elanus.model.snapshots import (
 from elanus.nodes.backup.snapshot_export import Export, split_address, strip_for_export
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded
 from elanus.nodes.coordinator.api.snapshots import Snapshots
+from elanus.nodes.coordinator.jobs.runner import RequestedJob
+from elanus.nodes.coordinator.leader import Leader
 
 EXPORTS_MAX: Final = 64
 """Export jobs retained per snapshot; the oldest finished jobs are discarded first."""
+REMOVAL_S_MAX: Final = 20.0
+"""How long a cancelled job tries to remove its files. Backups take its marker for stale after a minute."""
+
+
+class _ExportJob(RequestedJob):
+    """Copies one snapshot. `written_keys` are the files that it has created there under this leader."""
+
+    kind = JobKind.EXPORT
+
+    def __init__(
+        self, service: SnapshotExports, leader: Leader, job_id: int, snapshot: SnapshotMetadata, export: SnapshotExport
+    ) -> None:
+        super().__init__(job_id, leader.tasks)
+        self.export = export
+        self.copied_count = 0
+        self.written_keys: set[str] = set()
+        self._service = service
+        self._snapshot = snapshot
+
+    def describe(self) -> JobDescription:
+        return JobDescription(
+            database=self._snapshot.database,
+            collection=self._snapshot.collection,
+            owner=JobOwner("ExportSnapshot", DEFAULT_DATABASE),
+            progress=0.99 * self.copied_count / max(1, self.export.file_count),
+            detail=f"{self.copied_count:,} of {self.export.file_count:,} files of snapshot {self._snapshot.name}",
+        )
+
+    async def step(self) -> bool:
+        if not self.has_committed:
+            await self._service.copy_files(self)
+            self.has_committed = True
+        await self._service.end_export(self.job_id)
+        return True
+
+    async def clean_up(self, reason: str) -> None:
+        if self.is_cancelled:  # After a failure they stay, so that the next export goes on from there.
+            await self._service.remove_files(self)
+        await self._service.end_export(self.job_id, reason)
 
 
 class SnapshotExports(Service):
-    """Runs the jobs that copy a snapshot to another location."""
+    """Starts and reports the jobs that copy a snapshot to another location."""
 
     def __init__(self, ddl: DdlRunner, snapshots: Snapshots) -> None:
         super().__init__(ddl)
         self._snapshots = snapshots
-        self._copied = Counter[int]()
-        """The number of files copied by each running job."""
+        self._removal_lock = asyncio.Lock()
+        """Held while a cancelled job removes files, which no other job may then count as copied."""
 
-    async def resume(self) -> None:
-        """Continue the exports that earlier coordinators left unfinished."""
-        for _, job_id, export in await self._exports():
-            if export.state is SnapshotExportState.EXECUTING:
-                self._spawn_export(job_id)
+    async def list_exports(self, leader: Leader) -> list[RequestedJob]:
+        """Return the unfinished exports."""
+        return [
+            _ExportJob(self, leader, job_id, snapshot, export)
+            for stored in await leader.pins.snapshots()
+            if (snapshot := stored.record.snapshot) is not None
+            for job_id, export in snapshot.exports.items()
+            if export.state is SnapshotExportState.EXECUTING
+        ]
 
     async def _exports(self) -> list[tuple[StoredRecord[BackupPointRecord], int, SnapshotExport]]:
         """Return every retained job with its snapshot record."""
@@ -83,37 +129,59 @@ class SnapshotExports(Service):
                 )
                 changed = msgspec.structs.replace(snapshot, exports={**_retained_exports(snapshot), job_id: export})
                 await leader.pins.change_snapshot(stored, changed)
-                self._spawn_export(job_id)
+                leader.jobs.add(_ExportJob(self, leader, job_id, changed, export))
                 begun.append(self._export_reply(job_id, changed, export))
 
         await run_shielded(self.leader, begin(), "export_snapshot")
         return begun[0]
 
-    def _spawn_export(self, job_id: int) -> None:
-        self._snapshots.run_job(job_id, partial(self._export, job_id), partial(self._end_export, job_id))
-
-    async def _export(self, job_id: int) -> None:
+    async def copy_files(self, job: _ExportJob) -> None:
+        """Copy the job's files, and then its manifest."""
         context = self.leader.context
-        stored, _, export = await self._one_export(job_id)
+        stored, _, export = await self._one_export(job.job_id)
         point = strip_for_export(await self._snapshots.read_backup_point(stored.record))
-        location = await context.export_locations.open(export.place, writes=True)
+        location = await job.interruptibly(context.export_locations.open(export.place, writes=True))
+        async with self._removal_lock:
+            job.copied_count = 0
 
-        def copied() -> None:
-            self._copied[job_id] += 1
+        def count_file() -> None:
+            job.copied_count += 1
 
-        try:
-            await Export(context.runtime, context.objects, location).copy(point, split_address(export.file)[1], copied)
-            await self._end_export(job_id)
-        finally:
-            del self._copied[job_id]
+        copy = Export(context.runtime, context.objects, location, job.written_keys)
+        await job.interruptibly(copy.copy(point, split_address(export.file)[1], count_file))
 
-    async def _end_export(self, job_id: int, reason: str = "") -> None:
+    async def remove_files(self, job: _ExportJob) -> None:
+        """Remove what a cancelled job has written, as far as its location allows, and no other export needs it."""
+        context = self.leader.context
+
+        async def remove() -> None:
+            location = await context.export_locations.open(job.export.place, writes=True)
+            await Export(context.runtime, context.objects, location, job.written_keys).remove_written()
+
+        async with self._removal_lock:
+            places = [
+                export.place.strip("/")
+                for _, job_id, export in await self._exports()
+                if job_id != job.job_id and export.state is SnapshotExportState.EXECUTING
+            ]
+            if not job.written_keys or job.export.place.strip("/") in places:
+                return
+            try:
+                await context.runtime.tasks.timeout(REMOVAL_S_MAX, remove())
+            except (ElanusError, TimeoutError) as error:
+                context.events.warning("export.files_left", job=job.job_id, error=str(error) or "no answer")
+            job.written_keys.clear()
+
+    async def end_export(self, job_id: int, reason: str = "") -> None:
+        """Store that a job has ended, unless an earlier attempt has, after which the snapshot may be gone."""
         async with self.ddl.exclusive():
-            stored, snapshot, export = await self._one_export(job_id)
-            now_ms, reason = self.leader.context.runtime.clock.now_ms(), reason[:REASON_LENGTH_MAX]
-            ended = msgspec.structs.replace(export, ended_ms=now_ms, reason=reason)
-            changed = msgspec.structs.replace(snapshot, exports={**snapshot.exports, job_id: ended})
-            await self.leader.pins.change_snapshot(stored, changed)
+            for stored, known_id, export in await self._exports():
+                snapshot = stored.record.snapshot
+                if known_id == job_id and snapshot is not None and not export.ended_ms:
+                    now_ms = self.leader.context.runtime.clock.now_ms()
+                    ended = msgspec.structs.replace(export, ended_ms=now_ms, reason=reason)
+                    changed = msgspec.structs.replace(snapshot, exports={**snapshot.exports, job_id: ended})
+                    await self.leader.pins.change_snapshot(stored, changed)
 
     @confirmed
     async def snapshot_export(self, job_id: int) -> SnapshotExportReply:
@@ -122,7 +190,10 @@ class SnapshotExports(Service):
 
     def _export_reply(self, job_id: int, snapshot: SnapshotMetadata, export: SnapshotExport) -> SnapshotExportReply:
         is_done = export.state is SnapshotExportState.COMPLETED
-        copied_count = export.file_count if is_done else self._copied[job_id]
+        running = self.leader.jobs.find(job_id)
+        copied_count = running.copied_count if isinstance(running, _ExportJob) else 0
+        if is_done:
+            copied_count = export.file_count
         return SnapshotExportReply(
             database=snapshot.database,
             job_id=job_id,
@@ -132,7 +203,7 @@ class SnapshotExports(Service):
             progress=100 if is_done else 99 * copied_count // max(1, export.file_count),
             started_ms=export.started_ms,
             ended_ms=export.ended_ms,
-            reason=export.reason,
+            reason=export.reason if export.ended_ms else self.leader.jobs.explain_wait(job_id),
             file_count=export.file_count,
             copied_count=copied_count,
             size_bytes=export.size_bytes,

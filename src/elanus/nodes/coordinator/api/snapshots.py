@@ -1,8 +1,8 @@
 """Coordinator handlers for collection snapshots.
 
 A snapshot is a retained backup point of one collection. Restoring it is a coordinator job that copies the files within
-the store, or from their export location, and then commits like any other restore. After a failover the new leader
-restarts unfinished jobs, which write to the same file names.
+the store, or from their export location, and then commits like any other restore. A job that starts again writes
+to the same file names.
 
 A name of the form `@TIME` restores the state as of that time: from the automatic snapshot that holds it, or else from a
 backup point that lasts as long as the job (`backup.history`).
@@ -12,15 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
-from functools import partial
 from typing import Final
 
 import msgspec
 
-from elanus.base.errors import Action, ElanusError, is_transient, suppress_transient
-from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.base.runtime.retry import retry
+from elanus.base.errors import suppress_transient
 from elanus.meta.backup_manifest import (
     BackupManifest,
     CollectionBackupManifest,
@@ -49,6 +45,7 @@ from elanus.model.history import (
     timestamp_as_of,
     unavailable_time,
 )
+from elanus.model.jobs import JobDescription, JobKind, JobOwner
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import (
@@ -71,6 +68,8 @@ from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.backup import capture, history, restores
 from elanus.nodes.coordinator.backup.definitions import protect_like
+from elanus.nodes.coordinator.jobs.runner import RequestedJob
+from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDestination, RestoreDraft, RestoreRequest
 from elanus.objects.checksums import read_verified
 from elanus.objects.export_locations import ExportLocation
@@ -79,9 +78,6 @@ SNAPSHOTS_MAX: Final = 1024
 """Total across all collections, without the automatic ones."""
 PIN_S: Final = 3600
 """Default lifetime of a pin."""
-RETRY_S: Final = 1.0
-FAILING_S_MAX: Final = 12 * 3600.0
-"""How long each leader retries a job that fails with transient errors."""
 _STATES: Final = {
     RestoreState.EXPECTED: SnapshotRestoreState.EXECUTING,
     RestoreState.FINISHING: SnapshotRestoreState.EXECUTING,
@@ -90,20 +86,74 @@ _STATES: Final = {
 }
 
 
+class _RestoreJob(RequestedJob):
+    """Copies a snapshot's files for a new collection, and commits it."""
+
+    kind = JobKind.RESTORE
+
+    def __init__(
+        self,
+        leader: Leader,
+        restore_id: int,
+        request: SnapshotRestore,
+        restore: Callable[[_RestoreJob], Awaitable[None]],
+    ) -> None:
+        super().__init__(restore_id, leader.tasks)
+        self.request = request
+        self.copy: CollectionRelocator | None = None
+        self.segment_count = 0
+        self._leader = leader
+        self._restore = restore
+
+    @property
+    def percent(self) -> int:
+        return 0 if self.copy is None else 99 * self.copy.moved_segments // max(1, self.segment_count)
+
+    def describe(self) -> JobDescription:
+        request = self.request
+        owner = JobOwner("RestoreExternalSnapshot", DEFAULT_DATABASE)
+        if not request.file:
+            database, source = self._leader.catalog.names_of(request.source_id) or (request.database, "")
+            owner = JobOwner("RestoreSnapshot", database, source)
+        return JobDescription(
+            database=request.database,
+            collection=request.collection,
+            owner=owner,
+            progress=self.percent / 100,
+            detail=f"from snapshot {request.snapshot}",
+        )
+
+    async def step(self) -> bool:
+        await self._restore(self)
+        self.has_committed = True
+        with suppress_transient():  # Otherwise it expires.
+            await self._leader.pins.end_unless_snapshot(self.request.snapshot_id)
+        return True
+
+    async def clean_up(self, reason: str) -> None:
+        pins = self._leader.pins
+        await pins.end_restore(self.job_id, reason)
+        self.has_committed = await pins.has_committed(self.job_id)
+        if not self.has_committed:
+            with suppress_transient():
+                await pins.end_unless_snapshot(self.request.snapshot_id)
+
+
 class Snapshots(Service):
     """Creates, pins, drops and restores collection snapshots."""
 
     def __init__(self, ddl: DdlRunner, backups: Backups) -> None:
         super().__init__(ddl)
         self._backups = backups
-        self._moving: dict[int, tuple[CollectionRelocator, int]] = {}
-        """The copy in progress for each restore job, and its number of segments."""
 
-    async def resume(self) -> None:
-        """Continue the restore jobs that earlier coordinators left unfinished."""
-        for record in await self.leader.pins.jobs():
-            if record.state is RestoreState.EXPECTED:
-                self._spawn(record.restore_id)
+    async def list_restores(self, leader: Leader) -> list[RequestedJob]:
+        """Return the restores that have not begun to commit. A DDL intent completes the others."""
+        records = await leader.pins.jobs()
+        return [
+            _RestoreJob(leader, record.restore_id, record.job, self._restore)
+            for record in records
+            if record.job is not None and record.state is RestoreState.EXPECTED
+        ]
 
     # --- snapshots --------------------------------------------------------------------------------------------------
     def _collection_id(self, request: CollectionRequest) -> int:
@@ -320,54 +370,13 @@ class Snapshots(Service):
         requested = NewCollection(database=job.database, name=job.collection, shard_count=len(one.collection.vchannels))
         request = RestoreRequest(collections=(requested,), id_count=count_needed_ids(one))
         draft = await restores.draft(self.leader, request, job)
-        self._spawn(draft.restore_id)
+        self.leader.jobs.add(_RestoreJob(self.leader, draft.restore_id, job, self._restore))
         return draft.restore_id
 
     async def read_backup_point(self, record: BackupPointRecord) -> BackupManifest:
         context = self.leader.context
         data = await read_verified(context.runtime, context.objects, record.file)
         return decode_backup_manifest(data, record.file.key)
-
-    def _spawn(self, restore_id: int) -> None:
-        self.run_job(restore_id, partial(self._restore, restore_id), partial(self.leader.pins.end_restore, restore_id))
-
-    def run_job(
-        self, job_id: int, step: Callable[[], Awaitable[None]], give_up: Callable[[str], Awaitable[None]]
-    ) -> None:
-        """Run `step` in the background, retrying transient errors. On final failure, call `give_up` with the reason."""
-        tasks, clock, events = self.leader.tasks, self.leader.context.runtime.clock, self.leader.context.events
-
-        async def attempt(step: Callable[[], Awaitable[None]]) -> None:
-            with isolate_errors(tasks, f"job {job_id} of a snapshot"):
-                await step()
-
-        def report(error: ElanusError) -> None:
-            events.info("snapshot.job_failed", job=job_id, error=error.message)
-
-        async def fault_of(step: Callable[[], Awaitable[None]]) -> str | None:
-            try:
-                await retry(
-                    clock,
-                    partial(attempt, step),
-                    Backoff.fixed(RETRY_S),
-                    on=ElanusError,
-                    only_if=is_transient,
-                    deadline_s=clock.monotonic_s() + FAILING_S_MAX,
-                    report=report,
-                )
-            except ElanusError as error:
-                if error.action is Action.FENCED:
-                    raise
-                report(error)
-                return error.message
-            return None
-
-        async def run() -> None:
-            fault = await fault_of(step)
-            if fault is not None:
-                await fault_of(partial(give_up, fault))
-
-        tasks.spawn(run(), name=f"job {job_id} of a snapshot")
 
     async def _source(self, job: SnapshotRestore) -> tuple[BackupManifest, ExportLocation]:
         """Return a job's backup manifest and file location. Raises SnapshotNotFoundError or BadParameterError."""
@@ -386,11 +395,14 @@ class Snapshots(Service):
             raise SnapshotNotFoundError(name)
         return await self.read_backup_point(stored.record)
 
-    async def _restore(self, restore_id: int) -> None:
+    async def _restore(self, running: _RestoreJob) -> None:
+        restore_id = running.job_id
         stored = await self.leader.pins.restore(restore_id)
+        if stored.record.state is RestoreState.DONE:
+            return
         record, context, job = stored.record, self.leader.context, stored.record.job
         assert job is not None
-        point, source = await self._source(job)
+        point, source = await running.interruptibly(self._source(job))
         one = renamed(rewind_definition(point.collections[0], job.timestamp), (job.database, job.collection))
         (collection_id,) = record.collection_ids
         vchannels = restores.new_vchannels(self.leader.pchannels, collection_id, len(one.collection.vchannels))
@@ -403,18 +415,14 @@ class Snapshots(Service):
         moving = CollectionRelocator(
             context.runtime, ExternalFileCopier(context.runtime, source, context.objects), draft, point.timestamp
         )
-        self._moving[restore_id] = moving, sum(len(manifest.segments) for manifest in one.manifests)
-        try:
-            with as_bad_parameter(job.snapshot) if job.file else nullcontext():
-                collections = await moving.all((one,))
-            if not job.file:
-                collections = (await self._protect(collections[0], point.collections[0].collection.collection_id),)
-            moved = BackupManifest(timestamp=point.timestamp, databases=point.databases, collections=collections)
-            await self._backups.finish_restore(Restoration(restore_id=restore_id, moment=moved))
-        finally:
-            self._moving.pop(restore_id, None)
-        with suppress_transient():  # Otherwise it expires.
-            await self.leader.pins.end_unless_snapshot(job.snapshot_id)
+        running.copy, running.segment_count = moving, sum(len(manifest.segments) for manifest in one.manifests)
+        with as_bad_parameter(job.snapshot) if job.file else nullcontext():
+            collections = await running.interruptibly(moving.all((one,)))
+        if not job.file:
+            collections = (await self._protect(collections[0], point.collections[0].collection.collection_id),)
+        moved = BackupManifest(timestamp=point.timestamp, databases=point.databases, collections=collections)
+        running.check_cancelled()
+        await self._backups.finish_restore(Restoration(restore_id=restore_id, moment=moved))
 
     async def _protect(self, restored: CollectionBackupManifest, source_id: int) -> CollectionBackupManifest:
         """Apply the source's current row policies, or if it was dropped, those of its last snapshot."""
@@ -449,10 +457,9 @@ class Snapshots(Service):
         return tuple(found)
 
     def _reply(self, record: RestoreRecord, job: SnapshotRestore) -> SnapshotRestoreReply:
-        state, progress = _STATES[record.state], 0
-        if record.restore_id in self._moving:
-            moving, segments = self._moving[record.restore_id]
-            progress = 99 * moving.moved_segments // max(1, segments)
+        state, running = _STATES[record.state], self.leader.jobs.find(record.restore_id)
+        progress = running.percent if isinstance(running, _RestoreJob) else 0
+        is_executing = state is SnapshotRestoreState.EXECUTING
         return SnapshotRestoreReply(
             database=job.database,
             job_id=record.restore_id,
@@ -463,5 +470,5 @@ class Snapshots(Service):
             progress=100 if state is SnapshotRestoreState.COMPLETED else progress,
             started_ms=job.started_ms,
             ended_ms=job.ended_ms,
-            reason=job.reason,
+            reason=self.leader.jobs.explain_wait(record.restore_id) if is_executing else job.reason,
         )

@@ -251,6 +251,11 @@ class FilePins:
         running = (record for record in await self.jobs() if record.state is RestoreState.EXPECTED)
         return {record.job.snapshot_id for record in running if record.job is not None}
 
+    async def has_committed(self, restore_id: int) -> bool:
+        """Return whether a restore's commit has begun, which nothing undoes."""
+        stored = await fetch(self._meta, RestoreRecord, restore_key(restore_id))
+        return stored is not None and stored.record.state in (RestoreState.FINISHING, RestoreState.DONE)
+
     async def end_restore(self, restore_id: int, reason: str = "") -> None:
         """Abort a restore that has not begun to commit."""
         stored = await fetch(self._meta, RestoreRecord, restore_key(restore_id))

@@ -7,12 +7,16 @@ freed. Writes in between may exceed the quota.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
-from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.meta.records import Collection, CollectionState
+from elanus.base.errors import Action, ElanusError
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.keyed_queue import KeyedQueue
+from elanus.meta.records import Collection
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
@@ -20,8 +24,17 @@ from elanus.quotas.rates import QuotaLevel
 from elanus.quotas.storage import StorageQuotas, StoredSize, is_full, quotas_of
 
 CHECK_S: Final = 3.0
-"""Minimum interval between two measurements."""
+"""Minimum interval between two measurements of a collection."""
 EVERYTHING: Final = 0
+
+
+@dataclass(slots=True)
+class _Usage:
+    """A collection's bytes by partition, as of the monotonic time `measured_s`. Without a database, none is counted."""
+
+    database_id: int = 0
+    partition_bytes: Counter[int] = field(default_factory=Counter)
+    measured_s: float = -math.inf
 
 
 class DiskQuotas:
@@ -40,22 +53,24 @@ class DiskQuotas:
         self._placement = placement
         self._quotas = quotas
         self._invalidate = invalidate
-        self._loop = Loop(context.runtime, "disk quotas", self._check_changed, LoopSchedule(), context.events)
-        self._changed: set[int] = set()
-        self._stored: dict[int, tuple[int, Counter[int]]] = {}
-        """(database id, bytes by partition) for each collection."""
+        self._events = context.events
+        self._tasks = context.runtime.tasks
+        self._queue = KeyedQueue(self._clock.monotonic_s, _Usage)
         self._databases: Counter[int] = Counter()
         """Bytes by database."""
         self._total_bytes = 0
 
     def start(self) -> None:
         """Start measuring after each change."""
-        self._loop.start()
+        self._tasks.spawn(self._queue.run(self._tasks, "disk quota check", self._take_turn, 1), name="disk quotas")
 
     def mark(self, collection_id: int) -> None:
         """Schedule a collection for measurement because its segments may have changed."""
-        self._changed.add(collection_id)
-        self._loop.wake()
+        due_s = self._queue.state(collection_id).measured_s + CHECK_S
+        if due_s <= self._clock.monotonic_s():
+            self._queue.add(collection_id)
+        else:
+            self._queue.add_at(collection_id, due_s)
 
     def full_partition_ids(self, collection: Collection) -> tuple[int, ...]:
         """Return the collection's partitions that are over quota."""
@@ -63,7 +78,7 @@ class DiskQuotas:
         quotas = quotas_of(self._quotas, properties, collection.properties)
         if not quotas:
             return ()
-        _, stored = self._stored.get(collection.collection_id, (0, Counter[int]()))
+        stored = self._queue.states.get(collection.collection_id, _Usage()).partition_bytes
         whole = {**self._above(collection.database_id), QuotaLevel.COLLECTION: stored.total()}
         is_whole = is_full(whole, quotas)
         ids = (partition.partition_id for partition in collection.partitions)
@@ -85,10 +100,13 @@ class DiskQuotas:
         known = self._catalog.collections
         return tuple(
             StoredSize(
-                self._catalog.database_name(database_id), known[collection_id].record.name, collection_id, dict(stored)
+                self._catalog.database_name(usage.database_id),
+                known[collection_id].record.name,
+                collection_id,
+                dict(usage.partition_bytes),
             )
-            for collection_id, (database_id, stored) in sorted(self._stored.items())
-            if collection_id in known
+            for collection_id, usage in sorted(self._queue.states.items())
+            if usage.database_id and collection_id in known
         )
 
     def full_databases(self) -> set[int]:
@@ -100,32 +118,39 @@ class DiskQuotas:
             if is_full(self._above(one.database_id), quotas_of(self._quotas, one.properties, {}))
         }
 
-    async def _check_changed(self) -> None:
-        """Measure the changed collections, notify the proxies of changed results, then pause."""
-        changed, self._changed = sorted(self._changed), set()
-        before = self.full_databases(), [self._full_now(one) for one in changed]
-        for collection_id in changed:
-            self._measure(collection_id)
-        after = self.full_databases(), [self._full_now(one) for one in changed]
-        if before[0] != after[0]:
-            await self._invalidate(EVERYTHING)
+    async def _take_turn(self, collection_id: int) -> None:
+        try:
+            with isolate_errors(self._tasks, f"disk quota of collection {collection_id}"):
+                await self._check(collection_id)
+        except ElanusError as error:
+            if error.action is Action.FENCED:
+                raise
+            self._events.warning("quota.check_failed", collection=collection_id, error=error.message)
+
+    async def _check(self, collection_id: int) -> None:
+        """Measure a collection, and notify the proxies if that changes what they must refuse."""
+        usage = self._queue.state(collection_id)
+        record = self._catalog.collections[collection_id].record if self._catalog.database_of(collection_id) else None
+        database_ids = sorted({usage.database_id, 0 if record is None else record.database_id} - {0})
+        shared_before, own_before = self._shared_limits(database_ids), record and self.full_partition_ids(record)
+        self._add(usage.database_id, -usage.partition_bytes.total())
+        if record is None:
+            self._queue.forget(collection_id)
         else:
-            for collection_id, old, new in zip(changed, before[1], after[1], strict=True):
-                if old != new:
-                    await self._invalidate(collection_id)
-        await self._clock.sleep(CHECK_S)
+            self.account(record, self.measure(record))
+            usage.measured_s = self._clock.monotonic_s()
+        if self._shared_limits(database_ids) != shared_before:
+            await self._invalidate(EVERYTHING)
+        elif record is not None and self.full_partition_ids(record) != own_before:
+            await self._invalidate(collection_id)
 
-    def _full_now(self, collection_id: int) -> tuple[int, ...]:
-        known = self._catalog.collections.get(collection_id)
-        return () if known is None else self.full_partition_ids(known.record)
-
-    def _measure(self, collection_id: int) -> None:
-        home, old = self._stored.pop(collection_id, (0, Counter()))
-        self._add(home, -old.total())
-        known = self._catalog.collections.get(collection_id)
-        if known is None or known.record.state is not CollectionState.CREATED:
-            return
-        self.account(known.record, self.measure(known.record))
+    def _shared_limits(self, database_ids: Sequence[int]) -> list[bool]:
+        """Return whether the cluster, and then each of these databases, is over quota."""
+        limits = [is_full({QuotaLevel.CLUSTER: self._total_bytes}, self._quotas)]
+        for database_id in database_ids:
+            quotas = quotas_of(self._quotas, self._catalog.database_properties(database_id), {})
+            limits.append(is_full(self._above(database_id), quotas))
+        return limits
 
     def measure(self, record: Collection) -> Counter[int]:
         """Return the bytes of each of the collection's partitions, in the manifests that placement has seen."""
@@ -140,7 +165,8 @@ class DiskQuotas:
 
     def account(self, record: Collection, partition_bytes: Mapping[int, int]) -> None:
         """Add a collection that is not counted yet."""
-        self._stored[record.collection_id] = record.database_id, Counter(partition_bytes)
+        usage = self._queue.state(record.collection_id)
+        usage.database_id, usage.partition_bytes = record.database_id, Counter(partition_bytes)
         self._add(record.database_id, sum(partition_bytes.values()))
 
     def _add(self, database_id: int, size_bytes: int) -> None:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Set
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -21,11 +20,17 @@ from elanus.base.errors import ElanusError, TooLargeError, is_transient
 from elanus.base.limits import MIB
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
-from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry, StagedOutputs
 from elanus.model.types import FunctionType
 from elanus.nodes.cluster.protocol_version import STAGES_OUTPUTS
-from elanus.nodes.coordinator.jobs.background_tasks import RETRY_S, BackgroundTask, BackgroundTasks, TaskKind
+from elanus.nodes.coordinator.jobs.background_tasks import (
+    RETRY_S,
+    BackfillFailure,
+    BackgroundTask,
+    BackgroundTasks,
+    TaskKind,
+)
 from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.jobs.term_verification import start_verification
 from elanus.nodes.protocols.contracts import Data, StageOutputsTask
@@ -42,18 +47,6 @@ RETRY_S_MAX: Final = 10.0
 FAILED_RETRY_S: Final = 60.0
 
 
-@dataclass(frozen=True, slots=True)
-class BackfillFailure:
-    """Why a task of this `kind` failed, with which `functions`, and until when the backfill pauses."""
-
-    kind: TaskKind
-    reason: str
-    is_lasting: bool
-    functions: tuple[FunctionSchema, ...]
-    pause_s: float
-    resumes_s: float
-
-
 def pending_rows(entries: Iterable[SegmentEntry], field_id: int) -> int:
     """Return the rows that wait for a function's output. A segment counts at least one until it is rewritten."""
     return sum(max(1, one.row_count - one.staged_rows(field_id)) for one in entries if one.lacks_output(field_id))
@@ -66,11 +59,11 @@ class Backfills:
         self._tasks = tasks
         self._merges = merges
         self._clock = tasks.context.runtime.clock
-        self._failures: dict[int, BackfillFailure] = {}
 
     def failure(self, collection: Collection) -> BackfillFailure | None:
         """Return why the collection's latest backfill task failed, unless its functions have changed since."""
-        failure = self._failures.get(collection.collection_id)
+        work = self._tasks.queue.states.get(collection.collection_id)
+        failure = None if work is None else work.backfill_failure
         return failure if failure is not None and failure.functions == collection.schema.functions else None
 
     def pause_s(self, collection: Collection) -> float:
@@ -84,8 +77,8 @@ class Backfills:
         return sum(task.is_backfill for task in self._tasks.of(collection_id))
 
     def forget(self, collection_id: int) -> None:
-        """Drop what is known about a dropped collection."""
-        self._failures.pop(collection_id, None)
+        """End the collection's failure, and with it the pause."""
+        self._tasks.queue.state(collection_id).backfill_failure = None
 
     def task_ended(self, collection_id: int, task: BackgroundTask, error: ElanusError | None) -> None:
         """Pause the backfill if one of its tasks failed, and end the failure if one of the same kind succeeded."""
@@ -101,7 +94,7 @@ class Backfills:
         pause_s = FAILED_RETRY_S if is_lasting else min(RETRY_S_MAX, 2 * earlier.pause_s if earlier else RETRY_S)
         resumes_s = self._clock.monotonic_s() + pause_s
         functions = collection.schema.functions
-        self._failures[collection_id] = BackfillFailure(
+        self._tasks.queue.state(collection_id).backfill_failure = BackfillFailure(
             task.kind, error.message, is_lasting, functions, pause_s, resumes_s
         )
 

@@ -6,6 +6,7 @@ the shard is checked again.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -15,11 +16,13 @@ import msgspec
 
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.keyed_queue import KeyedQueue
 from elanus.meta.catalog import elected
 from elanus.meta.manifests import CommitResult, EditRefusal, ShardEdit
 from elanus.meta.records import Collection, CollectionState, PastDefinition
 from elanus.model.erasure import DEADLINE_S
 from elanus.model.properties import AUTO_COMPACTION_PROPERTY, is_enabled
+from elanus.model.schema import FunctionSchema
 from elanus.model.segment import Manifest
 from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import longest_ttl
@@ -30,10 +33,14 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     INDEX_ROWS_MIN,
 )
 from elanus.nodes.coordinator.jobs.reader_leases import ReaderLeases
+from elanus.nodes.coordinator.jobs.settled_shards import SettledShards
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
 RETRY_S: Final = 1.0
+TIMER_S_MIN: Final = 0.1
+MERGE_LIMIT_S: Final = 3600.0
+"""How long a collection's merges stay smaller after its work has lacked memory. Nodes may have grown by then."""
 
 
 class BackgroundLimits(msgspec.Struct, frozen=True):
@@ -77,6 +84,36 @@ class BackgroundTask:
     retry_s: float = RETRY_S
 
 
+@dataclass(frozen=True, slots=True)
+class BackfillFailure:
+    """Why a task of this `kind` failed, with which `functions`, and until when the backfill pauses."""
+
+    kind: TaskKind
+    reason: str
+    is_lasting: bool
+    functions: tuple[FunctionSchema, ...]
+    pause_s: float
+    resumes_s: float
+
+
+@dataclass(slots=True)
+class CollectionWork:
+    """What is known about a collection's background work. Times are monotonic.
+
+    It has been unchanged since `changed_s`; while `awaits_idle`, later changes do not count. At `replan_s`, work
+    becomes due only because time has passed. Until `limited_until_s`, no automatic merge exceeds `limit_bytes`.
+    """
+
+    settled: SettledShards
+    changed_s: float = 0.0
+    awaits_idle: bool = False
+    replan_s: float = math.inf
+    merge_failure: str = ""
+    backfill_failure: BackfillFailure | None = None
+    limit_bytes: int = 0
+    limited_until_s: float = -math.inf
+
+
 class BackgroundTasks:
     """The planned and running tasks by collection, and their access to the catalog, the manifests and data nodes.
 
@@ -100,8 +137,11 @@ class BackgroundTasks:
         self.limits = limits
         self.guard = elected(placement.term)
         self.leases = ReaderLeases(context, self.guard)
-        self.merged_bytes_max = limits.segment_bytes_max
-        """Size limit for automatic merges; lowered when no data node has the memory for a merge or a build."""
+        self._clock = context.runtime.clock
+        self.queue = KeyedQueue(
+            self._clock.monotonic_s, lambda: CollectionWork(SettledShards(limits.deleted_ratio_min))
+        )
+        """The collections that the scheduler has to check."""
         self.count = 0
         self._catalog = catalog
         self._ended = ended
@@ -112,6 +152,26 @@ class BackgroundTasks:
     def resolves_deletes(self) -> bool:
         """Whether the cluster may write deletion vectors."""
         return self.context.protocol.active >= RESOLVES_DELETES
+
+    def check_in(self, collection_id: int, wait_s: float) -> None:
+        """Have all of the collection's segments checked again within `wait_s`, unless that is infinite."""
+        work = self.queue.state(collection_id)
+        work.replan_s = min(work.replan_s, self._clock.monotonic_s() + max(wait_s, TIMER_S_MIN))
+        self.queue.add_at(collection_id, work.replan_s)
+
+    def merge_limit_bytes(self, collection_id: int) -> int:
+        """Return the size limit of the collection's automatic merges."""
+        work = self.queue.states.get(collection_id)
+        if work is not None and self._clock.monotonic_s() < work.limited_until_s:
+            return work.limit_bytes
+        return self.limits.segment_bytes_max
+
+    def limit_merges(self, collection_id: int, bytes_max: int) -> int:
+        """Lower that limit for a while, because no data node has the memory for a merge or a build. Return it."""
+        work = self.queue.state(collection_id)
+        work.limit_bytes = min(bytes_max, self.merge_limit_bytes(collection_id))
+        work.limited_until_s = self._clock.monotonic_s() + MERGE_LIMIT_S
+        return work.limit_bytes
 
     def of(self, collection_id: int, kind: TaskKind | None = None) -> list[BackgroundTask]:
         """Return the collection's tasks, or those of one kind."""

@@ -1,4 +1,4 @@
-"""Runs a requested erasure to its end, one stage after another.
+"""The stages of a requested erasure. It counts as committed from its start, so it never fails and is never cancelled.
 
 The request itself is `Collection.erasure`, for which the scheduler rewrites the segments. The job hastens the other
 steps that the deadline would bring, and waits for each. They are idempotent, so a new leader begins again.
@@ -6,24 +6,28 @@ steps that the deadline would bring, and waits for each. They are idempotent, so
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from elanus.base.errors import Action, ElanusError, is_transient
+from elanus.base.errors import ElanusError, InvariantError
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.meta.records import Collection
+from elanus.meta.catalog import run
+from elanus.meta.records import Collection, DropErasureRecord, encode
+from elanus.meta.store import Delete, Put, Transaction
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.erasure import ErasurePoint, ErasureStage, ErasureState
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.history import format_time
+from elanus.model.jobs import JobDescription, JobKind, JobOwner
 from elanus.model.requests import CollectionRequest
+from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.segment import Manifest
 from elanus.nodes.coordinator.jobs.compaction_policy import LiveDefinitions, has_dropped
+from elanus.nodes.coordinator.jobs.runner import RequestedJob
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.contracts import Streaming
 from elanus.objects import paths
@@ -37,17 +41,21 @@ Step = Callable[[], Awaitable[str]]
 """Returns what it waits for, or an empty string when it is done."""
 
 
-class ErasureJob(ABC):
-    """An erasure under one leader. `error` is set if it has failed for good."""
+class ErasureJob(RequestedJob):
+    """An erasure under one leader. Its id is that of its collection."""
+
+    kind = JobKind.ERASURE
 
     def __init__(self, leader: Leader, collection_id: int, point: ErasurePoint) -> None:
+        super().__init__(collection_id, leader.tasks)
+        self.has_committed = True
         self.leader = leader
         self.point = point
         self.state = ErasureState(as_of=format_time(point.time_ms))
-        self.error: ElanusError | None = None
-        self.is_superseded = False
-        """Set to end the job, because that of a later request covers its rows."""
         self.collection_id = collection_id
+        self._names = leader.catalog.names_of(collection_id) or (DEFAULT_DATABASE, "")
+        self._done_count = 0
+        self._pauses = Backoff(None, POLL_S, POLL_S_MAX)
         self._backup_ids: set[int] | None = None
         self._purged_node_ids: set[int] = set()
 
@@ -55,41 +63,41 @@ class ErasureJob(ABC):
     def _steps(self) -> Sequence[tuple[ErasureStage, Step]]:
         """Return the steps in their order, each with its stage."""
 
-    async def run(self) -> None:
-        events = self.leader.context.events
-        try:
-            for stage, step in self._steps():
-                self._update(stage=stage, waiting_for="")
-                await self._repeat(step)
-                if self.is_superseded:
-                    return
-        except ElanusError as error:
-            if error.action is Action.FENCED:
-                raise
-            self.error = error
-            events.warning("erasure.failed", collection=self.collection_id, error=error.message)
-        else:
-            self._update(stage=ErasureStage.DONE, waiting_for="")
-            events.info("erasure.finished", collection=self.collection_id, as_of=self.state.as_of)
+    def describe(self) -> JobDescription:
+        live_names = self.leader.catalog.names_of(self.collection_id)
+        database, name = live_names or self._names
+        state = self.state
+        return JobDescription(
+            database=database,
+            collection=name,
+            owner=JobOwner("DropCollection", database, name if live_names else ""),
+            progress=(self._done_count + state.segments_total - state.segments_left)
+            / (len(self._steps()) + state.segments_total),
+            detail=f"waiting for {state.waiting_for}" if state.waiting_for else f"stage: {state.stage}",
+        )
+
+    async def step(self) -> bool:
+        steps = self._steps()
+        stage, step = steps[self._done_count]
+        self._update(stage=stage)
+        waiting_for = await step()
+        self._update(waiting_for=waiting_for)
+        if waiting_for:
+            await self.leader.context.runtime.clock.sleep(self._pauses.next_s())
+            return False
+        self._pauses.reset()
+        self._done_count += 1
+        if self._done_count < len(steps):
+            return False
+        self._update(stage=ErasureStage.DONE)
+        self.leader.context.events.info("erasure.finished", collection=self.collection_id, as_of=self.state.as_of)
+        return True
+
+    async def clean_up(self, reason: str) -> None:
+        raise InvariantError("an erasure never fails")
 
     def _update(self, **changes: Any) -> None:
         self.state = replace(self.state, **changes)
-
-    async def _repeat(self, step: Step) -> None:
-        """Repeat a step for as long as it returns what it waits for, or raises a transient error."""
-        backoff = Backoff(None, POLL_S, POLL_S_MAX)
-        while not self.is_superseded:
-            try:
-                with isolate_errors(self.leader.tasks, f"erasure of collection {self.collection_id}"):
-                    waiting_for = await step()
-            except ElanusError as error:
-                if not is_transient(error):
-                    raise
-                waiting_for = f"a retry: {error.message}"
-            if not waiting_for:
-                return
-            self._update(waiting_for=waiting_for)
-            await self.leader.context.runtime.clock.sleep(backoff.next_s())
 
     async def _await_backups(self) -> str:
         """Wait for the backups that pin files now; later ones cannot reference an erased row."""
@@ -111,9 +119,23 @@ class ErasureJob(ABC):
 class DropErasureJob(ErasureJob):
     """Erases dropped collections. Their channels are no longer known, so it rolls all."""
 
-    def __init__(self, leader: Leader, collection_ids: Sequence[int]) -> None:
+    def __init__(self, leader: Leader, collection_ids: Sequence[int], database: str = "", name: str = "") -> None:
         super().__init__(leader, max(collection_ids), ErasurePoint(0, leader.context.runtime.clock.now_ms()))
-        self._collection_ids = collection_ids
+        self.record = DropErasureRecord(collection_ids=tuple(collection_ids), database=database, collection=name)
+        self._names = database or DEFAULT_DATABASE, name
+
+    async def begin(self) -> None:
+        """Store the job and start it."""
+        await self._write(Put(self.record.key, encode(self.record)))
+        self.leader.jobs.add(self)
+
+    async def _remove_record(self) -> str:
+        if self.leader.jobs.find(self.job_id) in (self, None):  # Otherwise a later request has taken it over.
+            await self._write(Delete(self.record.key))
+        return ""
+
+    async def _write(self, operation: Put | Delete) -> None:
+        await run(self.leader.context.meta, Transaction((), (operation,)), (self.leader.guard,))
 
     def _steps(self) -> Sequence[tuple[ErasureStage, Step]]:
         return (
@@ -121,6 +143,7 @@ class DropErasureJob(ErasureJob):
             (ErasureStage.FILES, self._await_backups),
             (ErasureStage.FILES, self._check_files),
             (ErasureStage.CACHES, self._purge_caches),
+            (ErasureStage.CACHES, self._remove_record),
         )
 
     async def _roll_wals(self) -> str:
@@ -130,7 +153,7 @@ class DropErasureJob(ErasureJob):
 
     async def _check_files(self) -> str:
         leader = self.leader
-        for collection_id in self._collection_ids:
+        for collection_id in self.record.collection_ids:
             await leader.reconcile(collection_id)
             keys = await leader.context.objects.list(paths.collection_prefix(collection_id))
             stored = leader.catalog.collections.get(collection_id)
@@ -143,10 +166,17 @@ class DropErasureJob(ErasureJob):
 
 
 class RowErasureJob(ErasureJob):
-    """Erases the dead rows of an existing collection."""
+    """Erases the dead rows of an existing collection. `store_end` records that nothing is left to do."""
 
-    def __init__(self, leader: Leader, collection_id: int, point: ErasurePoint) -> None:
+    def __init__(
+        self,
+        leader: Leader,
+        collection_id: int,
+        point: ErasurePoint,
+        store_end: Callable[[int, ErasurePoint], Awaitable[None]] | None = None,
+    ) -> None:
         super().__init__(leader, collection_id, point)
+        self._store_end = store_end
         self._flushed_files: list[str] = []
         """What flushes had written when the job began."""
         self._flushed_through: dict[str, Position] = {}
@@ -161,7 +191,23 @@ class RowErasureJob(ErasureJob):
             (ErasureStage.FILES, self._release_files),
             (ErasureStage.FILES, self._check_files),
             (ErasureStage.CACHES, self._purge_caches),
+            (ErasureStage.CACHES, self._finish),
         )
+
+    async def step(self) -> bool:
+        try:
+            return await super().step()
+        except ElanusError:
+            if self.leader.catalog.database_of(self.collection_id):
+                raise
+        await DropErasureJob(self.leader, (self.collection_id,), *self._names).begin()  # It replaces this job.
+        return False
+
+    async def _finish(self) -> str:
+        """Orphaned files go only with the channel's next term, so the next leader has to look again."""
+        if self._store_end is not None and not self.state.orphaned_files:
+            await self._store_end(self.collection_id, self.point)
+        return ""
 
     @property
     def _collection(self) -> Collection:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 
 from elanus.base.runtime.periodic import Loop, LoopSchedule
@@ -38,11 +37,19 @@ class IdleRecorder:
         await Loop(self._runtime, "idle records", self._update, LoopSchedule(ROUND_S), events).run()
 
     async def _update(self) -> None:
-        for collection_id in list(self._idle.take_due()):
-            self._leader.mark(collection_id)
-        changed_ids = iter(list(self._idle.changed_ids))
-        while batch_ids := list(islice(changed_ids, RECORDS_AT_ONCE)):
-            await self._update_batch(batch_ids)
+        queue = self._idle.queue
+        collection_ids = queue.take()
+        for collection_id in collection_ids:
+            queue.release(collection_id)
+            if collection_id in self._idle.records:  # It is due.
+                self._leader.mark(collection_id)
+        for start in range(0, len(collection_ids), RECORDS_AT_ONCE):
+            try:
+                await self._update_batch(collection_ids[start : start + RECORDS_AT_ONCE])
+            except BaseException:
+                for collection_id in collection_ids[start:]:
+                    queue.add(collection_id)
+                raise
             await self._runtime.clock.sleep(0)
 
     async def _update_batch(self, collection_ids: list[int]) -> None:
@@ -50,33 +57,29 @@ class IdleRecorder:
         records: list[IdleRecord] = []
         dropped_ids: list[int] = []
         for collection_id in collection_ids:
+            idle.queue.forget(collection_id)  # This round sees every change so far.
             if not leader.catalog.database_of(collection_id):
                 dropped_ids.append(collection_id)
             elif idle.needs_record(collection_id):
                 collection = leader.catalog.collections[collection_id].record
                 manifests = self._settled_manifests(collection)
                 if manifests is None:
-                    continue
-                if (record := self._describe(collection, manifests)) is not None:
+                    idle.queue.add(collection_id)
+                elif (record := self._describe(collection, manifests)) is not None:
                     records.append(record)
-            del idle.changed_ids[collection_id]
         puts = [
             Put(record.key, encode(record)) for record in records if record != idle.latest.get(record.collection_id)
         ]
         deletes = [Delete(idle_key(collection_id)) for collection_id in dropped_ids if collection_id in idle.latest]
-        try:
-            if idle.is_stored and (puts or deletes):
-                await run(leader.context.meta, Transaction((), (*puts, *deletes)), (leader.guard,))
-        except BaseException:
-            idle.changed_ids.update(dict.fromkeys(collection_ids))
-            raise
+        if idle.is_stored and (puts or deletes):
+            await run(leader.context.meta, Transaction((), (*puts, *deletes)), (leader.guard,))
         for collection_id in dropped_ids:
             idle.latest.pop(collection_id, None)
         for record in records:
             idle.latest[record.collection_id] = record
             if not leader.catalog.database_of(record.collection_id):  # It was dropped while its record was stored.
                 idle.note_change(record.collection_id)
-            elif idle.is_closed(record.collection_id) and record.collection_id not in idle.changed_ids:
+            elif idle.is_closed(record.collection_id) and not idle.queue.is_queued(record.collection_id):
                 idle.add(record)
 
     def _settled_manifests(self, collection: Collection) -> list[Manifest] | None:

@@ -1,11 +1,11 @@
-"""Bulk import jobs, which the active coordinator runs to completion.
+"""Bulk import jobs: their records, and the steps that `runner` takes.
 
 A job's record holds the request. Its progress is stored in the manifests of the collection's shards (`import_edits`),
 so it resumes from there after any crash:
 
-1. The job lists its files with their versions (`import_files`), and fails if one changes before it has been read.
-   Each shard's owner appends an empty write to the WAL. That is the job's start: later deletes and upserts by key
-   apply to its rows, and earlier ones do not. Only then does the request return.
+1. Each shard's owner appends an empty write to the WAL. That is the job's start: later deletes and upserts by key
+   apply to its rows, and earlier ones do not. The job then lists its files with their versions (`import_files`), and
+   fails if one changes before it has been read. The request returns after that, or after `LISTED_S_MAX`.
 2. Data nodes turn the files into segments, one task per slot. One commit records a task's segments in all manifests;
    without it the task is redone.
 3. The segments are indexed, unless the request opts out of waiting for indexes. Small ones are merged first, since
@@ -17,10 +17,8 @@ so it resumes from there after any crash:
    of their keys (`import_replacement`). Placement loads them, and then shows them in all shards together.
 7. Only once reads see the rows does the record say so, and is the job reported as completed.
 
-An invalid file fails the job, leaving nothing behind. Transient errors are retried.
-
-Only a job's own task changes its record. A client's commit or abort is a request to that task, and returns once the
-record shows how the job ended. So a request that a crash loses was never acknowledged.
+An invalid file fails the job, leaving nothing behind. Like a cancellation, a client's commit is a request to the job's
+own task, and returns once the record shows how the job ended.
 """
 
 from __future__ import annotations
@@ -28,7 +26,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -36,18 +33,15 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from elanus.base.errors import (
-    Action,
     CorruptedError,
     ElanusError,
     OutcomeUnknownError,
     StorageError,
     TooLargeError,
-    is_transient,
 )
-from elanus.base.limits import GIB, REASON_LENGTH_MAX
-from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.base.runtime.interfaces import Job
-from elanus.base.runtime.tasks import create_detached_future, gather_all, settle_by, spawn_awaiting
+from elanus.base.limits import GIB
+from elanus.base.runtime.interfaces import Tasks
+from elanus.base.runtime.tasks import gather_all
 from elanus.index.errors import IndexBuildError
 from elanus.index.inverted_index.text_builds import without_shared
 from elanus.index.scalars.default_indexes import is_default_index
@@ -70,6 +64,7 @@ from elanus.model.imports import (
     timeout_s_of,
 )
 from elanus.model.index import IndexDefinition
+from elanus.model.jobs import JobDescription, JobKind, JobOwner
 from elanus.model.segment import DeletionVector, Manifest, OpenImport, SegmentEntry
 from elanus.nodes.cluster.protocol_version import DATES_COMMITS
 from elanus.nodes.coordinator.allocators import IdAllocator
@@ -96,12 +91,14 @@ from elanus.nodes.coordinator.jobs.import_replacement import (
     earlier_segments,
     plan_replacement,
 )
+from elanus.nodes.coordinator.jobs.runner import JobCancelledError, JobRunner, RequestedJob
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.key_counter import KeyCounter, draws_short_keys
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.contracts import CompactTask, Data, ReplacingRows, ResolveDeletesTask
 from elanus.nodes.task_cost import build_s, merge_s, resolve_s
+from elanus.objects.external_store import LocationRefusesError
 from elanus.objects.import_sources import ImportSources
 from elanus.objects.store import ObjectNotFoundError
 
@@ -118,6 +115,7 @@ GROUP_S: Final = 60.0
 """Estimated duration of importing one file group, for scheduling on data nodes."""
 RETRY_S: Final = 1.0
 CHECK_S: Final = 0.1
+LISTED_S_MAX: Final = 5.0
 COMMIT_SERVED_S_MAX: Final = 5.0
 """How long a client's commit waits for the rows to be loaded, so that its next read sees all but a large job's."""
 UNCOMMITTED_MS_MAX: Final = 24 * 3600 * 1000
@@ -125,17 +123,31 @@ UNCOMMITTED_MS_MAX: Final = 24 * 3600 * 1000
 ABORTED: Final = "the import was aborted by a client"
 
 
-@dataclass(slots=True)
-class _JobControl:
-    """What clients have requested of an unfinished job, and the data node tasks that an abort cancels."""
+class _RunningImport(RequestedJob):
+    """An unfinished import. `is_marked` is set once its start has its timestamps."""
 
-    wants_commit: bool = False
-    wants_abort: bool = False
-    tasks: list[Job] = field(default_factory=list)
+    kind = JobKind.IMPORT
+    cancel_reason = ABORTED
+
+    def __init__(self, job_id: int, tasks: Tasks, imports: ImportManager) -> None:
+        super().__init__(job_id, tasks)
+        self.wants_commit = False
+        self.is_marked = asyncio.Event()
+        self.is_listed = asyncio.Event()
+        self._imports = imports
+
+    def describe(self) -> JobDescription:
+        return self._imports.describe(self.job_id)
+
+    async def step(self) -> bool:
+        return await self._imports.take_step(self.job_id)
+
+    async def clean_up(self, reason: str) -> None:
+        await self._imports.fail(self.job_id, reason)
 
 
-class ImportJobRunner:
-    """Stores, runs and reports import jobs."""
+class ImportManager:
+    """Stores and reports import jobs, and implements their steps."""
 
     def __init__(
         self,
@@ -147,7 +159,9 @@ class ImportJobRunner:
         limits: BackgroundLimits,
         *,
         keys: KeyCounter | None = None,
+        runner: JobRunner | None = None,
     ) -> None:
+        self.runner = runner or JobRunner(context)
         self._keys = keys
         self._context = context
         self._runtime = context.runtime
@@ -160,33 +174,27 @@ class ImportJobRunner:
         self._workers = workers
         self._limits = limits
         self._jobs: dict[int, StoredRecord[ImportJob]] = {}
-        self._unmarked: dict[int, asyncio.Event] = {}
-        """Events that are set once a job's timestamps are assigned."""
-        self._controls: dict[int, _JobControl] = {}
+        self._running: dict[int, _RunningImport] = {}
         self.sources = context.import_sources or ImportSources(context.runtime, context.objects)
         self._commit_locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """By collection. Jobs commit in the order of their timestamps, so that one that replaces rows misses none."""
 
     async def load(self) -> None:
-        """Load the jobs of earlier leaders. Clients' requests for them are accepted, and take effect after `start`."""
+        """Load the jobs of earlier leaders, and give the unfinished ones to the runner."""
         for stored in await fetch_all(self._context.meta, ImportJob, IMPORTS):
             job = stored.record
-            self._jobs[job.job_id] = stored
-            if _has_work(job):
-                self._controls[job.job_id] = _JobControl()
+            if job.is_loading and self.runner.is_read_only:  # No shard has an earlier view, so its rows are shown.
+                job = msgspec.structs.replace(job, is_loading=False)
+            self._jobs[job.job_id] = StoredRecord(job, stored.create_revision, stored.mod_revision)
             if job.is_loading:
                 self._placement.committing_imports[job.job_id] = job.collection_id
+            if _has_work(job):
+                self._run(job)
 
-    async def start(self, *, resumes: bool = True) -> None:
-        """Resume the unfinished jobs if `resumes`."""
-        for job_id in self._controls:
-            stored = self._jobs[job_id]
-            if resumes:
-                self._spawn(job_id)
-            elif stored.record.is_loading:  # No shard has an earlier view, and nothing may be written.
-                del self._placement.committing_imports[job_id]
-                shown = msgspec.structs.replace(stored.record, is_loading=False)
-                self._jobs[job_id] = StoredRecord(shown, stored.create_revision, stored.mod_revision)
+    def _run(self, job: ImportJob) -> None:
+        running = self._running[job.job_id] = _RunningImport(job.job_id, self._runtime.tasks, self)
+        running.has_committed = job.state is ImportState.COMPLETED
+        self.runner.add(running)
 
     def works_on(self, collection_id: int) -> bool:
         """Return whether an import may still write files for the collection."""
@@ -216,20 +224,17 @@ class ImportJobRunner:
             raise OutcomeUnknownError(
                 f"the import has begun, but reading its record back failed: {error.message}"
             ) from error
-        self._unmarked[job.job_id] = asyncio.Event()
-        self._controls[job.job_id] = _JobControl()
-        self._spawn(job.job_id)
+        self._run(job)
 
     async def wait_marked(self, job_id: int) -> None:
-        """Wait until all future writes to the collection are guaranteed to be newer than the imported rows."""
-        event = self._unmarked.get(job_id)
-        if event is not None:
-            await event.wait()
+        """Wait until all future writes to the collection are newer than the imported rows, and the files are listed.
 
-    def _notify_marked(self, job_id: int) -> None:
-        event = self._unmarked.pop(job_id, None)
-        if event is not None:
-            event.set()
+        A source that does not answer must not keep the job's id from its client, so the second wait is limited.
+        """
+        if (running := self._running.get(job_id)) is not None:
+            await running.is_marked.wait()
+            with suppress(TimeoutError):
+                await self._runtime.tasks.timeout(LISTED_S_MAX, running.is_listed.wait())
 
     async def _forget_old(self) -> None:
         now_ms = self._runtime.clock.now_ms()
@@ -247,7 +252,7 @@ class ImportJobRunner:
         if not needs_commit(job.options):
             raise ImportFailedError(f"import job {job_id} commits itself; only one with auto_commit=false waits")
         if job.state is ImportState.UNCOMMITTED:
-            self._controls[job_id].wants_commit = True
+            self._running[job_id].wants_commit = True
         elif not job.state.is_over:
             raise ImportFailedError(f"import job {job_id} is still running; commit it once its state is Uncommitted")
         job = await self._wait_ended(job_id)
@@ -260,11 +265,7 @@ class ImportJobRunner:
 
     async def abort(self, job_id: int) -> None:
         """End a job without its rows. Raises ImportFailedError if they have been published."""
-        if not self._find_job(job_id).state.is_over:
-            control = self._controls[job_id]
-            control.wants_abort = True
-            for task in control.tasks:
-                task.cancel()
+        await self.runner.cancel(self._find_job(job_id).job_id)
         job = await self._wait_ended(job_id)
         if job.state is ImportState.COMPLETED:
             raise ImportFailedError(f"import job {job_id} is completed and cannot be aborted; delete its rows instead")
@@ -290,8 +291,8 @@ class ImportJobRunner:
         if _has_work(job):
             opens = [] if known is None else self._opens_as_seen(known.record, job.job_id)
             done = len(opens[0].groups) if opens else 0
-            is_marked = not opens or all(one.timestamp for one in opens)
-            state = ImportState.IMPORTING if is_marked else ImportState.PENDING
+            is_started = job.is_loading or (job.listing and all(progress.timestamp for progress in opens))
+            state = ImportState.IMPORTING if is_started else ImportState.PENDING
             progress = 99 if job.is_loading else 10 + 60 * done // (job.task_count or len(job.groups))
             row_count = row_count or sum(entry.row_count for one in opens for entry in one.segments)
         if job.state is ImportState.UNCOMMITTED:
@@ -310,7 +311,7 @@ class ImportJobRunner:
             ended_ms=0 if job.is_loading else job.ended_ms,
             row_count=row_count,
             size_bytes=job.size_bytes,
-            reason=job.reason,
+            reason=job.reason or self.runner.explain_wait(job.job_id),
             notes=job.notes,
         )
 
@@ -319,53 +320,61 @@ class ImportJobRunner:
         found = [None if state is None else state.manifest.open_import(job_id) for state in states]
         return [one for one in found if one is not None]
 
-    # --- running a job ----------------------------------------------------------------------------------------------
-    def _spawn(self, job_id: int) -> None:
-        self._runtime.tasks.spawn(self._run_job(job_id), name=f"import {job_id}")
+    def describe(self, job_id: int) -> JobDescription:
+        """Implement `RequestedJob.describe`."""
+        job = self._jobs[job_id].record
+        reply, database = self._reply(job), self._catalog.database_of(job.collection_id)
+        detail = f"{reply.row_count:,} rows written"
+        return JobDescription(
+            database=database or job.database,
+            collection=reply.collection,
+            owner=JobOwner("Import", database or job.database, reply.collection if database else ""),
+            progress=0.0 if job.state is ImportState.FAILED else reply.progress / 100,
+            detail=f"{detail}; it waits for its commit" if job.state is ImportState.UNCOMMITTED else detail,
+        )
 
-    async def _run_job(self, job_id: int) -> None:
-        """Run a job until it completes or fails, retrying steps after transient errors."""
-        reason, is_outdated = "", False
-        while _has_work(job := self._jobs[job_id].record):
-            try:
-                with isolate_errors(self._runtime.tasks, f"import {job_id}"):
-                    if is_outdated:
-                        await self._refresh(job_id)
-                        is_outdated = False
-                    elif job.is_loading:
-                        await self._wait_served(job)
-                        await self._update(job, is_loading=False)
-                    else:
-                        await (self._abort(job_id, reason) if reason else self._advance(job_id))
-            except ElanusError as error:
-                if error.action is Action.FENCED:
-                    raise
-                if not reason and not _is_retryable(error):
-                    reason = error.message[:REASON_LENGTH_MAX]
-                    continue
-                self._context.events.info("import.step_failed", job=job_id, error=error.message)
-                is_outdated = True
-                await self._runtime.clock.sleep(RETRY_S)
-        self._notify_marked(job_id)
-        del self._controls[job_id]
+    # --- steps ------------------------------------------------------------------------------------------------------
+    async def take_step(self, job_id: int) -> bool:
+        """Implement `RequestedJob.step`."""
+        job = await self._refresh(job_id)  # The last commit may have had an unknown outcome.
+        if not job.state.is_over:
+            await self._advance(job)
+            return False
+        if job.is_loading:
+            await self._wait_served(job)
+            await self._update(job, is_loading=False)
+        self._release(job_id)
+        return True
+
+    async def fail(self, job_id: int, reason: str) -> None:
+        """Implement `RequestedJob.clean_up`."""
+        job = await self._refresh(job_id)
+        if not job.state.is_over:
+            stored = self._catalog.collections.get(job.collection_id)
+            exists = stored is not None and stored.record.state is CollectionState.CREATED
+            vchannels = stored.record.vchannels if stored is not None and exists else ()
+            await self._end(job, import_edits.abort_edits(job_id, vchannels), state=ImportState.FAILED, reason=reason)
+        if job.state is not ImportState.COMPLETED:
+            self._release(job_id)
+
+    def _release(self, job_id: int) -> None:
+        """End all waits for a job that has ended."""
+        running = self._running.pop(job_id)
+        running.is_marked.set()
+        running.is_listed.set()
         self._placement.committing_imports.pop(job_id, None)
 
     async def _run_abortable(self, job: ImportJob, call: Coroutine[Any, Any, T]) -> T:
-        """Await a data node task, or its wait for a slot. Raises ImportFailedError if an abort cancels it."""
-        tasks = self._controls[job.job_id].tasks
-        outcome: asyncio.Future[T] = create_detached_future()
-        task = spawn_awaiting(self._runtime.tasks, settle_by(outcome, call), call, name=f"task of import {job.job_id}")
-        tasks.append(task)
-        await task.wait()
-        tasks.remove(task)
-        if not outcome.done():
-            raise ImportFailedError(ABORTED)
-        return outcome.result()
+        return await self._running[job.job_id].interruptibly(call)
 
-    async def _refresh(self, job_id: int) -> None:
+    async def _refresh(self, job_id: int) -> ImportJob:
         stored = await fetch(self._context.meta, ImportJob, import_key(job_id))
         if stored is not None:
             self._jobs[job_id] = stored
+        job = self._jobs[job_id].record
+        if job.state is ImportState.COMPLETED and job_id in self._running:
+            self._running[job_id].has_committed = True
+        return job
 
     async def _commit(self, edits: list[ShardEdit], also: Transaction | None = None) -> None:
         """Commit the edits atomically. Raises ImportFailedError if the collection or the job is gone."""
@@ -376,16 +385,17 @@ class ImportJobRunner:
         if isinstance(outcome, EditRefusal):
             raise ImportFailedError(outcome.reason)
 
-    async def _advance(self, job_id: int) -> None:
-        job = self._jobs[job_id].record
+    async def _advance(self, job: ImportJob) -> None:
+        job_id, running = job.job_id, self._running[job.job_id]
         collection = self._existing(job)
+        await self._mark(collection, job_id)
+        running.is_marked.set()
         if not job.listing and job.state is not ImportState.UNCOMMITTED:
-            listed = await find_job_files(self.sources, job.groups)
+            listed = await running.interruptibly(find_job_files(self.sources, job.groups))
             stored = await store_listing(self._context, listed.listing)
             notes = describe_omissions(listed, collection.schema)
             job = await self._update(job, listing=stored, task_count=len(listed.listing), notes=notes)
-        await self._mark(collection, job_id)
-        self._notify_marked(job_id)
+        running.is_listed.set()
         opens = await self._opens(collection, job_id)
         if any(progress.commits_after for progress in opens.values()):  # Reads are waiting for it.
             await self._publish(job)
@@ -407,9 +417,8 @@ class ImportJobRunner:
         await (self._prepare(job) if needs_commit(job.options) else self._publish(job))
 
     def _existing(self, job: ImportJob) -> Collection:
-        """Return the job's collection. Raises ImportFailedError if the job must not go on."""
-        if self._controls[job.job_id].wants_abort:
-            raise ImportFailedError(ABORTED)
+        """Return the job's collection. Raises ImportFailedError or JobCancelledError if the job must not go on."""
+        self._running[job.job_id].check_cancelled()
         stored = self._catalog.collections.get(job.collection_id)
         if stored is None or stored.record.state is not CollectionState.CREATED:
             raise ImportFailedError(f"collection {job.collection} was dropped")
@@ -451,7 +460,10 @@ class ImportJobRunner:
     ) -> None:
         """Import one task's files on a data node and commit their segments."""
         files = tuple(file.name for file in listed)
-        check_files = partial(check_unchanged, self.sources, listed)
+
+        async def check_files() -> None:
+            await self._run_abortable(job, check_unchanged(self.sources, listed))
+
         for file in listed:
             if file.size_bytes > FILE_BYTES_MAX:
                 raise ImportFailedError(f"{file.name}: a file may have at most {FILE_BYTES_MAX // GIB} GB")
@@ -500,7 +512,7 @@ class ImportJobRunner:
             if self._keys is not None and highest_key:
                 await self._keys.reserve(job.collection_id, highest_key)
             await self._commit(import_edits.add_group_edits(job.job_id, group, vchannels, made))
-        except ImportFailedError:
+        except (ImportFailedError, JobCancelledError, LocationRefusesError):
             for one in made:
                 self._workers.abandon_files(one.vchannel, (one.entry.scalars,))
             raise
@@ -602,12 +614,11 @@ class ImportJobRunner:
     async def _update(self, job: ImportJob, **changes: object) -> ImportJob:
         """Store the job with these fields changed, and return it."""
         await self._commit([], replace(self._jobs[job.job_id], msgspec.structs.replace(job, **changes)))
-        await self._refresh(job.job_id)
-        return self._jobs[job.job_id].record
+        return await self._refresh(job.job_id)
 
     async def _wait_for_commit(self, job: ImportJob) -> None:
         """Wait until a client commits the job. Raises ImportFailedError if it is aborted or expires first."""
-        while not self._controls[job.job_id].wants_commit:
+        while not self._running[job.job_id].wants_commit:
             self._existing(job)
             if self._runtime.clock.now_ms() > job.prepared_ms + UNCOMMITTED_MS_MAX:
                 raise ImportFailedError("the import was not committed within a day")
@@ -718,13 +729,6 @@ class ImportJobRunner:
                 return
             await self._runtime.clock.sleep(CHECK_S)
 
-    async def _abort(self, job_id: int, reason: str) -> None:
-        job = self._jobs[job_id].record
-        stored = self._catalog.collections.get(job.collection_id)
-        exists = stored is not None and stored.record.state is CollectionState.CREATED
-        vchannels = stored.record.vchannels if stored is not None and exists else ()
-        await self._end(job, import_edits.abort_edits(job_id, vchannels), state=ImportState.FAILED, reason=reason)
-
     async def _end(self, job: ImportJob, edits: list[ShardEdit], **changes: object) -> None:
         """Mark the job as ended, atomically with the given manifest edits."""
         stored = self._jobs[job.job_id]
@@ -735,7 +739,3 @@ class ImportJobRunner:
 
 def _has_work(job: ImportJob) -> bool:
     return job.is_loading or not job.state.is_over
-
-
-def _is_retryable(error: ElanusError) -> bool:
-    return is_transient(error) and not isinstance(error, TooLargeError)

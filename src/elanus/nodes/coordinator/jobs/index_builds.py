@@ -100,9 +100,8 @@ class IndexBuilds:
         lasts_s = build_s(entry, _field(collection, definition))
         if is_default_index(definition.index_id):  # No user waits for it, so it need not precede the vector indexes.
             lasts_s = max(build_s(entry, field) for field in collection.schema.fields)
-        return self._tasks.compacts(collection) and should_delay_build(
-            entry, self._tasks.merged_bytes_max, age_s, lasts_s
-        )
+        limit_bytes = self._tasks.merge_limit_bytes(collection.collection_id)
+        return self._tasks.compacts(collection) and should_delay_build(entry, limit_bytes, age_s, lasts_s)
 
     async def _run(
         self,

@@ -6,8 +6,7 @@ row that existed at the time of the request.
 Clustering a shard takes several passes (`clustering_compaction`). The next pass is planned once the previous one's
 merges have finished and appear in the shard's manifest.
 
-This state is held in memory only. A new leader knows no earlier compactions, and reports an unknown one as completed so
-that clients do not wait forever.
+This state is held in memory only. A new leader plans the unfinished requests again (`compaction_jobs`).
 """
 
 from __future__ import annotations
@@ -17,6 +16,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias
 
+from elanus.base.errors import ElanusError
 from elanus.base.lru import LruCache
 from elanus.model.requests import CompactionState
 from elanus.model.segment import Cells, Manifest, SegmentEntry
@@ -105,6 +105,8 @@ class _Progress:
     completed: int = 0
     failed: int = 0
     merges: tuple[MergeOutcome, ...] = ()
+    error: ElanusError | None = None
+    is_cancelled: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -230,13 +232,36 @@ class ManualCompactions:
         for clustering in self._clusterings_of(merge):
             clustering.unfinished -= 1
 
-    def failed(self, merge: Merge) -> None:
+    def failed(self, merge: Merge, error: ElanusError | None = None) -> None:
         """Record that a merge was abandoned."""
         progress = self._progress.peek(merge.compaction_id)
         if progress is not None:
             progress.failed += 1
+            progress.error = error
         for clustering in self._clusterings_of(merge):
             self._clusterings.remove(clustering)
+
+    def last_error(self, compaction_id: int) -> ElanusError | None:
+        """Return why a merge of the compaction has failed, if one has."""
+        progress = self._progress.peek(compaction_id)
+        return None if progress is None else progress.error
+
+    def cancel(self, compaction_id: int) -> None:
+        """Discard a compaction's queued merges and passes, and keep its running merges from committing."""
+        self._clusterings = [one for one in self._clusterings if one.like.compaction_id != compaction_id]
+        for merges in self._waiting.values():
+            merges[:] = [merge for merge in merges if merge.compaction_id != compaction_id]
+        if (progress := self._progress.peek(compaction_id)) is not None:
+            progress.is_cancelled = True
+
+    def is_cancelled(self, merge: Merge) -> bool:
+        """Return whether the merge belongs to a compaction that was cancelled."""
+        progress = self._progress.peek(merge.compaction_id)
+        return progress is not None and progress.is_cancelled
+
+    def remove(self, compaction_id: int) -> None:
+        """Forget the progress of a compaction whose merges have ended, so that it can be planned again."""
+        self._progress.pop(compaction_id)
 
     def _clusterings_of(self, merge: Merge) -> list[_Clustering]:
         kind = (merge.compaction_id, merge.vchannel)

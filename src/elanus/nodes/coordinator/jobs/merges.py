@@ -103,7 +103,7 @@ class Merges:
         limits, purge_ms = self._limits, self._tasks.purge_ms(collection)
         ttl = self._tasks.purge_ttl(collection)
         return CompactionPolicy(
-            self._tasks.merged_bytes_max,
+            self._tasks.merge_limit_bytes(collection.collection_id),
             limits.merge_count_min,
             limits.deleted_ratio_min,
             expire_before(ttl_ms(ttl), purge_ms),
@@ -142,10 +142,11 @@ class Merges:
         eventual = policy if is_ingesting else few
         plans = plan_compactions(free, eventual if is_idle else policy) if compacts else []
         unplanned = without_segments(free, {entry.segment_id for inputs in plans for entry in inputs})
+        limit_bytes = self._tasks.merge_limit_bytes(collection.collection_id)
         for inputs in plans + self._plan_erasure(collection, unplanned, policy):
-            bytes_max, clustered_by = bytes_allowed(inputs[0], self._tasks.merged_bytes_max), inputs[0].clustered_by
+            bytes_max, clustered_by = bytes_allowed(inputs[0], limit_bytes), inputs[0].clustered_by
             # A single segment is split if data nodes have run out of memory.
-            divides = len(inputs) == 1 and self._tasks.merged_bytes_max < self._limits.segment_bytes_max
+            divides = len(inputs) == 1 and limit_bytes < self._limits.segment_bytes_max
             merge = Merge(manifest.vchannel, inputs, bytes_max, clustered_by=clustered_by, divides=divides)
             self._start(collection, merge)
             merging.append(merge.segment_ids)
@@ -183,15 +184,13 @@ class Merges:
 
     def split(self, collection: Collection, vchannel: str, entry: SegmentEntry) -> None:
         """Split a segment into halves or smaller, which are not merged again."""
-        self._tasks.merged_bytes_max = bytes_max = min(self._tasks.merged_bytes_max, entry.size_bytes // 2 + 1)
+        bytes_max = self._tasks.limit_merges(collection.collection_id, entry.size_bytes // 2 + 1)
         self._start(collection, Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True))
 
     def rewrite_for_backfill(self, collection: Collection, vchannel: str, entry: SegmentEntry) -> None:
         """Rewrite a segment with the function outputs that it lacks, in several parts if they make it too large."""
-        bytes_max, added = (
-            bytes_allowed(entry, self._tasks.merged_bytes_max),
-            backfill_bytes((entry,), collection.schema),
-        )
+        bytes_max = bytes_allowed(entry, self._tasks.merge_limit_bytes(collection.collection_id))
+        added = backfill_bytes((entry,), collection.schema)
         merge = Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True, added_bytes=added)
         self._start(collection, merge, is_backfill=True)
 
@@ -210,7 +209,7 @@ class Merges:
             if collection is None or manifest is None:
                 return None
             left = merge.left(manifest)
-            if not left:
+            if not left or self.manual.is_cancelled(merge):
                 return None
             return await self._merge_at(node, token, collection, manifest, merge._replace(inputs=left))
 
@@ -226,10 +225,10 @@ class Merges:
                 task.segment_ids |= {entry.segment_id for entry in merged.outputs}
                 outputs = await self._replace(merge, merged)
         except ElanusError as error:
-            self.manual.failed(merge)
+            self.manual.failed(merge, error)
             if isinstance(error, TooLargeError) and not merge.compaction_id:
                 task.retry_s = RETRY_S if merge.halved_bytes_max < merge.bytes_max else NO_MEMORY_RETRY_S
-                self._tasks.merged_bytes_max = min(self._tasks.merged_bytes_max, merge.halved_bytes_max)
+                self._tasks.limit_merges(collection_id, merge.halved_bytes_max)
             raise
         self.manual.completed(merge, outputs)
 
@@ -304,7 +303,7 @@ class Merges:
         """
         vchannel = merge.vchannel
         collection, manifest = await self._tasks.newest(collection_id, vchannel) or (None, None)
-        if collection is None or manifest is None:
+        if collection is None or manifest is None or self.manual.is_cancelled(merge):
             return merged
         passing = self.manual.replaced_in_next_pass(merge, merged.outputs, manifest)
         needed = self._builds.missing_indexes(
@@ -333,15 +332,14 @@ class Merges:
         return merged._replace(outputs=outputs)
 
     async def _replace(self, merge: Merge, merged: _MergeResult) -> tuple[SegmentEntry, ...]:
-        """Commit a merge and return the new segments, or none if the inputs are gone."""
+        """Commit a merge and return the new segments, or none if the inputs are gone or it was cancelled."""
         outputs = tuple(
             msgspec.structs.replace(entry, bytes_max=self._size_limit(merge, entry)) for entry in merged.outputs
         )
         edit = ShardEdit(
             merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before, merged.expired_ms)
         )
-        outcome = await self._tasks.commit(edit)
-        if isinstance(outcome, EditRefusal):
+        if self.manual.is_cancelled(merge) or isinstance(await self._tasks.commit(edit), EditRefusal):
             files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]
             self._tasks.slots.abandon_files(merge.vchannel, files)
             return ()

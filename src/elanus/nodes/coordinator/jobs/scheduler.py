@@ -12,14 +12,12 @@ its segments are indexed as they are, and merged once there are enough of them.
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
 from elanus.base.errors import ElanusError, is_transient
 from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.base.runtime.interfaces import Job
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.manifests import ShardEdit
 from elanus.meta.records import Collection
@@ -63,7 +61,8 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 IDLE_S: Final = 1.0
 WRITE_PAUSE_MS_MAX: Final = 3000
 """Ingestion that waits for an embedding service pauses for up to this long."""
-TIMER_S_MIN: Final = 0.1
+ROUNDING_S: Final = 1e-6
+"""A timer may fire this much before the clock shows its time."""
 UPGRADE_CHECK_S: Final = 60.0
 """How often a shard with delete files checks whether the cluster may write deletion vectors."""
 ERASURE_CHECK_S_MAX: Final = 3600.0
@@ -98,18 +97,13 @@ class BackgroundScheduler:
         self.merges = Merges(self._tasks, self.builds, ids)
         self.backfills = Backfills(self._tasks, self.merges)
         self._compactions = self.merges.manual
-        self._checking: set[int] = set()
-        self._merge_failures: dict[int, str] = {}
-        self._dirty: OrderedDict[int, float] = OrderedDict()
-        """When each collection that awaits a look last changed, oldest first."""
-        self._timers: dict[int, tuple[float, Job]] = {}
-        """When a collection next has work that waits only for time to pass, and the task that marks it then."""
-        self._loop = Loop(context.runtime, "background work", self._start_checks, LoopSchedule(), context.events)
-        self._settled = SettledShards(limits.deleted_ratio_min)
+        self._queue = self._tasks.queue
 
     def start(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
-        self._loop.start()
+        tasks = self._runtime.tasks
+        checks = self._queue.run(tasks, "background look", self._check_collection, CHECKS_MAX, self._has_room)
+        tasks.spawn(checks, name="background work")
         remove_leases = partial(self.leases.remove_ended, self._tasks.collection, self.replan)
         Loop(self._runtime, "reader leases", remove_leases, LoopSchedule(EXPIRY_CHECK_S), self._events).start()
 
@@ -141,69 +135,64 @@ class BackgroundScheduler:
     @property
     def is_busy(self) -> bool:
         """Whether a task is planned or running, or a changed collection has yet to be checked."""
-        return bool(self._tasks.count or self._dirty or self._checking)
+        return bool(self._tasks.count) or self._queue.is_busy
 
     def is_settled(self, collection: Collection, manifests: Iterable[Manifest]) -> bool:
         """Return whether these manifests of the collection need no work before `next_check_in_s`."""
         collection_id = collection.collection_id
-        if collection_id in self._dirty or collection_id in self._checking or self._tasks.of(collection_id):
+        work = self._queue.states.get(collection_id)
+        if work is None or self._queue.is_pending(collection_id) or self._tasks.of(collection_id):
             return False
-        return all(self._settled.is_settled(collection, manifest) for manifest in manifests)
+        return all(work.settled.is_settled(collection, manifest) for manifest in manifests)
 
     def next_check_in_s(self, collection_id: int) -> float:
         """Return the time until the collection is checked even if it does not change; infinite if never."""
-        return self._timers.get(collection_id, (math.inf,))[0] - self._runtime.clock.monotonic_s()
+        work = self._queue.states.get(collection_id)
+        return math.inf if work is None else work.replan_s - self._runtime.clock.monotonic_s()
 
     def merge_failure(self, collection_id: int) -> str:
         """Return why the collection's last merge failed; empty if it did not."""
-        return self._merge_failures.get(collection_id, "")
+        work = self._queue.states.get(collection_id)
+        return "" if work is None else work.merge_failure
 
     def replan(self, collection_id: int) -> None:
-        """Check all of a collection's segments again, because a property of its database has changed."""
-        self._settled.forget(collection_id)
+        """Check all of a collection's segments again, for example because a property of its database has changed."""
+        self._queue.state(collection_id).settled.forget(collection_id)
         self.mark(collection_id)
 
     def mark(self, collection_id: int) -> None:
         """Schedule a changed collection for a check."""
-        self._dirty[collection_id] = self._runtime.clock.monotonic_s()
-        self._dirty.move_to_end(collection_id)
-        self._loop.wake()
+        work = self._queue.state(collection_id)
+        if not work.awaits_idle:
+            work.changed_s = self._runtime.clock.monotonic_s()
+        self._queue.add(collection_id)
 
-    # --- the loop ---------------------------------------------------------------------------------------------------
-    async def _start_checks(self) -> None:
-        while len(self._checking) < CHECKS_MAX and self._tasks.count < TASKS_MAX:
-            collection_id = next((one for one in self._dirty if one not in self._checking), None)
-            if collection_id is None:
-                break
-            marked_s = self._dirty.pop(collection_id)
-            self._checking.add(collection_id)
-            self._runtime.tasks.spawn(self._check_collection(collection_id, marked_s), name="background look")
+    # --- checks -----------------------------------------------------------------------------------------------------
+    def _has_room(self) -> bool:
+        return self._tasks.count < TASKS_MAX
 
-    async def _check_collection(self, collection_id: int, marked_s: float) -> None:
-        """Start the work that the collection needs, and schedule another check if some must wait."""
-        is_idle, again = self._runtime.clock.monotonic_s() - marked_s >= IDLE_S, False
-        try:
-            collection = self._tasks.collection(collection_id)
-            if collection is None:
-                self._compactions.forget(collection_id)
-                self.backfills.forget(collection_id)
-                self._settled.forget(collection_id)
-                self._cancel_timer(collection_id)
-                self._merge_failures.pop(collection_id, None)
-                return
-            if self._quarantine.reason(collection_id):
-                return
-            for vchannel in collection.vchannels:
-                try:
-                    with isolate_errors(self._runtime.tasks, f"background look at {vchannel}"):
-                        again |= await self._check_shard(collection, vchannel, is_idle)
-                except ElanusError as error:
-                    again |= self._report_failure(collection_id, vchannel, error)
-        finally:
-            self._checking.discard(collection_id)
-            self._loop.wake()
-        if again:
-            self._mark_later(collection_id, marked_s)
+    async def _check_collection(self, collection_id: int) -> None:
+        """Start the work that the collection needs, and schedule the next check."""
+        collection, work = self._tasks.collection(collection_id), self._queue.state(collection_id)
+        if collection is None:
+            self._compactions.forget(collection_id)
+            self._queue.forget(collection_id)
+            return
+        clock = self._runtime.clock
+        if work.replan_s <= clock.monotonic_s() + ROUNDING_S:
+            work.replan_s = math.inf
+            work.settled.forget(collection_id)
+        is_idle, again = clock.monotonic_s() + ROUNDING_S - work.changed_s >= IDLE_S, False
+        for vchannel in () if self._quarantine.reason(collection_id) else collection.vchannels:
+            try:
+                with isolate_errors(self._runtime.tasks, f"background look at {vchannel}"):
+                    again |= await self._check_shard(collection, work.settled, vchannel, is_idle)
+            except ElanusError as error:
+                again |= self._report_failure(collection_id, vchannel, error)
+        work.awaits_idle = again and not is_idle
+        if (limited_s := work.limited_until_s - clock.monotonic_s()) > 0:
+            self._tasks.check_in(collection_id, limited_s)
+        self._queue.add_at(collection_id, min(work.replan_s, clock.monotonic_s() + RETRY_S if again else math.inf))
 
     def _report_failure(self, collection_id: int, vchannel: str, error: ElanusError) -> bool:
         """Log a failure, unless the collection has been dropped. Return whether to retry."""
@@ -215,29 +204,22 @@ class BackgroundScheduler:
 
     def _task_ended(self, collection_id: int, task: BackgroundTask, error: ElanusError | None) -> None:
         """Check the collection again, unless the task failed for good."""
-        self._loop.wake()
+        self._queue.wake()
+        if self._tasks.collection(collection_id) is None:
+            self._queue.add(collection_id)  # Its check forgets it.
+            return
         if task.kind is TaskKind.MERGE:
-            self._merge_failures.pop(collection_id, None)
+            self._queue.state(collection_id).merge_failure = "" if error is None else error.message
             if error is not None:
-                self._merge_failures[collection_id] = error.message
-                self._check_in(collection_id, ERASURE_CHECK_S_MAX)  # The deadline holds after any failure.
+                self._tasks.check_in(collection_id, ERASURE_CHECK_S_MAX)  # The deadline holds after any failure.
         if task.is_backfill:
             self.backfills.task_ended(collection_id, task, error)
         if error is not None and self._report_failure(collection_id, task.vchannel, error):
-            self._check_in(collection_id, task.retry_s)
+            self._tasks.check_in(collection_id, task.retry_s)
         elif error is None or task.is_backfill or self._compactions.is_waiting(collection_id):
-            self._dirty.setdefault(collection_id, self._runtime.clock.monotonic_s())
+            self.mark(collection_id)
 
-    def _mark_later(self, collection_id: int, marked_s: float) -> None:
-        async def mark() -> None:
-            await self._runtime.clock.sleep(RETRY_S)
-            self._dirty.setdefault(collection_id, marked_s)
-            self._loop.wake()
-
-        if collection_id not in self._dirty:
-            self._runtime.tasks.spawn(mark(), name="background retry")
-
-    async def _check_shard(self, collection: Collection, vchannel: str, is_idle: bool) -> bool:
+    async def _check_shard(self, collection: Collection, settled: SettledShards, vchannel: str, is_idle: bool) -> bool:
         """Start the work that can run on a shard now. Return whether to check again even without a change."""
         is_ingesting = is_idle and await self._is_ingesting(vchannel)
         state = await self._tasks.placement.shard_as_seen(vchannel)
@@ -249,7 +231,7 @@ class BackgroundScheduler:
         await self._drop_files(collection, manifest)
         if not self._tasks.resolves_deletes:
             await self._merge_delete_files(collection, manifest)
-        changed = self._settled.unsettled(collection, manifest)
+        changed = settled.unsettled(collection, manifest)
         policy = self.merges.policy(collection, manifest)
         self._await_erasure(collection, changed)  # first, so that no segment becomes due unnoticed in between
         replaced, idle, merges_wait = self.merges.start_due(
@@ -257,13 +239,13 @@ class BackgroundScheduler:
         )
         self._await_reclaimable(collection, idle, policy)
         if self._tasks.resolves_deletes:
-            self._check_in(collection.collection_id, self._resolver.start_due(collection, manifest))
+            self._tasks.check_in(collection.collection_id, self._resolver.start_due(collection, manifest))
         replaced |= await self.backfills.start_due(collection, manifest, replaced)
-        self._check_in(collection.collection_id, self.backfills.pause_s(collection))
+        self._tasks.check_in(collection.collection_id, self.backfills.pause_s(collection))
         builds_wait = await self.builds.start_due(collection, without_segments(changed, replaced), self.merges.split)
         is_busy = self._tasks.of(collection.collection_id) or self._compactions.is_waiting(collection.collection_id)
         if not (is_busy or merges_wait or builds_wait):
-            self._settled.remember(collection, manifest)
+            settled.remember(collection, manifest)
         return merges_wait or builds_wait
 
     async def _is_ingesting(self, vchannel: str) -> bool:
@@ -285,7 +267,7 @@ class BackgroundScheduler:
         if files and not self._tasks.of(collection.collection_id):  # A running merge may still have to read them.
             await merge_delete_files(self._context, self._tasks.guard, manifest, files)
         if manifest.deletes:
-            self._check_in(collection.collection_id, UPGRADE_CHECK_S)
+            self._tasks.check_in(collection.collection_id, UPGRADE_CHECK_S)
 
     async def _drop_files(self, collection: Collection, manifest: Manifest) -> None:
         """Remove the files of dropped indexes and fields from the manifest, so they are unloaded and collected."""
@@ -311,31 +293,14 @@ class BackgroundScheduler:
         if any(physical_ms(lease.first) <= due_ms for lease in self.leases.active(collection)):
             return  # The end of the lease brings the next check.
         wait_s = (due_ms - self._tasks.retained_from_ms(collection)) / 1000 + 1
-        self._check_in(collection.collection_id, max(1.0, wait_s))
+        self._tasks.check_in(collection.collection_id, max(1.0, wait_s))
 
     def _await_erasure(self, collection: Collection, manifest: Manifest) -> None:
         """Check the collection again when the erasure deadline makes the next of its segments due."""
         waits_s = map(self.merges.erasure_policy(collection).due_in_s, manifest.segments)
         wait_s = min((wait_s for wait_s in waits_s if wait_s > 0), default=math.inf)
         if math.isfinite(wait_s):
-            self._check_in(collection.collection_id, min(wait_s, ERASURE_CHECK_S_MAX))
-
-    def _check_in(self, collection_id: int, wait_s: float) -> None:
-        """Check the collection again within `wait_s`, unless that is infinite."""
-        due_s = self._runtime.clock.monotonic_s() + max(wait_s, TIMER_S_MIN)
-        if due_s < self._timers.get(collection_id, (math.inf,))[0]:
-            self._cancel_timer(collection_id)
-            job = self._runtime.tasks.spawn(self._mark_at(collection_id, due_s), name="expiry")
-            self._timers[collection_id] = due_s, job
-
-    async def _mark_at(self, collection_id: int, due_s: float) -> None:
-        await self._runtime.clock.sleep(max(0.0, due_s - self._runtime.clock.monotonic_s()))
-        del self._timers[collection_id]
-        self.replan(collection_id)
-
-    def _cancel_timer(self, collection_id: int) -> None:
-        if collection_id in self._timers:
-            self._timers.pop(collection_id)[1].cancel()
+            self._tasks.check_in(collection.collection_id, min(wait_s, ERASURE_CHECK_S_MAX))
 
     # --- requests ---------------------------------------------------------------------------------------------------
     def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
@@ -352,8 +317,7 @@ class BackgroundScheduler:
         """Start a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
         count = await self.merges.plan_manual(collection, compaction_id, request, key)
         if count:
-            self._settled.forget(collection.collection_id)
-            self.mark(collection.collection_id)
+            self.replan(collection.collection_id)
         return count
 
     def compaction_state(self, compaction_id: int) -> CompactionState:

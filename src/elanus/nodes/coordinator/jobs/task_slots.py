@@ -33,6 +33,7 @@ from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import BuildTask, Data
 from elanus.nodes.task_cost import PARALLEL_BUILD_CORES, is_short
 from elanus.objects import paths
+from elanus.objects.external_store import LocationRefusesError
 
 T = TypeVar("T")
 
@@ -96,13 +97,15 @@ class TaskSlots:
         """Run a task for a shard and return its result. `begin` starts it on a node under a token.
 
         `others` are further shards for which it writes files. `is_urgent` is for a segment's first indexes. Raises
-        UnavailableError if there is no data node or every attempt's node failed.
+        UnavailableError if there is no data node or every attempt's node failed, and LocationRefusesError if a user's
+        source has refused two nodes, or the only one.
         """
         lane = self._lanes[is_urgent, is_short(estimated_s)]
         self._arrivals += 1
         turn = (self._runtime.clock.monotonic_s() + estimated_s, self._arrivals)
+        refused_id = None
         for _ in range(ATTEMPTS_MAX):
-            slot = await self._take(lane, turn, cores)
+            slot = await self._take(lane, turn, cores, refused_id)
             node_id = slot.node_id
             token = self._context.token()
             try:
@@ -111,6 +114,12 @@ class TaskSlots:
             except (UnavailableError, ReplyLostError) as error:
                 self._abandon_attempt((vchannel, *others), token)
                 self._events.warning("task.node_failed", node=node_id, error=error.message)
+            except LocationRefusesError as error:
+                self._abandon_attempt((vchannel, *others), token)
+                if refused_id is not None or not self._peers.data.keys() - {node_id}:
+                    raise
+                refused_id = node_id
+                self._events.warning("task.refused", node=node_id, error=error.message)
             except (ElanusError, asyncio.CancelledError):
                 self._abandon_attempt((vchannel, *others), token)
                 raise
@@ -171,14 +180,14 @@ class TaskSlots:
             if token is not None:
                 self._abandoned(vchannel, token)
 
-    async def _take(self, lane: _Lane, turn: tuple[float, int], cores: int) -> _Slot:
+    async def _take(self, lane: _Lane, turn: tuple[float, int], cores: int, avoided_id: int | None) -> _Slot:
         """Wait for this task's turn and for a node that can start it, and take that node's cores."""
         insort(lane.waiting, turn)
         wakeup = lane.wakeups[turn] = asyncio.Event()
         leave = self._peers.changes.subscribe(wakeup.set)
         try:
             while True:
-                slot = self._find_slot(lane, cores)
+                slot = self._find_slot(lane, cores, avoided_id)
                 if slot is not None and lane.waiting[0] == turn:
                     lane.running[slot.node_id] += 1
                     self._taken_cores[slot.node_id] += slot.cores
@@ -191,11 +200,13 @@ class TaskSlots:
             del lane.wakeups[turn]
             lane.wake_first()
 
-    def _find_slot(self, lane: _Lane, cores: int) -> _Slot | None:
+    def _find_slot(self, lane: _Lane, cores: int, avoided_id: int | None) -> _Slot | None:
         """Return the least busy node that can start a task of this lane now. Raises UnavailableError without nodes."""
         totals = {one: self._peers.resources(one).cores for one in self._peers.non_draining(self._peers.data)}
         if not totals:
             raise UnavailableError("there is no data node now")
+        if avoided_id is not None and len(totals) > 1:
+            totals.pop(avoided_id, None)
         for node_id in sorted(totals, key=lambda one: self._taken_cores[one] / totals[one]):
             needed = max(cores, math.ceil(totals[node_id] / TASK_CORES_MAX))
             if not lane.running[node_id] or self._taken_cores[node_id] + needed <= totals[node_id]:

@@ -284,5 +284,10 @@ class Catalog:
             return ""
         return self.database_name(known.record.database_id)
 
+    def names_of(self, collection_id: int) -> tuple[str, str] | None:
+        """Return a collection's present database and name, or None if it was dropped."""
+        database = self.database_of(collection_id)
+        return (database, self.collections[collection_id].record.name) if database else None
+
     def database_name(self, database_id: int) -> str:
         return self._databases_by_id[database_id].name

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import heapq
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Iterable, Set
 from typing import Final
 
 import msgspec
 
+from elanus.base.runtime.keyed_queue import KeyedQueue
 from elanus.meta.catalog import fetch_all, stored
 from elanus.meta.records import IDLE, SHARDS, Collection, IdleRecord, ShardPointer, shard_key
 from elanus.model.collection_pages import CollectionSums
@@ -58,12 +58,13 @@ class IdleCollections:
         """The catalog's other collections."""
         self.latest: dict[int, IdleRecord] = {}
         """Each collection's last record, matching or not."""
-        self.changed_ids: dict[int, None] = {}
-        """The collections whose record may have to be written or removed."""
+        self.queue = KeyedQueue(lambda: context.runtime.clock.now_ms() / 1000, lambda: None)
+        """The collections whose record may have to be written or removed, and the idle ones for when they are due.
+
+        It goes by the wall clock, which does not stand still while the machine sleeps.
+        """
         self.is_used = asyncio.Event()
         """Set once a collection needs a record, or has one."""
-        self._due: list[tuple[int, int]] = []
-        """A heap of (due time, collection id), with outdated entries."""
 
     async def load(self) -> dict[str, int]:
         """Find the idle collections. Return the revisions of their shards' pointers, by key."""
@@ -116,9 +117,7 @@ class IdleCollections:
         self.records[record.collection_id] = record
         self.sums.add(record.summary)
         self.active_ids.remove(record.collection_id)
-        heapq.heappush(self._due, (record.due_ms, record.collection_id))
-        if len(self._due) > 2 * len(self.latest):
-            self._due = sorted((known.due_ms, collection_id) for collection_id, known in self.records.items())
+        self.queue.add_at(record.collection_id, record.due_ms / 1000)
         self.is_used.set()
 
     def note_change(self, collection_id: int) -> None:
@@ -137,13 +136,5 @@ class IdleCollections:
         self._was_store_large = self._is_store_large
         for changed_id in sorted(affected_ids):
             if changed_id in self.latest or self.needs_record(changed_id):
-                self.changed_ids[changed_id] = None
+                self.queue.add(changed_id)
                 self.is_used.set()
-
-    def take_due(self) -> Iterator[int]:
-        """Yield the idle collections whose time has come."""
-        now_ms = self._context.runtime.clock.now_ms()
-        while self._due and self._due[0][0] <= now_ms:
-            _, collection_id = heapq.heappop(self._due)
-            if collection_id in self.records and self.records[collection_id].due_ms <= now_ms:
-                yield collection_id

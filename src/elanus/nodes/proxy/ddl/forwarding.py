@@ -50,6 +50,8 @@ FORWARDED: Final[Mapping[str, tuple[Step, ...]]] = {
     "compaction_tasks": _ON_COLLECTION,
     "erase": _ON_COLLECTION,
     "erasure_state": _ON_COLLECTION,
+    "list_jobs": (),
+    "cancel_job": (),
     "list_leases": _ON_COLLECTION,
     "end_lease": _ON_COLLECTION,
     "begin_import": (check_import,),

@@ -4,7 +4,9 @@
 /** @import {Status} from "../../lib/status.js" */
 import { card, notice, padded, pageHeader, progress, stateBadge, tile } from "../../components/blocks.js";
 import { colour, lineChart, stackedBar } from "../../components/charts.js";
-import { messageOf } from "../../lib/api.js";
+import { iconButton } from "../../components/controls.js";
+import { confirmDestroy } from "../../components/dialog.js";
+import { call, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { bytes, compact, count, counted, duration, percent, sentenceCase, sum } from "../../lib/format.js";
 import { server } from "../../lib/session.js";
@@ -24,7 +26,7 @@ const MODES = { embedded: "Embedded store", standalone: "Standalone server", clu
 
 /** @param {Context} context */
 export async function render(context) {
-  const first = await fetchStatus(null, context.signal);
+  const first = await fetchOverview(context.signal);
   const health = h("div", { role: "status" });
   const problem = h("div");
   const start = welcome(context);
@@ -43,7 +45,7 @@ export async function render(context) {
     fill(health, stateBadge("No connection", "bad"));
     fill(problem, notice("bad", h("strong", "", "These figures are out of date"), h("p", "", messageOf(error))));
   };
-  poll(context.signal, POLL_MS, async () => show(await fetchStatus(null, context.signal)), onError);
+  poll(context.signal, POLL_MS, async () => show(await fetchOverview(context.signal)), onError);
   const subtitle = `${MODES[first.mode]} · Elanus ${server.version}`;
   return h("div", "page", pageHeader("Overview", subtitle, health), problem, start, live);
 }
@@ -144,15 +146,38 @@ function disk({ nodes, channels, totals, mode }) {
   );
 }
 
+/**
+ * Fetch the status, and the jobs that the user may cancel if there are any.
+ * @param {AbortSignal} signal
+ */
+async function fetchOverview(signal) {
+  const status = await fetchStatus(null, signal);
+  if (!status.jobs.some((job) => job.id)) return status;
+  return { ...status, managed: (await call("elanus/jobs/list", {}, { signal })).jobs };
+}
+
+/**
+ * @param {string} jobId
+ * @param {string} name
+ */
+function cancelButton(jobId, name) {
+  const title = `Cancel: ${name}`;
+  const action = () => call("elanus/jobs/cancel", { jobId }).then(() => "Cancelled the job");
+  const warning = "The job ends, and what it has not committed is removed.";
+  return iconButton("close", title, () => confirmDestroy({ title, warning, submit: "Cancel job", action }));
+}
+
 /** @param {Status} status */
-function jobs({ jobs }) {
+function jobs({ jobs, managed = [] }) {
   const rows = jobs.slice(0, JOBS_SHOWN).map((job) => {
-    const name = `${sentenceCase(job.kind)} ${job.collection && `of ${job.collection}`}`;
+    const name = `${sentenceCase(job.kind.replace("_", " "))} ${job.collection && `of ${job.collection}`}`;
     const state = job.progress === null ? job.waiting > 0 && `${count(job.waiting)} waiting` : percent(job.progress);
-    const label = h("div", "", h("strong", "", name), h("small", "", job.detail));
-    return h("li", "", label, progress(name, job.progress), h("span", "muted", state));
+    const own = managed.find(({ id }) => id === job.id);
+    const label = h("div", "", h("strong", "", name), h("small", "", own?.error || job.error || job.detail));
+    const cancel = own?.canCancel && cancelButton(own.id, name);
+    return h("li", "", label, progress(name, job.progress), h("span", "muted", state, cancel));
   });
-  const idle = h("p", "muted", "No index builds, compactions, imports or loads are running.");
+  const idle = h("p", "muted", "No index builds, compactions, imports, loads or other jobs are running.");
   const aside = jobs.length > JOBS_SHOWN && `${JOBS_SHOWN} of ${count(jobs.length)}`;
   return card("Jobs", aside, padded(rows.length ? h("ul", "jobs", rows) : idle));
 }

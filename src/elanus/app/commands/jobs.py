@@ -1,0 +1,39 @@
+"""The implementation of `elanus jobs`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from typing import Any
+
+from elanus.app.commands.explain import connected
+from elanus.app.commands.status_text import table
+from elanus.app.commands.terminal import escape_controls
+
+
+def run(args: argparse.Namespace) -> None:
+    """Run `elanus jobs`."""
+    with connected(args) as client:
+        if args.cancel is None:
+            reply = client._post("/elanus/jobs/list", {})
+        else:
+            reply = client._post("/elanus/jobs/cancel", {"jobId": args.cancel})
+    sys.stdout.write((json.dumps(reply, indent=2) if args.json else _format(reply["jobs"])) + "\n")
+
+
+def _format(jobs: list[dict[str, Any]]) -> str:
+    if not jobs:
+        return "No job is running, and none has ended lately."
+    rows = [
+        (
+            job["id"],
+            job["kind"],
+            f"{job['database']}.{job['collection']}",
+            job["state"],
+            f"{int(100 * job['progress'])} %",
+            escape_controls(job["error"] or job["detail"]),
+        )
+        for job in jobs
+    ]
+    return table(("ID", "KIND", "COLLECTION", "STATE", "PROGRESS", ""), rows)

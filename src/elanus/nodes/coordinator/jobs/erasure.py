@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from elanus.base.errors import ElanusError, InvariantError
+from elanus.base.errors import ElanusError, InvariantError, UnavailableError
 from elanus.base.runtime.backoff import Backoff
 from elanus.meta.catalog import run
 from elanus.meta.records import Collection, DropErasureRecord, encode
@@ -161,7 +161,8 @@ class DropErasureJob(ErasureJob):
             if not pinned.issuperset(keys):
                 if stored is None:
                     await leader.collector.collect_dropped()
-                return leader.load_failure(collection_id) or "garbage collection"
+                _check_failure(leader.load_failure(collection_id))
+                return "garbage collection"
         return ""
 
 
@@ -244,8 +245,8 @@ class RowErasureJob(ErasureJob):
             output_ids = [field.field_id for field in collection.schema.fields if field.is_function_output]
             if any(entry.lacks_output(field_id) for entry in entries for field_id in output_ids):
                 return "the backfill of a function"
-            failure = background.merge_failure(self.collection_id)
-            return f"a retry: {failure}" if failure else "the rewrite of segments"
+            _check_failure(background.merge_failure(self.collection_id))
+            return "the rewrite of segments"
         for manifest in manifests:
             if any(file.after < self._flushed_through[manifest.vchannel] for file in manifest.deletes):
                 return "the end of a bulk import" if manifest.imports else "the resolution of deletes"
@@ -265,13 +266,20 @@ class RowErasureJob(ErasureJob):
         collector, vchannels = self.leader.collector, self._collection.vchannels
         await self.leader.reconcile(self.collection_id)
         if not all(collector.has_collected(vchannel, self._clean_versions[vchannel] + 1) for vchannel in vchannels):
-            return self.leader.load_failure(self.collection_id) or "reads that use the replaced segments"
+            _check_failure(self.leader.load_failure(self.collection_id))
+            return "reads that use the replaced segments"
         orphans = set(self._flushed_files)
         for vchannel in vchannels:
             orphans = collector.unknown_files(vchannel, orphans)
         orphans.intersection_update(await self._list_files())
         self._update(orphaned_files=tuple(sorted(orphans)[:ORPHANS_SHOWN_MAX]))
         return ""
+
+
+def _check_failure(failure: str) -> None:
+    """Raise the last error of background work that the erasure waits for, as the erasure's own."""
+    if failure:
+        raise UnavailableError(failure)
 
 
 async def _roll_wal(pchannel: str, owner: Streaming) -> None:

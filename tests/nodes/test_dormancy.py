@@ -365,7 +365,8 @@ def test_dormant_collection_keeps_its_warning(monkeypatch: pytest.MonkeyPatch) -
         (warning,) = (await world.proxy.status_report(NO_COLLECTIONS)).warnings
         assert (warning.kind, warning.collection) == ("property_ineffective", "c0")
 
-    monkeypatch.setattr("elanus.model.protections.find_intended", lambda key: None)  # As earlier releases stored it.
+    # As earlier releases stored it.
+    monkeypatch.setattr("elanus.nodes.coordinator.api.collections.check_spelling", lambda keys: None)
     run(scenario, TWO_OPEN)
 
 

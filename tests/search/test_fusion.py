@@ -10,6 +10,7 @@ import pyarrow as pa
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, Decay, ReciprocalRank, WeightedRanker
 from elanus.functions.scores import are_mixed, is_similarity
@@ -160,6 +161,9 @@ def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
     fused = fuse([hits for hits, _ in made], metrics, ranker)
 
     sign = -1 if descends(ranker, metrics) else 1
+    unscaled = None
+    if isinstance(ranker, Decay):  # Within its offset, the factor is 1.
+        unscaled = fuse([hits for hits, _ in made], metrics, replace(ranker, offset=1e9))
     start = 0
     for query, count in enumerate(fused.counts.tolist()):
         expected = fused_one(ranker, [orders[query] for _, orders in made], [one[query] for one in responses], metrics)
@@ -167,7 +171,12 @@ def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
         scores = fused.scores[start : start + count]
         assert sorted(keys) == sorted(expected)
         np.testing.assert_allclose(scores, [expected[key] for key in keys], rtol=1e-5, atol=1e-7)
-        hits = list(zip((sign * scores).tolist(), keys, strict=True))
+        tie_costs = [0.0] * count
+        if unscaled is not None:
+            unscaled_keys = map(int, unscaled.keys.slice(start, start + count).values.tolist())
+            before = dict(zip(unscaled_keys, unscaled.scores[start : start + count].tolist(), strict=True))
+            tie_costs = np.where(np.abs(scores) < np.finfo(f4).tiny, [-before[key] for key in keys], 0).tolist()
+        hits = list(zip((sign * scores).tolist(), tie_costs, keys, strict=True))
         assert hits == sorted(hits)
         assert fused.fields.get(AGE) is None or fused.fields[AGE].values[start : start + count].tolist() == [
             age_of(key) for key in keys

@@ -25,6 +25,7 @@ from elanus.app.config.object_store_urls import open_objects
 from elanus.app.server.serve import EXIT_REPLACED
 from elanus.base.runtime.system import real_runtime
 from elanus.objects import paths, remote
+from tests.monitoring.support import Scrape, post
 from tests.objects import slow_s3
 from tests.support import certificates, services
 from tests.support.servers import LocalServer, StartRefusedError, cluster, elanus
@@ -267,6 +268,29 @@ def test_secured_store_is_not_taken_over_without_access_control(serve: Serve) ->
     with closing(MilvusClient(secured.uri, token="root:Milvus")) as client:
         client.create_collection("docs", 2)
     assert read_keys(serve("--access", "false").uri) == set()
+
+
+def test_status_names_a_bucket_that_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def list_unfit() -> list[str]:
+        warnings = post(server.uri, "status")["warnings"]
+        return [warning["message"] for warning in warnings if warning["kind"] == "node_unfit"]
+
+    with slow_s3.slow_s3() as bucket:
+        for name, value in services.s3_environment(bucket.server_port).items():
+            monkeypatch.setenv(name, value)
+        flags = ("--cache", str(tmp_path), "--metrics-port", "0", "--set", "cluster.lease_s=1")
+        server = LocalServer(f"s3://{slow_s3.BUCKET}/p", *flags)
+        try:
+            server.wait_ready()
+            bucket.refusal = lambda _: (400, "ExpiredToken")
+            (message,) = wait_until(list_unfit, pause_s=0.5)
+            assert re.match("the server has been unfit since .*: it cannot read from the .*ExpiredToken", message)
+            assert post(server.uri, "status")["health"] == "degraded"
+            assert Scrape(server.announcement).sum("elanus_node_unfit_seconds", check="store", evicted="false") > 0
+            bucket.refusal = lambda _: None
+            wait_until(lambda: not list_unfit(), pause_s=0.5)
+        finally:
+            server.kill()
 
 
 def test_readiness_follows_the_claim_but_no_supervisor_restarts(

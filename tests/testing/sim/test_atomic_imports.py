@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
+from elanus.base.errors import OverloadedError
 from elanus.model.imports import WRITE_MODE, ImportJobsRequest, ImportRequest, ImportState
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.proxy.reads import shards
+from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.testing.client import Client, rows
 from elanus.testing.sim.lasting_faults import list_hosts
 from elanus.testing.sim.scenario import VirtualCluster, simulate
@@ -96,7 +98,12 @@ def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -
             read_beside_imports(seed)
 
 
-def test_stalled_load_leaves_the_old_rows_and_the_job_unfinished_also_after_a_failover() -> None:
+def test_stalled_load_leaves_the_old_rows_and_the_job_unfinished_also_after_a_failover(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def refuse_write(*_: object, **__: object) -> None:
+        raise OverloadedError("too much growing data")
+
     async def scenario(cluster: VirtualCluster) -> None:
         client = await create(cluster)
         await cluster.sleep(1)
@@ -111,6 +118,7 @@ def test_stalled_load_leaves_the_old_rows_and_the_job_unfinished_also_after_a_fa
             await cluster.sleep(5)
             assert (await describe()).state is ImportState.IMPORTING
             assert await client.values() == await client.values(consistency=BOUNDED) == dict.fromkeys(KEYS, 0)
+        monkeypatch.setattr(Backpressure, "check", refuse_write)  # Growing rows have piled up meanwhile.
         cluster.shape.bucket.calm()
         while (await describe()).state is not ImportState.COMPLETED:
             await cluster.sleep(0.1)

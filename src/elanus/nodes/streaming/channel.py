@@ -598,7 +598,8 @@ class Channel:
 
     def _check_write(self, write: ShardWrite) -> None:
         shard = self.shard(write.vchannel)
-        self._node.backpressure.check(shard, is_delete=write.batch is None and write.delete_keys is not None)
+        if not write.precedes_swap:  # Flushed rows are freed only by that swap.
+            self._node.backpressure.check(shard, is_delete=write.batch is None and write.delete_keys is not None)
         if write.schema_version > shard.schema.version:
             raise UnavailableError(f"{write.vchannel} does not know schema version {write.schema_version} yet")
         if max(write.schema_version, write.confirmed_version) < shard.schema.fence_version and not write.is_empty:

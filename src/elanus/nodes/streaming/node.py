@@ -237,7 +237,8 @@ class StreamingNode:
             self._truncator.start(owned)
 
     async def write(self, write: ShardWrite) -> WriteReply:
-        await self.backpressure.wait_for_memory()
+        if not write.precedes_swap:
+            await self.backpressure.wait_for_memory()
         opened = self._channels.of_shard(write.vchannel)
         channel = opened.channel
         shard = channel.shards.get(write.vchannel)

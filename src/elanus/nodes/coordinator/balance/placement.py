@@ -589,8 +589,10 @@ class Placement:
             loaded.append(await self._load(collection, load, state, manifest, groups))
 
         async def announce(manifest: Manifest) -> None:
-            schema_version = collection.schema.version
-            await self.mark_log(manifest.vchannel, schema_version, awaited_version=manifest.version, precedes_swap=True)
+            with suppress(QuarantinedError):  # It serves no reads, and the other shards are placed all the same.
+                await self.mark_log(
+                    manifest.vchannel, collection.schema.version, awaited_version=manifest.version, precedes_swap=True
+                )
 
         await run_concurrently([partial(load_shard, *head) for head in heads], _count_at_once(groups))
         if job_ids:

@@ -86,6 +86,9 @@ def test_broken_link_is_blamed_on_the_end_that_explains_it() -> None:
     assert reasons(cut_from_one, node(2, passes(PEER, 3), role="proxy"), *streaming) == {1: ""}
     assert reasons(cut_from_one, replace(cut_from_one, node_id=2), *streaming) == {3: ""}
     assert reasons(cut_from_one, *streaming) == {3: ""}, "the only proxy must stay"
+    assert reasons(cut_from_one, node(2, role="proxy"), *streaming) == {1: NO_WITNESS}, "its report is awaited"
+    coordinator = node(5, fails(PEER, 3, is_lasting=False), role="coordinator")
+    assert reasons(cut_from_one, node(2, passes(PEER, 3), role="proxy"), coordinator, *streaming) == {3: ""}
     cut_from_all = node(1, fails(PEER, 3), fails(PEER, 4), role="proxy")
     assert reasons(cut_from_all, *streaming) == {1: LAST_NODE}
     assert all(reasons(cut_from_all, replace(cut_from_all, node_id=2), *streaming).values())

@@ -190,42 +190,53 @@ def _list_witnesses(reports: Reports, record: NodeRecord, blamed_ids: Collection
 
 
 def _passes(record: NodeRecord, check: Check) -> bool:
-    return any(result.check == check and result.passes for result in record.checks)
+    result = _find_result(record, check)
+    return result is not None and result.passes
+
+
+def _find_result(record: NodeRecord, check: Check) -> CheckResult | None:
+    return next((result for result in record.checks if result.check == check), None)
 
 
 # --- links ----------------------------------------------------------------------------------------------------------
 def _blame_links(reports: Reports, unfit_ids: Collection[int]) -> dict[int, Verdict]:
-    """Blame as few nodes as explain all broken links. Each step takes the one with the most, if it has a witness."""
+    """Blame as few nodes as explain all broken links. Each step takes the one with the most that can have a witness.
+
+    Results arrive at different times, and the first must not decide. So links count whose failure is not yet lasting,
+    and a witness that has not reported yet is waited for.
+    """
     judged_ids = {record.node_id for record in filter(is_judged, reports.list_serving())}
-    links = [link for link in reports.list_links() if link.result.is_lasting and judged_ids.issuperset(link.ends)]
+    links = [link for link in reports.list_links() if judged_ids.issuperset(link.ends)]
     unfit: dict[int, Verdict] = {}
-    while links:
-        by_end: dict[int, list[_Link]] = {}
-        for link in links:
-            for node_id in link.ends:
-                by_end.setdefault(node_id, []).append(link)
+    while lasting := [link for link in links if link.result.is_lasting]:
         ranks = []
-        for node_id, own_links in by_end.items():
-            record = reports.records[node_id]
-            witnesses = _list_witnesses(reports, record, unfit.keys())
-            is_proven = any(_has_witness(reports, node_id, link, witnesses) for link in own_links)
-            other_units = {reports.records[link.other_end(node_id)].unit for link in own_links}
-            ranks.append((not is_proven, -len(other_units), _BLAME_ORDER.index(record.role), node_id))
-        lacks_witness, *_, culprit_id = min(ranks)
-        if culprit_id not in unfit_ids or not lacks_witness:
-            unfit[culprit_id] = _describe_links(reports, culprit_id, by_end[culprit_id], NO_WITNESS * lacks_witness)
+        for node_id in {node_id for link in lasting for node_id in link.ends}:
+            testimony = _list_testimony(reports, node_id, lasting, unfit.keys())
+            is_excused = all(result is not None and not result.passes for _, result in testimony)
+            units = {reports.records[link.other_end(node_id)].unit for link in links if node_id in link.ends}
+            ranks.append((is_excused, -len(units), _BLAME_ORDER.index(reports.records[node_id].role), node_id))
+        culprit_id = min(ranks)[-1]
+        testimony = _list_testimony(reports, culprit_id, lasting, unfit.keys())
+        is_proven = any(link.result.is_failing and result and result.passes for link, result in testimony)
+        if is_proven or culprit_id not in unfit_ids:
+            own_links = [link for link in links if culprit_id in link.ends]
+            unfit[culprit_id] = _describe_links(reports, culprit_id, own_links, "" if is_proven else NO_WITNESS)
         links = [link for link in links if culprit_id not in link.ends]
     return unfit
 
 
-def _has_witness(reports: Reports, node_id: int, link: _Link, witnesses: Sequence[NodeRecord]) -> bool:
-    """Return whether the link is broken now, and works with a witness in the node's place."""
-    if not link.result.is_failing:
-        return False
-    if node_id == link.caller_id:
-        return any(_passes(witness, link.result.check) for witness in witnesses)
-    caller = reports.records[link.caller_id]
-    return any(_passes(caller, Check(PEER, witness.node_id)) for witness in witnesses)
+def _list_testimony(
+    reports: Reports, node_id: int, links: Sequence[_Link], blamed_ids: Collection[int]
+) -> list[tuple[_Link, CheckResult | None]]:
+    """Return each of the node's links with the result, if there is one, of each witness in the node's place."""
+    testimony = []
+    for witness in _list_witnesses(reports, reports.records[node_id], blamed_ids):
+        for link in links:
+            if link.caller_id == node_id:
+                testimony.append((link, _find_result(witness, link.result.check)))
+            elif link.result.peer_id == node_id:
+                testimony.append((link, _find_result(reports.records[link.caller_id], Check(PEER, witness.node_id))))
+    return testimony
 
 
 def _describe_links(reports: Reports, node_id: int, links: Sequence[_Link], kept_because: str) -> Verdict:

@@ -72,6 +72,7 @@ nav:
           - guides/bucket.md
           - guides/cache.md
           - guides/monitoring.md
+          - guides/jobs.md
           - guides/upgrades.md
           - guides/troubleshooting.md
       - Protect data:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, cast
@@ -20,6 +21,7 @@ from elanus.meta.store import Put, Transaction
 from elanus.model.channel import pchannel_of
 from elanus.model.columns import Column
 from elanus.model.errors import ChannelNotAvailableError
+from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState, ImportSurvey
 from elanus.model.reads import ShardRead
 from elanus.model.requests import Consistency, LoadRequest
 from elanus.model.segment import IndexFile
@@ -35,6 +37,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.timestamp_allocator import LAG_S_MAX
 from elanus.objects import paths
+from elanus.objects.external_store import LocationRefusesError
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, Member, play_cluster
 from elanus.testing.invariants import check_all
 from tests.nodes.node_calls import Client, refused, row, rows
@@ -700,6 +703,33 @@ def test_index_builds_run_concurrently_and_retry_after_node_failure() -> None:
 
     options = ClusterOptions(data=2, compacts=False)
     play_cluster(scenario, options, make=SlowRoles, check=check_all)
+
+
+@pytest.mark.parametrize("refused_count", [1, 3])
+def test_an_import_fails_only_once_a_second_node_is_refused(refused_count: int) -> None:
+    refused: list[DataNode] = []
+
+    class RefusedData(DataNode):
+        async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey:
+            if self not in refused and len(refused) >= refused_count:
+                return await super().survey_files(files)
+            refused.append(self)
+            raise LocationRefusesError("AccessDenied")
+
+    class RefusedRoles(Roles):
+        data_kind = RefusedData
+
+    async def scenario(world: ClusterWorld) -> None:
+        await client_of(world).create()
+        await world.objects.put("import/rows.json", json.dumps(rows(range(5))).encode())
+        job_id = await world.proxy.begin_import(ImportRequest(collection="c", groups=(("import/rows.json",),)))
+        await world.sleep(10)
+        (job,) = await world.proxy.import_jobs(ImportJobsRequest(job_id=job_id))
+        assert len(refused) == len(set(refused)) == min(refused_count, 2)
+        expected = (ImportState.COMPLETED, "") if refused_count == 1 else (ImportState.FAILED, "AccessDenied")
+        assert (job.state, job.reason) == expected
+
+    play_cluster(scenario, ClusterOptions(data=3), make=RefusedRoles)
 
 
 # --- followers ------------------------------------------------------------------------------------------------------

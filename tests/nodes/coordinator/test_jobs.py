@@ -34,6 +34,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry, TextFile
 from elanus.model.types import CompactionStatus, DataType, IndexStatus
 from elanus.nodes import task_cost
+from elanus.nodes.coordinator.jobs import background_tasks
 from elanus.nodes.coordinator.jobs.compaction_policy import (
     CompactionPolicy,
     LiveDefinitions,
@@ -352,6 +353,36 @@ def test_segment_too_large_to_rewrite_is_split(composed: Any) -> None:
         assert await client.count() == 2 * ROWS
 
     composed(scenario, parts=PoorRoles, retention_ms=0)
+
+
+@pytest.mark.extended
+def test_the_limit_on_merges_is_one_collections_and_expires(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(background_tasks, "MERGE_LIMIT_S", 200.0)
+
+    async def fill(client: Client, first: int) -> None:
+        for start in range(first, first + 2400, 600):
+            await client.insert(rows(range(start, start + 600)))
+            await client.flush()
+
+    async def scenario(world: World) -> None:
+        heavy, plain = Client(world, "heavy"), Client(world, "plain")
+        await heavy.create(index_type="HNSW", load=False)
+        await heavy.insert(rows(range(2000)))
+        await heavy.flush()
+        await heavy.wait_indexed()
+        await plain.create(load=False)
+        await fill(plain, 0)
+        await world.settle()
+        assert (await heavy.segment_count(), await plain.segment_count()) == (2, 1)
+
+        leader = world.process.leader
+        record = leader.catalog.collection(CollectionRequest(collection="heavy")).record
+        manifest = leader.placement.shards[record.vchannels[0]].manifest
+        limited = leader.background.merges.policy(record, manifest).segment_bytes_max
+        await world.sleep(201)
+        assert limited < leader.background.merges.policy(record, manifest).segment_bytes_max
+
+    composed(scenario, parts=PoorRoles)
 
 
 class FullNode(DataNode):

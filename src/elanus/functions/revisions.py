@@ -9,6 +9,7 @@ import msgspec
 from elanus.functions.encoders.config import Encoding
 from elanus.functions.encoders.names import is_directory_name, is_hub_name
 from elanus.functions.parameters import Parameters, lowercase_keys
+from elanus.functions.providers.local import may_be_encoder
 from elanus.functions.providers.models import INGESTION_PROMPT, LOCAL, REVISION, SEARCH_PROMPT, Models, read_encoding
 from elanus.model import pooling
 from elanus.model.errors import RequestError
@@ -24,6 +25,33 @@ def uses_custom_model(function: FunctionSchema) -> bool:
     name = _model_name(function)
     is_configured = any(map(parameters.text, (INGESTION_PROMPT, SEARCH_PROMPT, pooling.POOLING, pooling.MAX_TOKENS)))
     return is_configured or is_hub_name(name) or is_directory_name(name)
+
+
+def may_use_plugin(function: FunctionSchema) -> bool:
+    """Return whether the function embeds with a local model whose name is none that Elanus runs itself."""
+    is_local = Parameters(function.params).text("provider").lower() == LOCAL
+    name = _model_name(function)
+    return (
+        function.function_type == FunctionType.TEXT_EMBEDDING and is_local and bool(name) and not may_be_encoder(name)
+    )
+
+
+async def pin_plugin_revision(
+    function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models
+) -> FunctionSchema:
+    """Return a function that `may_use_plugin` with the `revision` that its plug-in declares, if it does.
+
+    Like `pin_revision`, it keeps that of a namesake in `existing`, also if that has none.
+    """
+    name, params = _model_name(function), lowercase_keys(function.params)
+    if params.get(REVISION):
+        return function
+    namesakes = [other for other in existing if other.name == function.name and _model_name(other) == name]
+    if namesakes:
+        revision = lowercase_keys(namesakes[0].params).get(REVISION, "")
+    else:
+        revision = await models.local.read_plugin_revision(name)
+    return msgspec.structs.replace(function, params={**function.params, REVISION: revision}) if revision else function
 
 
 async def pin_revision(

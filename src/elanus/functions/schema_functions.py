@@ -12,7 +12,8 @@ from elanus.functions.contract import FieldFunction, Services
 from elanus.functions.registry import KINDS
 from elanus.functions.text_embedding import EmbeddedText
 from elanus.model.columns import Batch, Column, Rows, put_rows
-from elanus.model.schema import CollectionSchema
+from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.text.fields import check_analyzable, is_matched_by_plugin
 
 
 class SchemaFunctions:
@@ -28,6 +29,10 @@ class SchemaFunctions:
         schema = self._schema
         return tuple(KINDS[one.function_type].make(one, schema, self._services) for one in schema.functions)
 
+    @cached_property
+    def _plugin_matched_fields(self) -> tuple[FieldSchema, ...]:
+        return tuple(filter(is_matched_by_plugin, self._schema.fields))
+
     def filling(self, field_id: int) -> FieldFunction | None:
         """Return the function that outputs this field, if any."""
         return next((function for function in self.all if field_id in function.output_ids), None)
@@ -38,7 +43,12 @@ class SchemaFunctions:
             await function.try_out()
 
     async def completed(self, batch: Batch) -> Batch:
-        """Return the rows with all function outputs. Functions whose outputs are present are skipped."""
+        """Return the rows with all function outputs. Functions whose outputs are present are skipped.
+
+        Raises BadParameterError for a text on which a plug-in analyzer fails, since it would fail every later match.
+        """
+        for field in self._plugin_matched_fields:
+            await self._services.runtime.compute.run(check_analyzable, field, batch.columns[field.field_id])
         if not self._schema.functions:
             return batch
         columns = dict(batch.columns)

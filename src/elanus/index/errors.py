@@ -28,6 +28,13 @@ class IndexBuildError(ElanusError):
     action = Action.FIX_REQUEST
 
 
+class IndexPluginError(ElanusError):
+    """A plug-in's index failed to load or to search, or broke its contract. A retry would fail too."""
+
+    code = 2099
+    action = Action.FIX_REQUEST
+
+
 class MetricError(ElanusError):
     """A plug-in metric failed on these vectors. A retry would fail too."""
 

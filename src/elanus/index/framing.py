@@ -12,6 +12,7 @@ import numpy as np
 
 from elanus.index.contract import FileIndexType, ResolvedIndex
 from elanus.index.file import MAGIC, Trailer, read_trailer, write_parts
+from elanus.index.plugin_adapter import own_array
 from elanus.model.types import Metric
 
 PAYLOAD_BYTES: Final = "elanus.payload_bytes"
@@ -29,7 +30,7 @@ class FramedIndexType:
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Build the index, from a plug-in that returns one buffer or several."""
-        output: Any = self._plugin.build(resolved, vectors, threads)
+        output: Any = self._plugin.build(resolved, own_array(vectors), threads)
         if isinstance(output, bytes | bytearray | memoryview | np.ndarray):
             output = [output]
         views = [memoryview(buffer) for buffer in output]

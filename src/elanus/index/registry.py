@@ -6,8 +6,9 @@ A built-in type needs a module with an `IndexType` and an entry in one of the tw
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from elanus.base.cache_miss import FileBlocks
@@ -49,6 +50,7 @@ from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
 from elanus.index.inverted_index.text_format import COMPRESSED_VERSION
 from elanus.index.nullable import NullableIndex, build_nullable, is_nullable_index
 from elanus.index.parameters import NumberParameter
+from elanus.index.plugin_adapter import load_plugin_index
 from elanus.index.scalar_types import SCALAR_TYPES
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scalars.text_index import WORDS
@@ -331,12 +333,15 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
     trailer = read_trailer(data)
     kind = _file_type(trailer.index_type)
 
-    def open_one(inner: memoryview) -> VectorIndex:
-        if trailer.index_type not in _BY_FILE:
-            inner = strip_frame(inner)
+    def open_own(inner: memoryview) -> VectorIndex:
         if file is not None and isinstance(kind, DiskIndexType):
             return kind.load_with(inner, file, in_memory)
         return kind.load(copy_to_heap(inner) if in_memory else inner)
+
+    def open_one(inner: memoryview) -> VectorIndex:
+        if trailer.index_type in _BY_FILE:
+            return open_own(inner)
+        return load_plugin_index(trailer.index_type, partial(open_own, strip_frame(inner)))
 
     if SCAN_ONLY in trailer.params:
         return ScanOnlyIndex(trailer, len(data))
@@ -381,8 +386,14 @@ def open_vector_blocks(data: memoryview, blocks: FileBlocks) -> VectorIndex:
     if SCAN_ONLY in trailer.params or is_vector_array_index(trailer) or not isinstance(kind, BlockIndexType):
         blocks.verify(0, len(data))
         return load(data)
-    index: VectorIndex = kind.open_blocks(strip_frame(data), blocks)
-    return index
+    open_own: Callable[[], VectorIndex] = partial(kind.open_blocks, strip_frame(data), blocks)
+    return open_own() if trailer.index_type in _BY_FILE else load_plugin_index(trailer.index_type, open_own)
+
+
+def open_as_missing(data: memoryview) -> VectorIndex | None:
+    """Return a stand-in for an index that does not load, with which its segment is scanned; None for vector arrays."""
+    trailer = read_trailer(data)
+    return None if is_vector_array_index(trailer) else ScanOnlyIndex(trailer, len(data))
 
 
 def reads_whole_column(index: VectorIndex | ScalarIndex | ColdForm) -> bool:

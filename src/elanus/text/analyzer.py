@@ -53,6 +53,7 @@ class Analyzer:
         self._parameters = parameters
         self.waits = tokenizer.waits
         self.is_remote = tokenizer.is_remote
+        self.is_plugin = tokenizer.is_plugin
         self.has_short_path = tokenizer.short_words is not None
         self._known: dict[str, list[str]] = {}
 

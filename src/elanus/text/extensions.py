@@ -71,7 +71,7 @@ def find_tokenizer(name: str, parameters: Parameters) -> Tokenizer | None:
         positions = (np.arange(len(numbers)) - np.repeat(offsets[:-1], counts)).astype(np.int32)
         return Tokens(distinct, numbers, positions, np.ones(len(numbers), np.int32), starts, ends, offsets)
 
-    return Tokenizer(tokenize, (f"{extension.name}=={extension.version}",))
+    return Tokenizer(tokenize, (f"{extension.name}=={extension.version}",), is_plugin=True)
 
 
 def _check(name: str, texts: Sequence[str], counts: Rows, terms: pa.Array, spans: Rows) -> None:

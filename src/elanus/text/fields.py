@@ -99,6 +99,28 @@ def analyzer_fingerprints(schema: CollectionSchema) -> dict[int, str]:
     return fingerprints
 
 
+def is_matched_by_plugin(field: FieldSchema) -> bool:
+    """Return whether text matches on the field run a plug-in analyzer that is installed."""
+    return is_matched(field) and is_analyzed(field) and not analyzer_fault(field) and field_analyzer(field).is_plugin
+
+
+def check_analyzable(field: FieldSchema, column: Column) -> None:
+    """Raise BadParameterError, naming the first such row, if the field's analyzer fails on one of these texts."""
+    analyzer, texts = field_analyzer(field), blank_nulls(column)
+    try:
+        analyzer.tokens(texts)
+    except AnalyzerError as error:
+        start, stop = 0, len(texts)
+        while stop - start > 1:
+            middle = (start + stop) // 2
+            try:
+                analyzer.tokens(texts[start:middle])
+                start = middle
+            except AnalyzerError:
+                stop = middle
+        raise BadParameterError(f"field {field.name}, row {start}: {error.message}") from error
+
+
 def analyzer_fault(field: FieldSchema) -> str:
     """Return why this process cannot build a stored field's analyzer, or an empty string."""
     try:

@@ -43,6 +43,7 @@ class Tokenizer:
     waits: bool = False
     short_words: Callable[[str], list[str]] | None = None
     is_remote: bool = False
+    is_plugin: bool = False
 
 
 def _by_characters(inside: Callable[[], Mask], packages: tuple[str, ...] = ()) -> Tokenizer:

@@ -236,7 +236,7 @@ class Roles:
 
     def query(self) -> QueryNode:
         context = self.context
-        return self.query_kind(
+        node = self.query_kind(
             context.runtime,
             context.objects,
             self.execution,
@@ -245,6 +245,8 @@ class Roles:
             process_bytes_max=context.runtime.memory.limit_bytes,
             crashes=self._crash_journal("query"),
         )
+        self.monitor.warners.append(node.warn_of_indexes)
+        return node
 
     def data(self) -> DataNode:
         context = self.context

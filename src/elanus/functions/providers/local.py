@@ -6,7 +6,7 @@ ingestion, so that a search waits neither behind an insert's batches nor for a c
 An entry point in the group `elanus.embeddings` is a callable that takes a list of texts and returns an array with one
 vector per text. If it has a method `embed_queries`, that is used for query texts. One in `elanus.rerankers` takes a
 query and a list of texts and returns a score per text, where larger is better. If the entry point is a class, it is
-instantiated once, without arguments.
+instantiated once, without arguments. An embedding model may have a class attribute `revision` or `version`.
 """
 
 from __future__ import annotations
@@ -204,7 +204,7 @@ class LocalModels:
         key, is_plugin = await self._resolve(_ModelKey(group, name, revision, encoding or Encoding()))
         try:
             if is_plugin:
-                return read(await self._call_plugin(key, task))
+                return read(await self._call_plugin(key, task, revision))
             return read(_to_array(await self._call_encoder(key, task), task))
         except ValueError as error:
             raise FunctionUnavailableError(f"local model {key.name} gives a wrong answer: {error}") from None
@@ -252,13 +252,34 @@ class LocalModels:
         command = module_command("elanus.functions.providers.worker", *arguments)
         return RpcSubprocess(self._runtime, f"local model {key.name}", command, response_s_max=response_s_max)
 
-    async def _call_plugin(self, key: _ModelKey, task: Task) -> npt.NDArray[Any]:
+    async def read_plugin_revision(self, name: str) -> str:
+        """Return the revision that an embedding plug-in declares; empty if it has none, or is no plug-in."""
+        try:
+            name, is_plugin = await self._runtime.compute.run_io(resolve_name, EMBEDDINGS, name)
+        except RequestError:  # The function's first call says so, unless the collection skips that check.
+            return ""
+        if not is_plugin:
+            return ""
+        key = _ModelKey(EMBEDDINGS, name, "")
+        return (await _request(self._plugin_process(key), key, Task([]))).revision
+
+    def _plugin_process(self, key: _ModelKey) -> RpcSubprocess:
         if key not in self._plugins:
             self._plugins[key] = self._create_process(key)
+        return self._plugins[key]
+
+    async def _call_plugin(self, key: _ModelKey, task: Task, revision: str) -> npt.NDArray[Any]:
         arrays = []
         for start in range(0, len(task.texts), BATCH):  # A plug-in that is named like a hub model gets larger tasks.
             part = msgspec.structs.replace(task, texts=task.texts[start : start + BATCH])
-            arrays.append(_to_array(await _request(self._plugins[key], key, part), part))
+            reply = await _request(self._plugin_process(key), key, part)
+            if revision and reply.revision not in ("", revision):
+                raise RequestError(
+                    f"local model [{key.name}] cannot be used: its revision is {reply.revision}, and the function's is "
+                    f"{revision}. Install that again, or alter the function's parameter revision if the stored vectors "
+                    "still fit"
+                )
+            arrays.append(_to_array(reply, part))
         return np.concatenate(arrays)
 
     async def _call_encoder(self, key: _ModelKey, task: Task) -> ArrayReply:

@@ -42,7 +42,7 @@ class ModelWorker:
         """Handle one encoded task and return the encoded result."""
         task = msgspec.msgpack.decode(message, type=Task)
         try:
-            reply = self._run_encoder(task) if self._plugin is None else self._run_plugin(task)
+            reply = self._run_encoder(task) if self._entry_point is None else self._run_plugin(task)
         except UnusableModelError as error:
             reply = _to_reply([], refusal=str(error))
         except TextTooLongError as error:
@@ -50,12 +50,20 @@ class ModelWorker:
         return msgspec.msgpack.encode(reply)
 
     @cached_property
-    def _plugin(self) -> Any:
+    def _entry_point(self) -> Any:
+        """A plug-in's class or function; None for another model."""
         name, is_plugin = resolve_name(self._group, self._name)
-        if not is_plugin:
-            return None
-        target = find_model(self._group, name).load()
-        return target() if isinstance(target, type) else target
+        return find_model(self._group, name).load() if is_plugin else None
+
+    @cached_property
+    def _plugin(self) -> Any:
+        return self._entry_point() if isinstance(self._entry_point, type) else self._entry_point
+
+    @property
+    def _plugin_revision(self) -> str:
+        """What the class declares, which is known without loading its weights."""
+        declared = (getattr(self._entry_point, name, None) for name in ("revision", "version"))
+        return next((str(value) for value in declared if isinstance(value, str | int)), "")
 
     @cached_property
     def _files(self) -> ModelFiles:
@@ -91,8 +99,10 @@ class ModelWorker:
     def _run_plugin(self, task: Task) -> ArrayReply:
         if self._group == RERANKERS:
             return _to_reply(self._plugin(task.query, task.texts))
+        if not task.texts:
+            return _to_reply([], revision=self._plugin_revision)
         embed = getattr(self._plugin, "embed_queries", self._plugin) if task.are_queries else self._plugin
-        return _to_reply(embed([(task.prompt or "") + text for text in task.texts]))
+        return _to_reply(embed([(task.prompt or "") + text for text in task.texts]), revision=self._plugin_revision)
 
     def _run_encoder(self, task: Task) -> ArrayReply:
         files = self._files

@@ -43,6 +43,8 @@ class ProcessMonitor:
         self.settings = settings
         self.built_rows: Callable[[], dict[int, int]] = dict
         """The progress of the data node's builds, if the process has one."""
+        self.warners: list[Callable[[], list[StatusWarning]]] = []
+        """What the process's roles have to warn of."""
         self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
         """A proxy registers its measurements here when it is created."""
         self.local_models: LocalModels | None = None
@@ -63,7 +65,11 @@ class ProcessMonitor:
         return replace(
             report,
             node=replace(report.node, memory=memory, log_level=self.log_level),
-            warnings=(*report.warnings, *_memory_warnings(memory)),
+            warnings=(
+                *report.warnings,
+                *_memory_warnings(memory),
+                *(warning for warn in self.warners for warning in warn()),
+            ),
             requests=self.requests(),
             built_rows=self.built_rows(),
             verdicts=self.verdicts(),

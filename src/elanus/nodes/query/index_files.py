@@ -9,27 +9,32 @@ a block verifies it, so none of this is needed.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.errors import CorruptedError, ElanusError
+from elanus.base.lru import LruCache
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.contract import ColdForm, VectorIndex
+from elanus.index.errors import IndexPluginError
 from elanus.index.registry import (
     has_blocks,
     is_disk_index,
     is_scalar,
     load,
     load_scalar,
+    open_as_missing,
     open_blocks,
     reads_whole_column,
 )
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.model.columns import Column
 from elanus.model.segment import FileRef, IndexFile
+from elanus.model.status import StatusWarning
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.objects.block_checksums import BlockVerifier
 from elanus.objects.checksums import open_local, verify_file
@@ -43,6 +48,8 @@ VERIFY_DELAY_S: Final = 0.25
 """The head start of the search that opened a file, which has blocks of its own to read."""
 VERIFICATIONS_MAX: Final = 2
 """Graphs that are verified concurrently while no load waits for them."""
+FAILED_SEGMENTS_MAX: Final = 4096
+FAILURE_WARNINGS_MAX: Final = 4
 
 OpenedIndex: TypeAlias = VectorIndex | ScalarIndex | ColdForm
 
@@ -67,6 +74,8 @@ class IndexFiles:
         self._loaded = loaded
         self._unverified: dict[CachedFile[Any], _UnverifiedGraph] = {}
         """By index file, for as long as its background task runs."""
+        self._failures: LruCache[int, str] = LruCache(FAILED_SEGMENTS_MAX)
+        """By segment, why a plug-in has not loaded its index."""
         self._slots = asyncio.Semaphore(VERIFICATIONS_MAX)
 
     def add(
@@ -76,26 +85,26 @@ class IndexFiles:
 
         `in_memory` copies it into process memory, except the parts read from disk on demand.
         """
-        kind, run_io = index.resolved_type, self._runtime.compute.run_io
+        kind = index.resolved_type
         is_on_disk = not is_scalar(kind) and is_disk_index(kind)
         in_memory = in_memory and (is_on_disk or self._loaded.has_memory(index.file))
         vector_file = next((one for one in files.all if one.ref == segment.entry.vectors.get(index.field_id)), None)
         segment_id = segment.entry.segment_id
         damage: list[ElanusError] = []
+        if not is_scalar(kind):
+            self._failures.pop(segment_id)
 
         # It must refer neither to the segment nor to its own file, or only the cyclic collector would unmap them.
         async def open_index(data: memoryview, blocks: BlockVerifier | None = None) -> OpenedIndex:
             if damage:  # The read reports it to the coordinator.
                 raise damage.pop()
-            # Off the event loop, because the first call imports a library.
-            opened: OpenedIndex
-            if blocks is not None:
-                opened = await run_io(open_blocks, index, data, blocks)
-            elif is_on_disk:
-                opened = await run_io(load, data, await open_local(self._runtime, self._objects, index.file), in_memory)
-            else:
-                data = await run_io(copy_to_heap, data) if in_memory else data
-                opened = await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load, data))
+            try:
+                opened = await self._open(index, data, blocks, is_on_disk=is_on_disk, in_memory=in_memory)
+            except IndexPluginError as error:
+                if (stand_in := open_as_missing(data)) is None:
+                    raise
+                self._failures.put(segment_id, error.message)
+                return stand_in
             if reads_whole_column(opened) and not self._loaded.file_cache.is_limited:
                 for file in (one for one in files.all if one.ref == index.file):  # None, if it was released meanwhile.
                     graph = self._unverified[file] = _UnverifiedGraph(segment_id, opened, blocks, vector_file)
@@ -104,6 +113,32 @@ class IndexFiles:
 
         open_lazily = open_index if has_blocks(index) and not in_memory else None
         return files.add(index.file, open_index, stays=in_memory and not is_on_disk, open_lazily=open_lazily)
+
+    async def _open(
+        self, index: IndexFile, data: memoryview, blocks: BlockVerifier | None, *, is_on_disk: bool, in_memory: bool
+    ) -> OpenedIndex:
+        """Open an index off the event loop, because the first call imports a library."""
+        kind, run_io = index.resolved_type, self._runtime.compute.run_io
+        if blocks is not None:
+            return await run_io(open_blocks, index, data, blocks)
+        if is_on_disk:
+            return await run_io(load, data, await open_local(self._runtime, self._objects, index.file), in_memory)
+        data = await run_io(copy_to_heap, data) if in_memory else data
+        if is_scalar(kind):
+            return await run_io(load_scalar, kind, data)
+        return await run_io(load, data)
+
+    def warn_of_failures(self) -> list[StatusWarning]:
+        """Return a warning for each cause for which loaded segments are scanned, although they have an index."""
+        causes = Counter(filter(None, map(self._failures.peek, self._loaded.segments)))
+        return [
+            StatusWarning(
+                kind="index_not_loaded",
+                message=f"the indexes of {count:,} segments do not load, so searches scan those: {cause}",
+                advice="No row is lost. Mend the plug-in and restart, or drop the index and create it again.",
+            )
+            for cause, count in causes.most_common(FAILURE_WARNINGS_MAX)
+        ]
 
     async def verify(self, files: Iterable[CachedFile[Any]]) -> None:
         """Verify the open graphs among these files now. Raises CorruptedError and the object store's errors."""

@@ -95,6 +95,7 @@ class QueryNode(LocalSegments):
         self._loaded.bundles.has_codes = interim_indexes
         self._interim_indexes = InterimIndexes(runtime, self._loaded, enabled=interim_indexes)
         self._index_files = IndexFiles(runtime, objects, self._loaded)
+        self.warn_of_indexes = self._index_files.warn_of_failures
         self._warmer = Warmer(runtime, self._loaded, self._interim_indexes, self._index_files)
         self._reader = SealedReader(runtime, execution, self._loaded, self._interim_indexes.improve_soon)
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()

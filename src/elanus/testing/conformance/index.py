@@ -24,6 +24,7 @@ from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.minhash import BANDS, BITS
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, ResolvedIndex, RowMask, VectorIndex
+from elanus.index.errors import IndexPluginError
 from elanus.index.framing import strip_frame
 from elanus.index.planner import VectorSearch, nearest, search_planned
 from elanus.index.scan.faiss_kernels import initialize_thread
@@ -320,4 +321,7 @@ CHECKS: Final = (
 def check_index(case: IndexCase) -> None:
     """Run all checks."""
     for check in CHECKS:
-        check(case)
+        try:
+            check(case)
+        except IndexPluginError as error:
+            raise AssertionError(error.message) from error

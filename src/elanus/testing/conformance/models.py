@@ -6,6 +6,7 @@ the caller's process here, but in a separate process in a server.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -28,13 +29,16 @@ TEXTS: Final = (
 TOLERANCE: Final = 1e-4
 
 
-def check_embedding(name: str, dimension: int) -> None:
-    """Raise a descriptive AssertionError if the installed embedding model `name` cannot fill a field."""
-    worker = ModelWorker(EMBEDDINGS, name)
+def check_embedding(name: str, dimension: int, texts: Sequence[str] = ()) -> None:
+    """Raise a descriptive AssertionError if the installed embedding model `name` cannot fill a field.
+
+    `texts` are samples of the author's, which are tried beside `TEXTS`.
+    """
+    worker, samples = ModelWorker(EMBEDDINGS, name), [*TEXTS, *texts]
     for are_queries in (False, True):
-        batched = _call_worker(worker, Task(list(TEXTS), are_queries=are_queries))
-        assert batched.shape == (len(TEXTS), dimension), f"{len(TEXTS)} texts give an array of {batched.shape}"
-        for position, text in enumerate(TEXTS):
+        batched = _call_worker(worker, Task(samples, are_queries=are_queries))
+        assert batched.shape == (len(samples), dimension), f"{len(samples)} texts give an array of {batched.shape}"
+        for position, text in enumerate(samples):
             alone = _call_worker(worker, Task([text], are_queries=are_queries))[0]
             _same(alone, batched[position], f"the vector of {text[:40]!r} depends on the texts beside it")
     assert len(_call_worker(worker, Task(["text"] * BATCH))) == BATCH

@@ -8,7 +8,7 @@ import msgspec
 
 from elanus.functions.changes import with_changed_function
 from elanus.functions.contract import Services
-from elanus.functions.revisions import pin_revision, uses_custom_model
+from elanus.functions.revisions import may_use_plugin, pin_plugin_revision, pin_revision, uses_custom_model
 from elanus.functions.schema_changes import changed_schema
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import (
@@ -113,7 +113,7 @@ class CollectionDdl:
 
     async def _pin_models(self, request: CreateCollectionRequest) -> CreateCollectionRequest:
         schema = request.schema
-        if not any(map(uses_custom_model, schema.functions)):
+        if not any(uses_custom_model(function) or may_use_plugin(function) for function in schema.functions):
             return request
         try:
             entry = await self._cache.fetch(CollectionRequest(database=request.database, collection=schema.name))
@@ -124,6 +124,8 @@ class CollectionDdl:
         return msgspec.structs.replace(request, schema=msgspec.structs.replace(schema, functions=functions))
 
     async def _pin_model(self, function: FunctionSchema, existing: Sequence[FunctionSchema] = ()) -> FunctionSchema:
+        if may_use_plugin(function):
+            function = await pin_plugin_revision(function, existing, self._services.models)
         if not uses_custom_model(function):
             return function
         if self._protocol is not None:

@@ -255,6 +255,25 @@ def test_recall_at_given_ef_matches_faiss_hnsw(ef: int) -> None:
     assert recall(combined.rows, truth) >= recall(rows, truth) - 0.02
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize(("index_type", "outlier"), [("IVF_SQ8", -999.0), ("SCANN", 0.0), ("IVF_FLAT", 0.0)])
+def test_a_search_without_parameters_uses_the_calibration(index_type: str, outlier: float) -> None:
+    rng = np.random.default_rng(5)
+    vectors, queries = rng.normal(size=(4000, 32)).astype(np.float32), rng.normal(size=(40, 32)).astype(np.float32)
+    vectors[0] = outlier
+    field = FieldSchema(100, "v", DataType.FLOAT_VECTOR, type_params={"dim": "32"})
+    resolved = registry.resolve({"index_type": index_type, "metric_type": "L2"}, field)
+    index, column = registry.load(memoryview(b"".join(registry.build(resolved, vectors, 1)))), Vectors(vectors)
+    truth = search_exact(column, queries, K, Metric.L2, None).rows
+
+    def measure(params: SearchParams) -> float:
+        requests = (VectorSearch(query[None], K, Metric.L2, params) for query in queries)
+        rows = [search_planned(index, column, request, None).rows[0] for request in requests]
+        return float(np.mean([len(np.intersect1d(*pair)) / K for pair in zip(rows, truth, strict=True)]))
+
+    assert measure({}) >= 0.93
+
+
 def test_a_search_without_index_is_exact_and_a_foreign_index_is_refused() -> None:
     vectors, queries = data()
     found = search_planned(None, Vectors(vectors), VectorSearch(queries, K, Metric.L2))

@@ -42,7 +42,7 @@ import numpy as np
 from elanus.base.errors import InvariantError, check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
 from elanus.index.contract import BestRows, Bools, ExactIndex, Floats, RowMask, Rows, SearchParams, VectorIndex
-from elanus.index.inverted_file.ivf import IvfIndex
+from elanus.index.inverted_file.ivf import NPROBE_DEFAULT, IvfIndex
 from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
 from elanus.index.nullable import NullableIndex
@@ -93,6 +93,8 @@ MEMO_ENTRIES_MAX: Final = 64
 """The plans, and the widths of walks, that one scorer retains."""
 EXACT: Final = "exact"
 """The search parameter that requests exact results, bypassing any approximate index."""
+CALIBRATED_TYPES: Final = ("AUTOINDEX", "HNSW", "DISKANN")
+"""The index types whose own default parameters reach `calibrate.RECALL`. For the others, the planner chooses some."""
 NO_EFFORT: Final = frozenset((EXACT, "radius", "range_filter"))
 """Search parameters that do not tune the index's recall; all others do."""
 
@@ -313,7 +315,8 @@ def _plan_index_search(
     passing = len(vectors) if mask is None else mask.count
     if index is None or passing <= request.k:
         return None
-    reach, count = _first_reach(index, request, mask), len(request.queries)
+    reach = _default_reach(index, vectors, request, mask) or _first_reach(index, request, mask)
+    count = len(request.queries)
     index_us = _index_us(index, vectors, request, reach)
     if count > 1 and _plans_per_query(index, request, mask):
         scan_us = count * _exact_us(vectors, replace(request, queries=request.queries[:1]), mask)
@@ -322,7 +325,7 @@ def _plan_index_search(
     if index_us >= scan_us:
         return None
     if mask is None:
-        return VectorSearchPlan(index_us, partial(_search_whole, index, vectors))
+        return VectorSearchPlan(index_us, partial(_search_whole, index, vectors, reach.params))
     return VectorSearchPlan(index_us, partial(_search_filtered, index, vectors, mask, reach))
 
 
@@ -336,8 +339,10 @@ def _plans_per_query(index: VectorIndex, request: VectorSearch, mask: RowMask | 
     return takes_effort and _is_nearly_all(mask)
 
 
-def _search_whole(index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch) -> BestRows:
-    found = nearest(index, vectors, request, request.k, request.params)
+def _search_whole(
+    index: VectorIndex, vectors: Vectors | ScoredVectors, params: SearchParams, request: VectorSearch
+) -> BestRows:
+    found = nearest(index, vectors, request, request.k, {**request.params, **params})
     if not found.is_full:
         _search_exactly(found, np.flatnonzero(found.rows[:, -1] < 0), vectors, request, None)
     return _order_ties(found, request.metric)
@@ -566,6 +571,25 @@ class _PostFilterAttempt(NamedTuple):
     width: int
     params: SearchParams
     is_calibrated: bool = True
+
+
+def _default_reach(
+    index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
+) -> _PostFilterAttempt | None:
+    """Return the calibrated attempt for a search of nearly all rows whose user has chosen no parameter.
+
+    Return None if the index's defaults are calibrated already, or if it would have to wait for the object store.
+    """
+    if not _is_nearly_all(mask) or not request.params.keys() <= NO_EFFORT:
+        return None
+    if isinstance(index, InterimIndex) or index.index_type in CALIBRATED_TYPES:
+        return None
+    width = _first_reach(index, request, mask).width
+    params = dict(index.params_for(request.k, request.k, request.params))
+    if isinstance(nprobe := params.get("nprobe"), int):
+        params["nprobe"] = max(nprobe, NPROBE_DEFAULT)
+    reach = _PostFilterAttempt(width, params)
+    return None if _fetch_us(index, vectors, len(request.queries), reach) else reach
 
 
 def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> _PostFilterAttempt:

@@ -65,7 +65,7 @@ class _PluginIndex:
         if ((rows < 0) | (rows >= self.row_count)).any():
             raise ValueError(f"a row is not among the {self.row_count} of the index")
         if mask is not None and not mask.contains(rows).all():
-            raise ValueError("a row is outside the mask")
+            raise ValueError("a row does not pass the mask")
 
     def candidates(self, k: int, params: SearchParams) -> int:
         with _naming_plugin(self._name, "candidates"):

@@ -308,6 +308,23 @@ def test_start_reads_no_manifest_of_an_idle_collection_and_reports_the_same() ->
     run(scenario, TWO_OPEN)
 
 
+def test_a_deleted_row_makes_a_collection_due_only_for_its_erasure() -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 4)
+        await clients[0].insert(rows(range(10, 30)))
+        await clients[0].flush()
+        await clients[0].delete_ids([10])
+        await clients[0].flush()
+        await world.sleep(400)
+        for client in clients[2:]:
+            await client.ids()
+        await world.sleep(CLOSED_S)
+        (record,) = (record for record in world.process.leader.idle.records.values() if record.summary.name == "c0")
+        assert record.due_ms > world.process.runtime.clock.now_ms() + 86_400_000
+
+    run(scenario, TWO_OPEN)
+
+
 async def _check_pages(world: World | ClusterWorld) -> None:
     """Check that each page and its sums are what the whole report gives."""
     whole = await world.proxy.status_report()

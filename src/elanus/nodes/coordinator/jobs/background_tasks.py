@@ -39,6 +39,8 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 
 RETRY_S: Final = 1.0
 TIMER_S_MIN: Final = 0.1
+TIMER_S_MAX: Final = 3600.0
+"""Timers stand still while a machine sleeps, and deadlines do not. So a wait looks at the wall clock this often."""
 MERGE_LIMIT_S: Final = 3600.0
 """How long a collection's merges stay smaller after its work has lacked memory. Nodes may have grown by then."""
 
@@ -100,14 +102,17 @@ class BackfillFailure:
 class CollectionWork:
     """What is known about a collection's background work. Times are monotonic.
 
-    It has been unchanged since `changed_s`; while `awaits_idle`, later changes do not count. At `replan_s`, work
-    becomes due only because time has passed. Until `limited_until_s`, no automatic merge exceeds `limit_bytes`.
+    It has been unchanged since `changed_s`; while `awaits_idle`, later changes do not count. At `replan_s`, which is
+    `replan_ms` by the wall clock, work becomes due only because time has passed. Before that, a turn does nothing
+    unless it `needs_check`. Until `limited_until_s`, no automatic merge exceeds `limit_bytes`.
     """
 
     settled: SettledShards
     changed_s: float = 0.0
     awaits_idle: bool = False
+    needs_check: bool = False
     replan_s: float = math.inf
+    replan_ms: float = math.inf
     merge_failure: str = ""
     backfill_failure: BackfillFailure | None = None
     limit_bytes: int = 0
@@ -156,8 +161,16 @@ class BackgroundTasks:
     def check_in(self, collection_id: int, wait_s: float) -> None:
         """Have all of the collection's segments checked again within `wait_s`, unless that is infinite."""
         work = self.queue.state(collection_id)
-        work.replan_s = min(work.replan_s, self._clock.monotonic_s() + max(wait_s, TIMER_S_MIN))
-        self.queue.add_at(collection_id, work.replan_s)
+        wait_s = max(wait_s, TIMER_S_MIN)
+        work.replan_s = min(work.replan_s, self._clock.monotonic_s() + wait_s)
+        work.replan_ms = min(work.replan_ms, self._clock.now_ms() + 1000 * wait_s)
+        self.set_timer(collection_id)
+
+    def set_timer(self, collection_id: int) -> None:
+        """Have the collection queued when its work becomes due, or may have."""
+        replan_s = self.queue.state(collection_id).replan_s
+        if math.isfinite(replan_s):
+            self.queue.add_at(collection_id, min(replan_s, self._clock.monotonic_s() + TIMER_S_MAX))
 
     def merge_limit_bytes(self, collection_id: int) -> int:
         """Return the size limit of the collection's automatic merges."""

@@ -66,7 +66,7 @@ ROUNDING_S: Final = 1e-6
 UPGRADE_CHECK_S: Final = 60.0
 """How often a shard with delete files checks whether the cluster may write deletion vectors."""
 ERASURE_CHECK_S_MAX: Final = 3600.0
-"""Timers stand still while a machine sleeps, and the deadline does not."""
+"""After a merge has failed for good, the erasure deadline is looked at again within this time."""
 CHECKS_MAX: Final = 8
 """Collections checked concurrently."""
 TASKS_MAX: Final = 4096
@@ -163,6 +163,7 @@ class BackgroundScheduler:
     def mark(self, collection_id: int) -> None:
         """Schedule a changed collection for a check."""
         work = self._queue.state(collection_id)
+        work.needs_check = True
         if not work.awaits_idle:
             work.changed_s = self._runtime.clock.monotonic_s()
         self._queue.add(collection_id)
@@ -179,9 +180,13 @@ class BackgroundScheduler:
             self._queue.forget(collection_id)
             return
         clock = self._runtime.clock
-        if work.replan_s <= clock.monotonic_s() + ROUNDING_S:
-            work.replan_s = math.inf
+        if work.replan_s <= clock.monotonic_s() + ROUNDING_S or work.replan_ms < clock.now_ms():
+            work.replan_s = work.replan_ms = math.inf
             work.settled.forget(collection_id)
+        elif not work.needs_check:
+            self._tasks.set_timer(collection_id)
+            return
+        work.needs_check = False
         is_idle, again = clock.monotonic_s() + ROUNDING_S - work.changed_s >= IDLE_S, False
         for vchannel in () if self._quarantine.reason(collection_id) else collection.vchannels:
             try:
@@ -192,7 +197,10 @@ class BackgroundScheduler:
         work.awaits_idle = again and not is_idle
         if (limited_s := work.limited_until_s - clock.monotonic_s()) > 0:
             self._tasks.check_in(collection_id, limited_s)
-        self._queue.add_at(collection_id, min(work.replan_s, clock.monotonic_s() + RETRY_S if again else math.inf))
+        self._tasks.set_timer(collection_id)
+        if again:
+            work.needs_check = True
+            self._queue.add_at(collection_id, clock.monotonic_s() + RETRY_S)
 
     def _report_failure(self, collection_id: int, vchannel: str, error: ElanusError) -> bool:
         """Log a failure, unless the collection has been dropped. Return whether to retry."""
@@ -299,8 +307,7 @@ class BackgroundScheduler:
         """Check the collection again when the erasure deadline makes the next of its segments due."""
         waits_s = map(self.merges.erasure_policy(collection).due_in_s, manifest.segments)
         wait_s = min((wait_s for wait_s in waits_s if wait_s > 0), default=math.inf)
-        if math.isfinite(wait_s):
-            self._tasks.check_in(collection.collection_id, min(wait_s, ERASURE_CHECK_S_MAX))
+        self._tasks.check_in(collection.collection_id, wait_s)
 
     # --- requests ---------------------------------------------------------------------------------------------------
     def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:

@@ -345,6 +345,17 @@ def test_a_log_or_an_open_run_is_refused(sign: str, reason: str, loader: Loader,
 
 
 @pytest.mark.parametrize("way", ["job", "command"])
+def test_a_run_or_a_file_that_concerns_other_data_is_no_refusal(way: str, loader: Loader, directory: Path) -> None:
+    put(directory / "day=1/part-0.parquet", parquet(0))
+    put(directory / "day=1/_SUCCESS", b"")
+    put(directory / "_temporary/0/task_1/day=2/part-0.parquet", parquet(1))
+    put(directory / "metadata/model.metadata.json", b"{}")
+    assert loader.load(way, directory / "day=1").rows == [{"id": 0}]
+    put(directory / "_temporary/0/task_1/day=1/part-1.parquet", parquet(2))
+    assert "has not committed" in loader.load(way, directory / "day=1").error
+
+
+@pytest.mark.parametrize("way", ["job", "command"])
 def test_the_csv_of_spark(way: str, loader: Loader, directory: Path) -> None:
     put(directory / "part-0.csv", b'id,vector,text\n0,"[1,2]","C:\\dir, \\"\n1,"[1,2]","say ""hi"""\n')
     put(directory / "part-1.csv", b"")
@@ -359,6 +370,8 @@ def test_the_csv_of_spark(way: str, loader: Loader, directory: Path) -> None:
 
 def test_a_job_of_empty_parts_completes(loader: Loader, directory: Path) -> None:
     put(directory / "part-0.json", b"")
+    assert "no file to import" in loader.load("job", directory)[1]
+    put(directory / "_SUCCESS", b"")
     assert loader.load("job", directory)[:2] == ([], "")
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from elanus.model.automatic_keys import KEYS_END, YEAR_MS, key_at_time
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
 from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
+from elanus.nodes.coordinator.key_counter import START_SPREAD_MS
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.client import FIELDS, ID, TEXT_ID, Client, python_values, row
 from elanus.testing.harness.standalone import World, play
@@ -39,7 +40,7 @@ def test_new_collections_share_one_counter_and_older_ones_keep_their_range() -> 
         protocol.active = DRAWS_SHORT_KEYS
         clients = [await create(world, shard_count=2), await create(world, "second")]
         keys = [key for client in clients for key in await draw(client, 5)]
-        assert 0 <= world.process.runtime.clock.now_ms() - keys[0] / 1024 < 60_000
+        assert 0 <= world.process.runtime.clock.now_ms() - keys[0] / 1024 < START_SPREAD_MS + 60_000
         await world.restart()
         keys += python_values((await clients[0].upsert([row(keys[0])])).keys)
         await world.process.objects.put("import/keyless.json", json.dumps([KEYLESS | {"value": 7}]).encode())
@@ -85,3 +86,14 @@ def test_restore_moves_the_counter_of_another_store() -> None:
 
     play(back_up, check=None)
     play(restore, check=None)
+
+
+def test_stores_that_start_together_draw_keys_that_are_far_apart() -> None:
+    first_keys: list[int] = []
+
+    async def scenario(world: World) -> None:
+        first_keys.extend(await draw(await create(world)))
+
+    for seed in range(2):
+        play(scenario, seed=seed)
+    assert abs(first_keys[0] - first_keys[1]) > 10**7

@@ -11,9 +11,11 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.csv_escapes import has_backslash_escapes
 from elanus.rows.engine_types import VariantError, convert_decimals, encode_json, unwrap_column
+from elanus.rows.from_arrow import table_columns
 from elanus.rows.spark_vectors import dense_vectors, sparse_vectors
 
 SPARK_VECTOR = pa.struct(
@@ -74,3 +76,14 @@ def test_standard_csv_is_never_taken_for_that_of_spark() -> None:
 def test_the_escapes_of_spark_are_found_after_many_rows(value: str) -> None:
     text = "id;text\n" + '1;"a;b"\n' * 5000 + f'2;{value}\n3;"a;b"'
     assert has_backslash_escapes(memoryview(text.encode()), ";")
+
+
+def test_nanosecond_times_in_arrays_keep_their_digits_and_a_uuid_is_a_json_string() -> None:
+    times = FieldSchema(100, "times", DataType.ARRAY, element_type=DataType.INT64)
+    schema = CollectionSchema(name="c", fields=(times, FieldSchema(101, "document", DataType.JSON)))
+    table = {
+        "times": pa.array([[1_700_000_000_123_456_789]], pa.list_(pa.timestamp("ns"))),
+        "document": pa.array([bytes(16)], pa.uuid()),
+    }
+    columns = [field.column.values.to_pylist() for field in table_columns(schema, pa.record_batch(table))]
+    assert columns == [[[1_700_000_000_123_456_789]], [b'"00000000-0000-0000-0000-000000000000"']]

@@ -44,7 +44,7 @@ def find_shards(directory: str, extensions: Sequence[str]) -> tuple[list[Shard],
     """
     root = Path(directory)
     for ancestor in enclosing_directories(f"{root.resolve().as_posix()}/"):
-        refuse_table_format(Path(ancestor))
+        refuse_table_format(Path(ancestor), root.resolve())
     sizes, skipped = _list_files(root)
     table = _choose(root, sizes, extensions)
     if table.refusal is not None:

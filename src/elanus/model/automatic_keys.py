@@ -1,6 +1,6 @@
 """The short range of automatic keys, whose numbers are exact in JavaScript and in JSON parsers like its own.
 
-One counter serves all collections of a store that use the range. It starts at the clock's milliseconds times 1,024.
+One counter serves all collections of a store that use the range. It starts a little below the clock's milliseconds times 1,024.
 Collections of earlier releases go on drawing their keys from the ids, which lie far above 2**53.
 """
 

@@ -65,7 +65,8 @@ def unwrap_column(
             return storage
     if holds_spark_vectors(storage):
         return _unwrap_spark_vectors(storage, target)
-    if isinstance(array.type, pa.JsonType) or _contains(array.type, pa.types.is_map):
+    is_document = target is not None and target.data_type is DataType.JSON and isinstance(array.type, pa.UuidType)
+    if is_document or isinstance(array.type, pa.JsonType) or _contains(array.type, pa.types.is_map):
         return pa.ExtensionArray.from_storage(_JSON, encode_json(array).cast(pa.large_string()))
     return unwrap_scalars(array, note)
 

@@ -66,10 +66,11 @@ _ONE_ONLY: Final = {
 
 
 class CsvFormat(NamedTuple):
-    """A CSV dialect: the delimiter and the text that represents null."""
+    """A CSV dialect: the delimiter and the text that represents null. Spark's part without rows `may_be_blank`."""
 
     separator: str = ","
     null: str = ""
+    may_be_blank: bool = False
 
 
 PLAIN: Final = CsvFormat()
@@ -272,7 +273,7 @@ def _csv_chunks(
     """Read every CSV value as a string, then convert it by its field's type."""
     (data,) = files.values()
     head = bytes(data[:_HEADER_BYTES_MAX]).decode("utf-8-sig", errors="ignore")
-    if len(data) <= _HEADER_BYTES_MAX and not head.strip():  # Spark's part without rows
+    if form.may_be_blank and len(data) <= _HEADER_BYTES_MAX and not head.strip():
         return
     if has_backslash_escapes(data, form.separator):
         raise ValueError(f"its quotes are escaped with a backslash: {BACKSLASH_ADVICE}")

@@ -192,7 +192,9 @@ def _documents(array: pa.Array) -> Column:
 
 
 def _arrays(field: FieldSchema, lists: pa.Array) -> Column:
-    elements = unwrap_scalars(lists.flatten())
+    elements = lists.flatten()
+    if not pa.types.is_timestamp(elements.type):  # As integers or texts, times keep all their digits.
+        elements = unwrap_scalars(elements)
     if pa.types.is_decimal(elements.type):
         elements = convert_decimals(elements, field.element_type)
     return from_arrow(with_elements(lists, elements.cast(arrow_type(field.element_type))))

@@ -54,7 +54,9 @@ class Omission(StrEnum):
 _LOGS: Final = {
     Log.DELTA: re.compile(r"(^|.*/)_delta_log/"),
     Log.HUDI: re.compile(r"(^|.*/)\.hoodie/"),
-    Log.ICEBERG: re.compile(r"(^|.*/)metadata/([^/]*\.metadata\.json|snap-[^/]*\.avro|[^/]*-m\d+\.avro)"),
+    Log.ICEBERG: re.compile(
+        r"(^|.*/)metadata/((v\d+|\d+-[^/]*)(\.gz)?\.metadata\.json|snap-[^/]*\.avro|[^/]*-m\d+\.avro)"
+    ),
     Log.STREAM: re.compile(r"(^|.*/)_spark_metadata/"),
 }
 _STAGING: Final = re.compile(r"(^|.*?/)(_temporary|\.spark-staging-[^/=]*|__magic[^/=]*)/.")
@@ -204,6 +206,18 @@ def find_log(sizes: Mapping[str, int]) -> LogRefusal | None:
         if (match := _STARTED.fullmatch(path)) and f"{match[1]}_committed_{match[2]}" not in sizes:
             return LogRefusal(Log.OPEN_RUN, match[1], path)
     return None
+
+
+def find_enclosing_log(sizes: Mapping[str, int], directory: str, *, is_committed: bool) -> LogRefusal | None:
+    """Like `find_log`, for the entries of a directory above this one, which `is_committed` if it has its own `SUCCESS`.
+
+    A run that writes only other partitions does not concern one that an earlier run has committed.
+    """
+    refusal = find_log(sizes)
+    if refusal is None or refusal.log is not Log.OPEN_RUN or not is_committed:
+        return refusal
+    partition = f"/{_name_of(directory.removesuffix('/'))}/"
+    return refusal if any(partition in path for path in sizes) else None
 
 
 def _find_replaced_file(paths: Collection[str], heads: Mapping[str, bytes]) -> LogRefusal | None:

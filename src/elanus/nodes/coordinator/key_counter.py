@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from elanus.base.runtime.interfaces import Clock
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.records import KEY_BOUND, Collection, KeyBound
 from elanus.meta.store import Compare, MetaStore
@@ -22,6 +22,8 @@ from elanus.nodes.protocols.contracts import Range
 
 RESERVED_AHEAD: Final = 1 << 24
 """How far the counter moves beyond a key that is ahead of it, so that rising keys do not move it with each batch."""
+START_SPREAD_MS: Final = 12 * 3600 * 1000
+"""A new counter starts at a random time within this much of the past, so that two stores' keys are far apart."""
 
 
 def draws_short_keys(collection: Collection, protocol: ClusterProtocol) -> bool:
@@ -33,11 +35,12 @@ class KeyCounter:
     """Allocates short keys, each block after storing its end."""
 
     def __init__(
-        self, meta: MetaStore, clock: Clock, guard: Compare, announce: Callable[[int], Awaitable[object]]
+        self, meta: MetaStore, runtime: Runtime, guard: Compare, announce: Callable[[int], Awaitable[object]]
     ) -> None:
         """`announce` makes the proxies fetch a collection's view again."""
         self._meta = meta
-        self._clock = clock
+        self._clock = runtime.clock
+        self._random = runtime.random
         self._guard = guard
         self._announce = announce
         self._lock = asyncio.Lock()
@@ -81,7 +84,7 @@ class KeyCounter:
             self.floor = self.bound
 
     def _next_key(self) -> int:
-        return self.bound or key_at_time(self._clock.now_ms())
+        return self.bound or key_at_time(self._clock.now_ms() - self._random.below(START_SPREAD_MS))
 
     async def _store(self, bound: int) -> None:
         stored = await fetch(self._meta, KeyBound, KEY_BOUND)

@@ -163,7 +163,7 @@ class Leader:
         self.background = BackgroundScheduler(
             context, self.catalog, self.placement, self.ids, workers, limits.background, self.collector.note_commit
         )
-        self.keys = KeyCounter(context.meta, context.runtime.clock, self.guard, self._announce_key_floor)
+        self.keys = KeyCounter(context.meta, context.runtime, self.guard, self._announce_key_floor)
         self.jobs = JobRunner(context, is_read_only=not limits.runs_jobs)
         self.imports = ImportManager(
             context,

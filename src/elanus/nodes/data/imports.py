@@ -182,7 +182,8 @@ class _ImportRun:
 
     def _read_chunks(self, files: Mapping[str, memoryview], threads: int) -> Iterator[FileChunk]:
         task = self._task
-        form = CsvFormat(task.options.get("sep", ","), task.options.get("nullkey", ""))
+        is_below_prefix = bool(task.directory_columns)
+        form = CsvFormat(task.options.get("sep", ","), task.options.get("nullkey", ""), may_be_blank=is_below_prefix)
         times = TimeColumns(task.schema)
         for group in _split_groups(files):
             self._names, self._row_count = ", ".join(group), 0

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from elanus.base.parse_int import parse_int64
+from elanus.model.errors import BadParameterError
 from elanus.model.jobs import CancelJobRequest, JobReport
 from elanus.model.status import StatusValue
 from elanus.wire.rest import bodies as b
@@ -55,7 +56,10 @@ async def list_jobs(caller: RestCaller, body: b.Body) -> JobList:
 
 
 async def cancel_job(caller: RestCaller, body: CancelJobBody) -> JobList:
-    await caller.make(_CANCEL, CancelJobRequest(parse_int64(body.job_id) or 0))
+    job_id = parse_int64(body.job_id)
+    if not job_id:
+        raise BadParameterError(f"{body.job_id!r} is not a job's id, which is a number")
+    await caller.make(_CANCEL, CancelJobRequest(job_id))
     return await list_jobs(caller, body)
 
 

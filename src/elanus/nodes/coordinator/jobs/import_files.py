@@ -33,7 +33,7 @@ from elanus.rows.table_listing import (
     TableFiles,
     choose_files,
     enclosing_directories,
-    find_log,
+    find_enclosing_log,
     heads_to_read,
 )
 
@@ -186,10 +186,10 @@ async def _list_prefix(sources: ImportSources, prefix: str) -> JobFiles:
             raise _too_many_files(prefix)
         if not versions:
             continue
-        await _refuse_enclosing_logs(sources, spelling)
+        await _refuse_enclosing_logs(sources, spelling, is_committed=SUCCESS in versions)
         table = await _choose_files(sources, spelling, {path: versions[path].size_bytes for path in sorted(versions)})
         has_empty_parts = any(find_kind(path) in _TEXT_KINDS for path in table.left_out.get(Omission.EMPTY, ()))
-        if table.paths or has_empty_parts:
+        if table.paths or (has_empty_parts and SUCCESS in versions):
             files = [ImportFile.of(spelling + path, versions[path], len(spelling)) for path in table.paths]
             left_out = {reason: [spelling + path for path in names] for reason, names in table.left_out.items()}
             return JobFiles(list(_divide(files)) if files else [], left_out)
@@ -198,7 +198,7 @@ async def _list_prefix(sources: ImportSources, prefix: str) -> JobFiles:
     )
 
 
-async def _refuse_enclosing_logs(sources: ImportSources, prefix: str) -> None:
+async def _refuse_enclosing_logs(sources: ImportSources, prefix: str, *, is_committed: bool) -> None:
     """Raise ImportFailedError if the prefix is part of a table with a log, as far as the source shows that."""
     for directory in enclosing_directories(prefix):
         parent = directory or "/"
@@ -209,7 +209,7 @@ async def _refuse_enclosing_logs(sources: ImportSources, prefix: str) -> None:
         sizes = {path: version.size_bytes for versions in listings for path, version in versions.items()}
         if sizes and await sources.exists_if_permitted(directory + SUCCESS):
             sizes[SUCCESS] = 0
-        if refusal := find_log(sizes):
+        if refusal := find_enclosing_log(sizes, prefix, is_committed=is_committed):
             raise ImportFailedError(refusal.describe(directory))
 
 

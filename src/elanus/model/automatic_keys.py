@@ -1,7 +1,7 @@
 """The short range of automatic keys, whose numbers are exact in JavaScript and in JSON parsers like its own.
 
-One counter serves all collections of a store that use the range. It starts a little below the clock's milliseconds times 1,024.
-Collections of earlier releases go on drawing their keys from the ids, which lie far above 2**53.
+One counter serves all collections of a store that use the range. It starts a little below the clock's milliseconds
+times 1,024. Collections of earlier releases go on drawing their keys from the ids, which lie far above 2**53.
 """
 
 from __future__ import annotations

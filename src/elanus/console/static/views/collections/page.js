@@ -89,7 +89,7 @@ async function content(context, collection, tab) {
  */
 function notLoaded({ can }, collection) {
   const title = "This collection is not loaded";
-  const indexed = new Set(collection.described.indexes.map((index) => index.fieldName));
+  const indexed = new Set(collection.described.indexes.map((/** @type {any} */ index) => index.fieldName));
   if (collection.fields.some((field) => isVector(field) && !indexed.has(field.name))) {
     const link = h(
       "a",

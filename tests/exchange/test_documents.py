@@ -4,19 +4,31 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
+import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
-from pymilvus import MilvusClient, MilvusException
+from pymilvus import DataType, MilvusClient, MilvusException
 from tools.tiny_models import write_bert, write_lookup
 from tools.tiny_pdf import write_pdf
 
-from elanus.app.commands import new_collection
+import elanus
+from elanus.app.commands import documents, new_collection
+from elanus.exchange import proposal
+from elanus.exchange.client import MilvusServer
 from elanus.exchange.documents import sync
+from elanus.exchange.documents.extraction import read_document
+from elanus.exchange.documents.parser_process import DocumentParser
+from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY
 from tests.exchange.test_commands import fails, run
+from tests.support.releases import previous_release
 from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
@@ -60,11 +72,11 @@ def stored(client: MilvusClient) -> list[tuple[Any, ...]]:
 
 
 def test_second_import_writes_only_the_difference(
-    load: Import, client: MilvusClient, monkeypatch: pytest.MonkeyPatch
+    load: Import, client: MilvusClient, parsed: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sync, "_FILES_PER_LOOKUP", 2)
     write_files({"other/notes/kite.md": KITE})
-    assert "6 passages in 3 documents: 6 to embed" in load("notes")[0]
+    assert "6 passages in 3 documents: 5 to embed, 1 to copy" in load("notes")[0]
     assert "also has passages from" in load("other/notes")[1]
     assert "0 to embed, 0 moved, 6 unchanged; 0 to delete" in load("./notes/")[0]
 
@@ -80,10 +92,10 @@ def test_second_import_writes_only_the_difference(
         ("kite.md", 3, "Kite\n\nThe kite is a bird of prey."),
         ("kite.md", 3, "Kite\n\nThe kite is a bird of prey.\nIt hovers."),
         *(("kite.md", line, food) for line in (7, 8, 11, 12)),
-        ("owl.pdf", 1, "A cover."),
-        ("owl.pdf", 2, "The owl hunts at night."),
+        ("owl.pdf", 1, "owl\n\nA cover."),
+        ("owl.pdf", 2, "owl\n\nThe owl hunts at night."),
     ]
-    assert "0 to embed, 0 moved, 3 unchanged; 0 to delete" in load("notes/kite.md", "--documents", "--into", "notes")[0]
+    assert "0 to embed, 0 moved, 3 unchanged; 0 to delete" in load("notes/kite.md", "--into", "notes")[0]
 
 
 @pytest.mark.extended
@@ -93,7 +105,8 @@ def test_search_and_query(load: Import, server: LocalServer, capsys: pytest.Capt
     source = ("--from", server.uri)
     printed, _ = run(capsys, "search", "notes", "owl", *source, "--limit", "1")
     assert (
-        printed.startswith(f"1. {Path('notes/owl.pdf')}, page 2  (score ") and "   The owl hunts at night." in printed
+        printed.startswith(f"1. {Path('notes/owl.pdf')}, page 2  owl  (score ")
+        and "   The owl hunts at night." in printed
     )
     printed, _ = run(capsys, "search", "notes", *source, "owl", "--filter", "path like '%.html'")
     assert printed.startswith(f"1. {Path('notes/sub/bread.html')}:2  Bread") and "2. " not in printed
@@ -120,7 +133,7 @@ def test_search_and_query(load: Import, server: LocalServer, capsys: pytest.Capt
     hybrid = {"search": [{"data": ["kite"], "annsField": "embedding"}], "rerank": {"strategy": "rrf"}}
     Path("hybrid.json").write_text(json.dumps(hybrid))
     printed, _ = run(capsys, "search", "notes", *source, "--body", "hybrid.json", "--filter", "page == 1", "--json")
-    assert [hit["text"] for hit in json.loads(printed)] == ["A cover."]
+    assert [hit["text"] for hit in json.loads(printed)] == ["owl\n\nA cover."]
     assert "say what to search for" in fails(capsys, "search", "notes", " ", *source)
 
 
@@ -150,11 +163,179 @@ def test_refusals_change_nothing(
 
 
 @pytest.mark.extended
-def test_table_wins_unless_documents_are_asked_for(load: Import, server: LocalServer, capsys: Any) -> None:
-    write_files({"notes/rows.csv": "id,name\n1,a\n2,b\n"})
-    proposal, notes = run(capsys, "import", "notes", "--to", server.uri, "--dry-run")
-    assert "[fields]" in proposal and "3 documents instead, pass --documents" in notes
-    assert "in 3 documents" in load("notes", "--documents")[0]
+def test_existing_collection_decides_the_kind(
+    load: Import, client: MilvusClient, server: LocalServer, capsys: Any
+) -> None:
+    load("notes")
+    write_files({f"notes/rows{number}.csv": f"id,name\n{number},a\n" for number in range(9)})
+    printed, notes = load("notes")
+    assert "6 unchanged" in printed and "because notes holds passages. For a table, pass --table" in notes
+    run(capsys, "import", "notes/rows0.csv", "--to", server.uri, "--into", "names", "--yes")
+    write_files({f"notes/page{number}.md": "A page." for number in range(9)})
+    printed, notes = run(capsys, "import", "notes", "--to", server.uri, "--into", "names", "--dry-run")
+    assert "[fields]" in printed and "holds no passages. To import its 12 documents instead, pass --documents" in notes
+
+
+@pytest.mark.extended
+def test_skipped_file_keeps_its_passages_unless_it_is_excluded(load: Import, client: MilvusClient) -> None:
+    write_files({"notes/sub/rye.txt": "Rye."})
+    load("notes")
+    write_files({"notes/.gitignore": "sub/\n*.pdf\n"})
+    Path("notes/sub/rye.txt").unlink()
+    printed, notes = load("notes")
+    assert "3 unchanged; 1 to delete" in printed and "keeps 3 passages of files that are left out" in notes
+    assert "Left out owl.pdf, sub/: named by .gitignore" in notes
+    load("notes", "--exclude", "*.html", "--exclude", "./owl.pdf")
+    assert {row[1] for row in stored(client)} == {"kite.md"}
+
+
+@pytest.fixture
+def parsed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The names of the files that imports parse, which they do in this process."""
+    names: list[str] = []
+    monkeypatch.setattr(DocumentParser, "read", lambda _, path: names.append(path.name) or read_document(path))
+    return names
+
+
+@pytest.mark.extended
+def test_file_is_parsed_again_only_if_it_or_its_rows_have_changed(
+    load: Import, client: MilvusClient, parsed: list[str]
+) -> None:
+    def parsed_by_import(*options: str) -> list[str]:
+        parsed.clear()
+        load("notes", *options)
+        return parsed
+
+    assert len(parsed_by_import()) == 3
+    complete = stored(client)
+    assert parsed_by_import() == []
+    client.delete("notes", filter="line == 11")
+    assert parsed_by_import() == ["kite.md"] and stored(client) == complete
+    status = Path("notes/kite.md").stat()
+    write_files({"notes/kite.md": KITE.replace("mice", "rats")})
+    os.utime("notes/kite.md", ns=(status.st_atime_ns, status.st_mtime_ns))
+    assert parsed_by_import() == ["kite.md"]
+    write_files({"notes/kite.md": KITE})  # The first passage has had this file's digest before.
+    assert parsed_by_import() == ["kite.md"] and stored(client) == complete
+    write_files({"notes/kite.md": f"{KITE}\n"})
+    assert parsed_by_import() == ["kite.md"]
+    assert parsed_by_import() == []
+    assert len(parsed_by_import("--encoding", "cp1252")) == 3
+
+
+def mark_vectors(client: MilvusClient) -> None:
+    """Give every row a vector that the model would not."""
+    rows = client.query("notes", "", ["*"], limit=999, consistency_level="Strong")
+    client.alter_collection_properties("notes", {SUPPLIED_OUTPUTS_PROPERTY: "true"})
+    marked = pa.Table.from_pylist([row | {"embedding": [1.0] * len(row["embedding"])} for row in rows])
+    elanus.write(client, "notes", marked, upsert=True)
+    client.drop_collection_properties("notes", [SUPPLIED_OUTPUTS_PROPERTY])
+
+
+def embedded_paths(client: MilvusClient) -> list[str]:
+    rows = client.query("notes", "", ["path", "embedding"], limit=999, consistency_level="Strong")
+    return sorted(row["path"] for row in rows if set(row["embedding"]) != {1.0})
+
+
+@pytest.mark.extended
+def test_equal_text_takes_the_stored_vector(
+    load: Import, client: MilvusClient, parsed: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_files({"notes/odd.md": '# Odd\n\nA "quote", a \\n, {braces}, \x1b\x7f\u2028\U0001f985 and\ta tab.'})
+    load("notes")
+    mark_vectors(client)
+    Path("notes/kite.md").rename("notes/bird.md")
+    Path("notes/odd.md").rename("notes/even.md")
+    write_files({"notes/new.txt": "New."})
+    assert "1 to embed, 4 to copy, 0 moved, 3 unchanged; 4 to delete" in load("notes")[0]
+    assert embedded_paths(client) == ["new.txt"]
+    hits = client.search("notes", ["prey"], anns_field="words", output_fields=["path"], consistency_level="Strong")
+    assert [hit["path"] for hit in hits[0]] == ["bird.md"]
+
+    monkeypatch.setattr(MilvusServer, "is_elanus", lambda _: False)
+    Path("notes/even.md").rename("notes/odd.md")
+    assert "Embedding 1 more passage: no vector is copied" in load("notes")[1]
+    assert embedded_paths(client) == ["new.txt", "odd.md"]
+
+
+@pytest.mark.extended
+def test_on_a_server_only_a_named_folder_is_adopted(load: Import, client: MilvusClient, parsed: list[str]) -> None:
+    load("notes")
+    client.add_collection_field("notes", "tag", DataType.VARCHAR, max_length=9, nullable=True)
+    keys = client.query("notes", "path == 'kite.md'", ["id"])
+    client.upsert("notes", [{"id": row["id"], "tag": "bird"} for row in keys], partial_update=True)
+    mark_vectors(client)
+    Path("notes").rename("moved")
+    Path("moved/owl.pdf").unlink()
+    printed, notes = load("moved", "--into", "notes")
+    assert "0 to embed, 4 to copy" in printed and "pass --moved-from" in notes
+    assert Counter(row[0] for row in stored(client)) == {"notes": 6, "moved": 4}
+    assert "0 to embed, 4 to adopt" in load("moved", "--into", "notes", "--moved-from", "notes/")[0]
+    assert [row[1] for row in stored(client) if row[0] == "notes"] == ["owl.pdf"] * 2
+    assert len(stored(client)) == 6 and embedded_paths(client) == []
+    tagged = client.query("notes", "tag == 'bird'", ["folder"], consistency_level="Strong")
+    assert [Path(row["folder"]).name for row in tagged] == ["moved"] * 3
+    assert "4 unchanged" in load("moved", "--into", "notes", "--moved-from", "notes")[0]
+
+
+@pytest.mark.extended
+def test_in_a_directory_a_missing_folder_is_adopted(
+    load: Import, model: str, parsed: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    def load_locally(folder: str) -> tuple[str, str]:
+        return run(capsys, "import", folder, "--to", "my.db", "--into", "notes", "--model", model, "--yes", "--no-wait")
+
+    try:
+        with closing(elanus.connect("my.db")) as client:
+            load_locally("notes")
+            shutil.copytree("notes", "copy")
+            assert "0 to embed, 6 to copy" in load_locally("copy")[0]
+            Path("notes").rename("moved")
+            assert "6 unchanged" in load_locally("copy")[0]
+            write_files({"moved/sub/bread.html": "<p>Toast.</p>"})
+            assert "1 to embed, 5 to adopt, 0 moved, 0 unchanged; 0 to delete" in load_locally("moved")[0]
+            assert Counter(row[0] for row in stored(client)) == {"notes": 1, "moved": 6, "copy": 6}
+            assert "It is gone" in load_locally("moved")[1]
+    finally:
+        elanus.stop("my.db")
+
+
+@pytest.mark.extended
+def test_collection_of_the_previous_release_is_upgraded(
+    load: Import, client: MilvusClient, server: LocalServer, model: str, parsed: list[str], tmp_path: Path
+) -> None:
+    environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release").parent)}
+    command = [sys.executable, "-m", "elanus", "import", "notes", "--to", server.uri, "--model", model, "--yes"]
+    subprocess.run(command, env=environment, check=True, capture_output=True)
+    printed, notes = load("notes")
+    assert "2 to embed, 0 moved, 4 unchanged; 2 to delete" in printed and "is from Elanus 0.4" in notes
+    parsed.clear()
+    assert "0.4" not in load("notes")[1] and parsed == []
+    complete = stored(client)
+    subprocess.run(command, env=environment, check=True, capture_output=True)
+    load("notes")
+    assert parsed == ["owl.pdf"] and stored(client) == complete
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("fault", ["", "here", "on the server"])
+def test_other_language_gets_the_multilingual_model_if_it_is_available(
+    load: Import, client: MilvusClient, server: LocalServer, model: str, fault: str, capsys: Any, monkeypatch: Any
+) -> None:
+    multilingual = Path("multilingual").absolute()
+    if fault != "here":
+        shutil.copytree(model, multilingual)
+    if fault == "on the server":
+        next(multilingual.rglob("*.onnx")).write_bytes(b"damaged")
+    monkeypatch.setattr(documents, "MULTILINGUAL_MODEL", str(multilingual))
+    monkeypatch.setattr(proposal, "MODEL", model)
+    write_files({"de/a.md": "Der Fehler bedeutet, dass das Gerät ohne Wasser ist."})
+    _, notes = run(capsys, "import", "de", "--to", server.uri, "--into", "notes", "--yes", "--no-wait")
+    assert f"gets the model {multilingual}" in notes and ("is unavailable" in notes) == bool(fault)
+    embedding = sync.find_embedding(MilvusServer(client).describe("notes")[0])
+    assert dict(embedding.params)["model_name"] == (model if fault else str(multilingual))
+    assert len(stored(client)) == 1
+    assert "model" not in run(capsys, "import", "de", "--to", server.uri, "--into", "notes", "--yes")[1]
 
 
 @pytest.mark.extended

@@ -8,14 +8,15 @@ import unicodedata
 from collections import Counter
 from pathlib import Path
 
+import pypdf
+import pypdfium2
 import pytest
 from tools.tiny_models import POSITIONS, write_lookup
 from tools.tiny_pdf import write_pdf
 
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.documents import extraction
+from elanus.exchange.documents import extraction, sections
 from elanus.exchange.documents.extraction import read_document
-from elanus.exchange.documents.listing import holds_documents, list_documents
 from elanus.exchange.documents.passages import Passage, split_section
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
 from elanus.exchange.proposal import MODEL
@@ -116,11 +117,79 @@ def test_pdf_has_pages_and_bookmarks(tmp_path: Path) -> None:
     write_pdf(tmp_path / "a.pdf", [*pages[:2], ["Use vinegar for that. " * 4, *pages[2]]], {"Care": 0, "Errors": 2})
     passages = passages_of(tmp_path / "a.pdf")
     assert [(passage.heading, passage.page, passage.line) for passage in passages] == [
-        ("1 Care", 1, None),
-        ("1 Care", 3, None),
-        ("2 Errors", 3, None),
+        ("a > 1 Care", 1, None),
+        ("a > 1 Care", 3, None),
+        ("a > 2 Errors", 3, None),
     ]
-    assert passages[2].text == "2 Errors\n\nE42 means dry."
+    assert passages[2].text == "a > 2 Errors\n\nE42 means dry."
+    assert read_document(tmp_path / "a.pdf").unread_pages == (2,)
+
+
+@pytest.mark.parametrize("head", ["2 1.4. ERRORS", "1.4. ERRORS 2", "1.4. ERRORS", "2 Errors", "1.4 Errors"])
+def test_pdf_running_head_is_no_heading(tmp_path: Path, head: str) -> None:
+    earlier = "Rinse it twice. " * 5
+    write_pdf(tmp_path / "a.pdf", [["Care"], [head, earlier, "1.4 Errors", "An indem-", "nity is due."]], {"Errors": 1})
+    _, before, after = passages_of(tmp_path / "a.pdf")
+    assert before.heading == "a" and earlier.strip() in before.text
+    assert after.text == "a > 1.4 Errors\n\nAn indemnity is due."
+
+
+def test_pdf_that_is_only_protected_against_editing_needs_no_pypdf(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_pdf(tmp_path / "a.pdf", [["The landlord keeps the deposit."], []])
+    writer = pypdf.PdfWriter(clone_from=tmp_path / "a.pdf")
+    writer.add_metadata({"/Title": "The Landlord"})
+    writer.encrypt("", "owner", algorithm="AES-256")
+    writer.write(tmp_path / "b.pdf")
+    monkeypatch.setattr(pypdf, "PdfReader", None)  # Without the package cryptography, it fails on this file.
+    assert [passage.text for passage in passages_of(tmp_path / "b.pdf")] == [
+        "The Landlord\n\nThe landlord keeps the deposit."
+    ]
+
+
+def test_pypdf_reads_the_page_in_which_pdfium_finds_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_pdf(tmp_path / "a.pdf", [["An indem-", "nity is due on the first of May."]])
+    monkeypatch.setattr(pypdfium2.PdfTextPage, "get_text_range", lambda _: "7")
+    assert body_of(passages_of(tmp_path / "a.pdf")[0]) == "An indemnity is due on the first of May."
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "headings"),
+    [
+        ("Lisbon trip.md", "Hotel.", ["Lisbon trip"]),
+        ("a.txt", "# Hotel\n\nBooked.", ["a"]),
+        ("a.md", "## Monday\nx\n## Tuesday\nx", ["a > Monday", "a > Tuesday"]),
+        ("a.md", "# Kettle\nx\n# Care\nx\n## Lid\nx", ["Kettle", "Kettle > Care", "Kettle > Care > Lid"]),
+        ("a.md", "Badge\n# Kettle\nx\n## Care\nx", ["Kettle", "Kettle", "Kettle > Care"]),
+        ("a.md", "Intro\n## Care\nx", ["a", "a > Care"]),
+        ("a.md", "---\ntitle: Install on Linux\n---\n# Install\nx", ["Install on Linux"]),
+        ("a.html", "<title>VACUUM</title><h2>VACUUM</h2>x<h2>Notes</h2>x", ["VACUUM", "VACUUM > Notes"]),
+        ("a.html", "<title>Returns | Shop</title><h1>Returns</h1>x", ["Returns"]),
+        (
+            "a.rst",
+            "======\nKettle\n======\nCare\n====\nx\n\n----\n\n  code\n  ----\n\nLid\n~~~\nx\n\nErrors\n======\nx",
+            ["Kettle > Care", "Kettle > Care > Lid", "Kettle > Errors"],
+        ),
+        ("a.md", f"# Kettle\n## {'care ' * 27}\n### Lid\nx", ["Kettle > Lid"]),
+        ("a.eml", "Subject: =?utf-8?q?Caf=C3=A9?=\nContent-Type: text/html\n\n<p>x</p>", ["Café"]),
+        ("a.ipynb", '{"cells": [{"cell_type": "code", "source": ["# comment\\n", "x"]}]}', ["a"]),
+        ("a.rtf", r"{\rtf1\ansi The tenant feeds the alpaca.\par}", ["a"]),
+    ],
+)
+def test_outermost_heading_is_the_title_or_the_name(
+    tmp_path: Path, name: str, content: str, headings: list[str]
+) -> None:
+    assert [passage.heading for passage in passages_of(tmp_path / name, content)] == headings
+
+
+@pytest.mark.parametrize("tag", ["main", "article", 'div role="main"'])
+def test_html_prefers_its_main_content(tmp_path: Path, tag: str) -> None:
+    content = f"<{tag}><div>Descale it.</div>\n<p>Then rinse it twice.</p></{tag.split()[0]}>"
+    (passage,) = passages_of(tmp_path / "a.html", f"<div>Descale it.</div>\n<b>Shop</b>{content}<p>Imprint</p>")
+    assert (body_of(passage), passage.line) == ("Descale it.\n\nThen rinse it twice.", 2)
+    for page in (f"{content}{content}<p>Imprint</p>", f"{content}<p>{'Imprint ' * 40}</p>"):
+        assert "Imprint" in passages_of(tmp_path / "a.html", page)[-1].text
 
 
 @pytest.mark.parametrize(
@@ -150,13 +219,14 @@ def test_other_ways_of_saving_give_the_same_passages(tmp_path: Path, encoding: s
 def test_stated_encodings_apply_only_to_what_is_not_unicode(tmp_path: Path) -> None:
     html = '<meta charset="koi8-r"><p>Чай</p>'
     for encoding in ("koi8-r", "utf-8"):
-        assert passages_of(tmp_path / "a.html", html.encode(encoding))[0].text == "Чай"
+        assert passages_of(tmp_path / "a.html", html.encode(encoding))[0].text == "a\n\nЧай"
         (tmp_path / "a.txt").write_text("Чай", encoding)
         assert read_document(tmp_path / "a.txt", "koi8-r").sections[0].lines[0].text == "Чай"
 
 
 def test_unreadable_files_say_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(extraction, "DOCUMENT_BYTES_MAX", 20_000)
+    for module in (extraction, sections):
+        monkeypatch.setattr(module, "DOCUMENT_BYTES_MAX", 20_000)
     (tmp_path / "deep.html").write_text("<p>Top</p>" + "<div>" * 2000 + "lost")
     write_pdf(tmp_path / "scan.pdf", [[], []])
     write_pdf(tmp_path / "locked.pdf", [["secret"]], password="x")
@@ -166,22 +236,14 @@ def test_unreadable_files_say_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     (tmp_path / "large.md").write_text("x" * 20_001)
     (tmp_path / "app.html").write_text("<script>render()</script>")
     reasons = {"scan.pdf": "OCR", "locked.pdf": "password", "wordy.pdf": "larger than", "cut.pdf": "cannot be parsed"}
+    for name in ("cut.docx", "cut.ipynb"):
+        (tmp_path / name).write_bytes(b"PK\3\4" * 9)
+        reasons[name] = "cannot be parsed"
     reasons["deep.html"] = "nested too deeply"
     reasons |= {"binary.txt": "not text", "large.md": "larger than", "app.html": "no text", "absent.md": "."}
     for name, reason in reasons.items():
         with pytest.raises(UnreadableError, match=reason):
             read_document(tmp_path / name)
-
-
-def test_listing_leaves_out_hidden_files_and_the_store(tmp_path: Path) -> None:
-    for name in ("a.MD", "sub/_index.md", "sub/b.png", ".hidden.md", ".git/c.txt", "my.db/d.txt", "my.db/e.json"):
-        (tmp_path / name).parent.mkdir(exist_ok=True)
-        (tmp_path / name).write_text("x")
-    store = (tmp_path / "my.db").resolve()
-    listing = list_documents(str(tmp_path), store)
-    assert (listing.paths, listing.other_extensions) == (["a.MD", "sub/_index.md"], {".png": 1})
-    assert holds_documents(str(tmp_path), store) and not holds_documents(str(tmp_path), None)
-    assert list_documents(str(tmp_path / "sub/_index.md"), None).paths == ["_index.md"]
 
 
 def test_budget_leaves_room_for_the_prompt_and_special_tokens(tmp_path: Path) -> None:

@@ -50,6 +50,10 @@ _SCRIPT_SHARE_MIN: Final = 0.05
 _MARKED_WORD_SHARE_MIN: Final = 0.01
 _FUNCTION_WORD_SHARE_MIN: Final = 0.08
 _ASCII_SHARE_MIN: Final = 0.99
+_ENGLISH_ASCII_SHARE_MIN: Final = 0.9
+_ENGLISH_WORD_SHARE_MIN: Final = 0.01
+_ENGLISH_WORDS_MIN: Final = 100
+"""Fewer words may be English without any function word."""
 
 
 def choose_analyzer(texts: Sequence[str]) -> str:
@@ -70,8 +74,30 @@ def describe_choice(field: str, analyzer: str, texts: Sequence[str]) -> str:
     return f"{note}; this text is better served by --analyzer {best}{extra}"
 
 
+def is_english(texts: Sequence[str]) -> bool:
+    """Return whether a model that knows only English serves these texts."""
+    words = _words(texts)
+    letters = "".join(words)
+    if len(letters.encode("ascii", "ignore")) < _ENGLISH_ASCII_SHARE_MIN * len(letters):
+        return False
+    scores = _count_function_words(words)
+    if scores["english"] < _ENGLISH_WORD_SHARE_MIN * len(words):
+        # Indonesian or Swahili has neither known function words nor other letters.
+        return len(words) < _ENGLISH_WORDS_MIN and (not words or _best_analyzer(texts) == "english")
+    return _best_analyzer(texts) == "english" or scores["english"] == max(scores.values())
+
+
+def _words(texts: Sequence[str]) -> list[str]:
+    return re.findall(r"[^\W\d_]+", " ".join(texts).lower())
+
+
+def _count_function_words(words: Sequence[str]) -> dict[str, int]:
+    counts = Counter(words)
+    return {language: sum(counts[word] for word in common.split()) for language, common in _FUNCTION_WORDS.items()}
+
+
 def _best_analyzer(texts: Sequence[str]) -> str:
-    words = re.findall(r"[^\W\d_]+", " ".join(texts).lower())
+    words = _words(texts)
     letters = "".join(words)
     if not letters:
         return STANDARD
@@ -80,8 +106,7 @@ def _best_analyzer(texts: Sequence[str]) -> str:
             return name
     if _marked_word_share(texts) >= _MARKED_WORD_SHARE_MIN:
         return UNICODE
-    counts = Counter(words)
-    scores = {language: sum(counts[word] for word in common.split()) for language, common in _FUNCTION_WORDS.items()}
+    scores = _count_function_words(words)
     language = max(scores, key=scores.__getitem__)
     if scores[language] >= _FUNCTION_WORD_SHARE_MIN * len(words):
         return language

@@ -29,7 +29,7 @@ from elanus.exchange.dimension_columns import join_dimensions
 from elanus.exchange.export_origin import ExportOrigin, read_origin
 from elanus.exchange.json_tables import batch_of, rows_of_document
 from elanus.exchange.lancedb_chroma import stored_table
-from elanus.exchange.shards import Shard, find_shards, has_shards, partition_types
+from elanus.exchange.shards import Shard, find_shards, has_shards, partition_types, survey_shards
 from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
 from elanus.exchange.typed_columns import normalize_batch
 from elanus.exchange.workbooks import read_sheet
@@ -38,7 +38,7 @@ from elanus.rows.csv_escapes import BACKSLASH_ADVICE
 from elanus.rows.from_json import WrittenValueError
 from elanus.rows.hive_partitions import fit_to_fields, parse_directories
 from elanus.rows.json_reader import json_objects_of
-from elanus.rows.table_listing import PARQUET_HEAD_BYTES, is_parquet
+from elanus.rows.table_listing import PARQUET_HEAD_BYTES, TableFiles, is_parquet
 
 _BATCH_ROWS: Final = 4096
 _HEAD_BYTES: Final = 4096
@@ -123,6 +123,11 @@ def is_table_directory(path: str, excluded: Path | None = None) -> bool:
     if stored_table(path) is not None:
         return True
     return has_shards(path, _SHARDS, excluded)
+
+
+def find_table_files(path: str, excluded: Path | None, is_skipped: Callable[[Path], bool]) -> TableFiles:
+    """Return the files of tables in a directory, without those below `excluded` and in skipped directories."""
+    return survey_shards(path, _SHARDS, excluded, is_skipped)
 
 
 def _list_shards(path: str, find_fields: Callable[[], Mapping[str, DataType]]) -> tuple[list[Shard], list[str]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -69,9 +69,20 @@ def find_shards(directory: str, extensions: Sequence[str]) -> tuple[list[Shard],
 
 def has_shards(directory: str, extensions: Sequence[str], excluded: Path | None) -> bool:
     """Return whether a file that is not below `excluded` is Parquet or has one of `extensions`."""
+    return bool(survey_shards(directory, extensions, excluded, lambda _: False).paths)
+
+
+def survey_shards(
+    directory: str, extensions: Sequence[str], excluded: Path | None, is_skipped: Callable[[Path], bool]
+) -> TableFiles:
+    """Sort the files of a directory, without those below `excluded` and in directories that are skipped."""
     root = Path(directory)
-    sizes, _ = _list_files(root, excluded, skips_unreadable=True)
-    return bool(_choose(root, sizes, extensions).paths)
+
+    def is_read(path: Path) -> bool:
+        return os.access(path, os.R_OK | os.X_OK) and (path == root or not is_skipped(path))
+
+    sizes, _ = _list_files(root, excluded, is_read)
+    return _choose(root, sizes, extensions)
 
 
 def _choose(root: Path, sizes: dict[str, int], extensions: Sequence[str]) -> TableFiles:
@@ -93,7 +104,7 @@ def _find_format(extensions: Sequence[str], name: str) -> str | None:
 
 
 def _list_files(
-    root: Path, excluded: Path | None = None, *, skips_unreadable: bool = False
+    root: Path, excluded: Path | None = None, is_read: Callable[[Path], bool] = lambda _: True
 ) -> tuple[dict[str, int], dict[str, list[str]]]:
     """Return the sizes of the entries below `root` in natural order, and the entries that are skipped, by why.
 
@@ -104,7 +115,7 @@ def _list_files(
     visited = {root.resolve(), excluded or root.resolve()}
     pending = [root]
     for directory in pending:
-        if skips_unreadable and not os.access(directory, os.R_OK | os.X_OK):
+        if not is_read(directory):
             continue
         for path in sorted(directory.iterdir(), key=lambda path: (path.is_symlink(), path)):
             relative = path.relative_to(root).as_posix()

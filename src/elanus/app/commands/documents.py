@@ -4,112 +4,85 @@ from __future__ import annotations
 
 import argparse
 import codecs
+import json
 import shlex
 import sys
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import cache
+from itertools import groupby
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from elanus.app.commands.connection import Connection
+from elanus.app.commands.import_kind import ImportJob, find_table_option
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
 from elanus.app.commands.terminal import confirm_import, count_of, escape_controls, print_note, progress_bar
-from elanus.app.embedded_link import store_directory
 from elanus.base.errors import ElanusError
-from elanus.base.platform import SYSTEM
-from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice
-from elanus.exchange.client import MilvusServer
+from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice, is_english
+from elanus.exchange.client import call_errors, describe_error
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.documents.extraction import Document
-from elanus.exchange.documents.listing import Listing, holds_documents, list_documents
+from elanus.exchange.documents.listing import Listing, require_documents
+from elanus.exchange.documents.parser_process import DocumentParser
+from elanus.exchange.documents.sections import Document
 from elanus.exchange.documents.sync import (
+    DIGEST,
+    DIGEST_FIELD,
     FIELDS,
     TEXT,
     Changes,
+    FormerFolders,
     PassageStore,
     find_changes,
     find_embedding,
+    is_missing,
     stored_name,
 )
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
 from elanus.exchange.json_tables import list_names
-from elanus.exchange.proposal import MODEL, Proposal, collection_name, convert_proposal, model_reference
+from elanus.exchange.proposal import MODEL, Proposal, convert_proposal, model_reference
+from elanus.exchange.supplied_fields import Support
 from elanus.functions.parameters import lowercase_keys
 from elanus.model.schema import CollectionSchema
 
-_TABLE_OPTIONS: Final = ("schema", "embed", "words", "metric", "skip_bad", "separator", "decimal", "dates", "shards")
+MULTILINGUAL_MODEL: Final = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
+_OTHER_FOLDERS_MAX: Final = 5
+"""How many other directories of a collection an import names."""
 
 
-def wants_documents(args: argparse.Namespace) -> bool:
-    """Return whether the paths of `elanus import` are read as documents."""
-    if getattr(args, "documents", False):
-        return True
-    return all("://" not in path and holds_documents(path, _local_store(args)) for path in args.files)
+class _UnavailableModelError(ElanusError):
+    """The multilingual model cannot be loaded here or on the server. Nothing was written."""
 
 
-def note_documents_left_out(args: argparse.Namespace) -> None:
-    """Name `--documents` if a path that is read as a table has documents."""
-    for path in args.files:
-        if "://" in path or path.lower().endswith(".txt"):
-            continue
-        try:
-            listing = list_documents(path, _local_store(args))
-        except UnreadableError:
-            continue
-        documents = count_of(len(listing.paths), "document")
-        print_note(escape_controls(f"{path} is read as a table. To import its {documents} instead, pass --documents."))
-
-
-def _local_store(args: argparse.Namespace) -> Path | None:
-    return None if Connection(args.to).is_server else Path(SYSTEM.canonical_path(store_directory(args.to)))
-
-
-def import_documents(args: argparse.Namespace) -> None:
+def import_documents(args: argparse.Namespace, job: ImportJob | None = None) -> None:
     """Make the collection's passages equal to the documents. Raises ElanusError before any write if none is read."""
     _check_options(args)
-    listings = _list_all(args)
-    proposal = _propose(args)
     with ExitStack() as stack:
-        # Connecting creates a data directory, so a new one waits until there is something to write.
-        connect = cache(lambda: stack.enter_context(Connection.from_args(args, args.to).client(args.database)))
-        store = None
-        model = proposal.model_parameters
-        directory = _local_store(args)
-        if (directory is None or directory.exists()) and connect().has_collection(proposal.collection):
-            model = _existing_model(args, MilvusServer(connect()).describe(proposal.collection)[0])
-            store = _open_store(args, connect(), proposal)
-        changes = stack.enter_context(Changes())
-        _read_all(args, listings, store, changes, load_budget(model))
-        if store is None:
-            analyzer = args.analyzer or choose_analyzer(changes.sample)
-            proposal = msgspec.structs.replace(proposal, analyzer=analyzer)
-            print_note(f"{proposal.collection} is new: {describe_choice(TEXT, analyzer, changes.sample)}.")
-        elif other := store.find_other_folder([stored_name(listing.root) for listing in listings]):
-            print_note(escape_controls(f"{proposal.collection} also has passages from {other}, which stay."))
-        sys.stdout.write(f"{_describe_changes(changes)}\n")
-        sys.stdout.flush()
-        if args.dry_run or not (changes.new.count or changes.moved.count or changes.gone.count):
-            return
-        if not args.yes and not confirm_import(f"Write them to {proposal.collection} in {args.to}?"):
-            return
-        with progress_bar("Embedding", changes.new.count, "passages") as progress:
-            if store is None:
-                create_collection(connect(), args, proposal)
-            _open_store(args, connect(), proposal).apply(changes, progress)
-        flush_and_index(connect(), proposal.collection, waits=not args.no_wait)
-    database = f" --database {shlex.quote(args.database)}" if args.database else ""
-    print_note(f'Search them with: elanus search {proposal.collection} "WORDS" --from {shlex.quote(args.to)}{database}')
+        job = job or stack.enter_context(ImportJob(args))
+        parser = stack.enter_context(DocumentParser(args.encoding))
+        listings = _merge_listings(job)
+        paths = [listing.root / path for listing in listings for path in listing.paths]
+        if job.schema is None and not args.model and not is_english(parser.sample_texts(paths)):
+            print_note(
+                f"The text is not English, so {job.collection} gets the model {MULTILINGUAL_MODEL}, whose first use "
+                "downloads 480 MB; --model chooses another."
+            )
+            try:
+                _Import(job, listings, parser, MULTILINGUAL_MODEL).run()
+                return
+            except _UnavailableModelError as error:
+                print_note(
+                    f"That model is unavailable ({error.message}), so {MODEL} is used, which knows only English. "
+                    "Searches with --field words may find more."
+                )
+        _Import(job, listings, parser, model_reference(args.model or "")).run()
 
 
 def _check_options(args: argparse.Namespace) -> None:
-    for option in _TABLE_OPTIONS:
-        if getattr(args, option):
-            raise ElanusError(f"--{option.replace('_', '-')} is for tables, and {args.files[0]} is read as documents")
+    if option := find_table_option(args):
+        raise ElanusError(f"{option} is for tables, and {args.files[0]} is read as documents")
     for path in args.files:
         if "://" in path:
             raise ElanusError(f"{path}: documents are read from local directories; copy them into one")
@@ -119,28 +92,180 @@ def _check_options(args: argparse.Namespace) -> None:
         raise ElanusError(f"--encoding {args.encoding} is unknown; try a name such as cp1252 or shift_jis") from None
 
 
-def _list_all(args: argparse.Namespace) -> list[Listing]:
-    """List each path. A file is read only once under one directory, even if the paths repeat it."""
+def _merge_listings(job: ImportJob) -> list[Listing]:
+    """Return one listing for each directory, so that a file is read only once even if the paths repeat it."""
     by_root: dict[Path, Listing] = {}
-    for path in args.files:
-        listing = list_documents(path, _local_store(args))
+    for path, listing in job.listings.items():
+        require_documents(path, listing)
         first = by_root.setdefault(listing.root, listing)
-        if first.is_single_file and listing.is_single_file:
-            first.paths = sorted({*first.paths, *listing.paths})
-        elif first.is_single_file:
+        if first.is_single_file and not listing.is_single_file:
             by_root[listing.root] = listing
+        by_root[listing.root].paths = sorted({*first.paths, *listing.paths})
     return list(by_root.values())
 
 
-def _propose(args: argparse.Namespace) -> Proposal:
-    name = args.into or collection_name([str(Path(args.files[0]).absolute())])
-    model = model_reference(args.model or "")
-    proposal = Proposal(name, FIELDS, words=TEXT, embed=TEXT, analyzer=args.analyzer or STANDARD, model=model)
-    return convert_proposal(msgspec.to_builtins(proposal))
+class _Import:
+    """Reads the documents, shows the changes and writes them. `model` is a new collection's, or "" for `MODEL`."""
 
+    def __init__(self, job: ImportJob, listings: Sequence[Listing], parser: DocumentParser, model: str) -> None:
+        self._job = job
+        self._args = job.args
+        self._listings = listings
+        self._folders = [stored_name(listing.root) for listing in listings]
+        self._parser = parser
+        self._is_model_optional = bool(model) and not job.args.model
+        fields = FIELDS | {DIGEST: DIGEST_FIELD}
+        analyzer = job.args.analyzer or STANDARD
+        proposal = Proposal(job.collection, fields, words=TEXT, embed=TEXT, analyzer=analyzer, model=model)
+        self._proposal = convert_proposal(msgspec.to_builtins(proposal))
 
-def _open_store(args: argparse.Namespace, client: Any, proposal: Proposal) -> PassageStore:
-    return PassageStore(client, proposal.collection, {"rls_principal": args.principal, "skip_rls": args.skip_rls})
+    def run(self) -> None:
+        args, name = self._args, self._job.collection
+        budget = self._load_budget()
+        store = None if self._job.schema is None else self._open_store()
+        with Changes() as changes:
+            self._read_all(store, changes, budget)
+            if store is None:
+                analyzer = args.analyzer or choose_analyzer(changes.sample)
+                self._proposal = msgspec.structs.replace(self._proposal, analyzer=analyzer)
+                print_note(f"{name} is new: {describe_choice(TEXT, analyzer, changes.sample)}.")
+            else:
+                self._note_stored_rows(store, changes)
+            sys.stdout.write(f"{_describe_changes(changes)}\n")
+            sys.stdout.flush()
+            if args.dry_run:
+                return
+            if not (changes.added_count or changes.moved.count or changes.gone.count):
+                if args.yes and store is not None and changes.digests.count:
+                    self._write(store, changes)
+                return
+            if not args.yes and not confirm_import(f"Write them to {name} in {args.to}?"):
+                return
+            self._write(store or self._create_store(), changes)
+        flush_and_index(self._job.client, name, waits=not args.no_wait)
+        database = f" --database {shlex.quote(args.database)}" if args.database else ""
+        print_note(f'Search them with: elanus search {name} "WORDS" --from {shlex.quote(args.to)}{database}')
+
+    def _load_budget(self) -> TokenBudget:
+        if self._job.schema is not None:
+            return load_budget(_existing_model(self._args, self._job.schema))
+        try:
+            return load_budget(self._proposal.model_parameters)
+        except ElanusError as error:
+            if self._is_model_optional:
+                raise _UnavailableModelError(str(error.__cause__ or error.message)) from error
+            raise
+
+    def _open_store(self) -> PassageStore:
+        row_security = {"rls_principal": self._args.principal, "skip_rls": self._args.skip_rls}
+        return PassageStore(self._job.client, self._job.collection, row_security)
+
+    def _create_store(self) -> PassageStore:
+        try:
+            with progress_bar("Loading the model"):
+                create_collection(self._job.client, self._args, self._proposal)
+        except call_errors() as error:
+            if self._is_model_optional and self._proposal.model in describe_error(error):
+                raise _UnavailableModelError(describe_error(error)) from error
+            raise
+        return self._open_store()
+
+    def _write(self, store: PassageStore, changes: Changes) -> None:
+        if not store.has_digests:
+            try:
+                store.add_digest_field()
+            except call_errors() as error:
+                print_note(f"Every import parses all files, since {DIGEST} cannot be added: {describe_error(error)}")
+        copy_count = changes.copied.count + changes.adopted.count
+        support = store.probe_copying() if copy_count else Support.GRANTED
+        if support is not Support.GRANTED:
+            print_note(f"Embedding {count_of(copy_count, 'more passage')}: no vector is copied, as {support.value}.")
+        with progress_bar("Embedding", changes.added_count, "passages") as progress:
+            store.apply(changes, progress, copies_vectors=support is Support.GRANTED)
+
+    def _find_former_folders(self) -> FormerFolders:
+        """Raises ElanusError if `--moved-from` names a directory that is being imported."""
+        moved_from = getattr(self._args, "moved_from", None)
+        if not moved_from:
+            # On a server, a directory that is missing here may be on a colleague's machine.
+            return FormerFolders(includes_missing=self._job.local_store is not None)
+        named = frozenset(map(stored_name, (moved_from.rstrip("/\\"), Path(moved_from).resolve())))
+        if not named.isdisjoint(self._folders):
+            raise ElanusError(f"--moved-from {moved_from} is being imported; name the directory's former path")
+        return FormerFolders(named)
+
+    def _read_all(self, store: PassageStore | None, changes: Changes, budget: TokenBudget) -> None:
+        """Find the changes, and name what was skipped or guessed. Raises ElanusError if no document has text."""
+        args, listings = self._args, self._listings
+        former = self._find_former_folders()
+        guessed: dict[str, list[str]] = {}
+        file_count = 0
+
+        def on_file(path: str, outcome: Document | UnreadableError) -> None:
+            nonlocal file_count
+            file_count += 1
+            progress(file_count)
+            if isinstance(outcome, UnreadableError):
+                _note_skipped(path, outcome.message)
+                return
+            if outcome.guessed_encoding:
+                guessed.setdefault(outcome.guessed_encoding, []).append(path)
+            if outcome.unread_pages:
+                pages = f"{count_of(len(outcome.unread_pages), 'page')} ({_describe_pages(outcome.unread_pages)})"
+                _note(f"{stored_name(path)} has {pages} without readable text. A scan needs text recognition (OCR).")
+
+        with progress_bar("Reading", sum(len(listing.paths) for listing in listings), "files") as progress:
+            for listing in listings:
+                for directory, reason in listing.unreadable_directories.items():
+                    _note_skipped(directory, reason)
+                find_changes(
+                    listing,
+                    store,
+                    changes,
+                    budget=budget,
+                    encoding=args.encoding,
+                    on_file=on_file,
+                    parse=self._parser.read,
+                    former=former,
+                )
+        for encoding, paths in guessed.items():
+            _note(f"Read as {encoding}: {list_names(paths)}. If that is wrong, pass --encoding.")
+        for listing in listings:
+            for sentence in listing.describe_skipped():
+                _note(sentence)
+        if others := sum((listing.other_extensions for listing in listings), Counter[str]()):
+            kinds = list_names([extension for extension, _ in others.most_common()])
+            _note(f"Left out {count_of(others.total(), 'file')} of other types: {kinds}.")
+        if not changes.passage_count:
+            raise ElanusError(
+                f"no document in {', '.join(args.files)} has text that can be read, so nothing was changed"
+            )
+
+    def _note_stored_rows(self, store: PassageStore, changes: Changes) -> None:
+        name = self._job.collection
+        if not store.has_digests and changes.new.count:
+            print_note(
+                f"{name} is from Elanus 0.4 and keeps its model. Passages now begin with their document's title, and "
+                "PDF and HTML files are read better, so those whose text changes are embedded again, once."
+            )
+        if changes.skipped_count:
+            passages = count_of(changes.skipped_count, "passage")
+            print_note(f"{name} keeps {passages} of files that are left out. To delete them, name them with --exclude.")
+        others: list[str] = []
+        while len(others) < _OTHER_FOLDERS_MAX and (other := store.find_other_folder([*self._folders, *others])):
+            others.append(other)
+            _note(self._describe_other_folder(other, changes))
+
+    def _describe_other_folder(self, folder: str, changes: Changes) -> str:
+        start = f"{self._job.collection} also has passages from {folder}"
+        if changes.adopted.count and self._find_former_folders().includes(folder):
+            return f"{start}. Those with the same path and text are adopted, and any others stay."
+        if is_missing(folder) and self._job.local_store is not None:
+            condition = f"folder == {json.dumps(folder, ensure_ascii=False)}"
+            return f"{start}, which stay. It is gone; a client can delete them with the filter {condition}"
+        if is_missing(folder) and changes.copied.count:
+            return f"{start}, which stay. If it has become this directory, pass --moved-from {shlex.quote(folder)}"
+        return f"{start}, which stay."
 
 
 def _existing_model(args: argparse.Namespace, schema: CollectionSchema) -> dict[str, str]:
@@ -156,49 +281,29 @@ def _existing_model(args: argparse.Namespace, schema: CollectionSchema) -> dict[
     return parameters
 
 
-def _read_all(
-    args: argparse.Namespace,
-    listings: Sequence[Listing],
-    store: PassageStore | None,
-    changes: Changes,
-    budget: TokenBudget,
-) -> None:
-    """Find the changes, and name what was skipped or guessed. Raises ElanusError if no document has text."""
-    guessed: dict[str, list[str]] = {}
-    file_count = 0
-
-    def on_file(path: str, outcome: Document | UnreadableError) -> None:
-        nonlocal file_count
-        file_count += 1
-        progress(file_count)
-        if isinstance(outcome, UnreadableError):
-            _note_skipped(path, outcome.message)
-        elif outcome.guessed_encoding:
-            guessed.setdefault(outcome.guessed_encoding, []).append(path)
-
-    with progress_bar("Reading", sum(len(listing.paths) for listing in listings), "files") as progress:
-        for listing in listings:
-            for directory, reason in listing.unreadable_directories.items():
-                _note_skipped(directory, reason)
-            find_changes(listing, store, changes, budget=budget, encoding=args.encoding, on_file=on_file)
-    for encoding, paths in guessed.items():
-        print_note(escape_controls(f"Read as {encoding}: {list_names(paths)}. If that is wrong, pass --encoding."))
-    if others := sum((listing.other_extensions for listing in listings), Counter[str]()):
-        kinds = list_names([extension for extension, _ in others.most_common()])
-        print_note(escape_controls(f"Left out {count_of(others.total(), 'file')} of other types: {kinds}."))
-    if not changes.passage_count:
-        raise ElanusError(f"no document in {', '.join(args.files)} has text that can be read, so nothing was changed")
+def _note(text: str) -> None:
+    print_note(escape_controls(text))
 
 
 def _note_skipped(path: str, reason: str) -> None:
-    print_note(
-        escape_controls(f"Skipped {stored_name(path)}: {reason}. Any passages that it has in the collection stay.")
-    )
+    _note(f"Skipped {stored_name(path)}: {reason}. Any passages that it has in the collection stay.")
+
+
+def _describe_pages(pages: Sequence[int]) -> str:
+    """Return ascending pages as ranges, such as `2-6, 9`."""
+    ranges = []
+    for _, run in groupby(enumerate(pages), lambda pair: pair[1] - pair[0]):
+        first, *others = (page for _, page in run)
+        ranges.append(f"{first}-{others[-1]}" if others else str(first))
+    return list_names(ranges)
 
 
 def _describe_changes(changes: Changes) -> str:
-    counts = (
-        f"{changes.new.count:,} to embed, {changes.moved.count:,} moved, {changes.unchanged_count:,} unchanged; "
-        f"{changes.gone.count:,} to delete"
-    )
-    return f"{count_of(changes.passage_count, 'passage')} in {count_of(changes.document_count, 'document')}: {counts}."
+    counts = [f"{changes.new.count:,} to embed"]
+    if changes.copied.count:
+        counts.append(f"{changes.copied.count:,} to copy")
+    if changes.adopted.count:
+        counts.append(f"{changes.adopted.count:,} to adopt")
+    counts += [f"{changes.moved.count:,} moved", f"{changes.unchanged_count:,} unchanged"]
+    total = f"{count_of(changes.passage_count, 'passage')} in {count_of(changes.document_count, 'document')}"
+    return f"{total}: {', '.join(counts)}; {changes.gone.count:,} to delete."

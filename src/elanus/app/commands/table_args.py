@@ -10,7 +10,7 @@ from elanus.app.commands.connection_args import add_connection, add_source_conne
 from elanus.app.commands.explain_args import add_as_of, add_principal
 
 IMPORT: Final = (
-    "Import documents or tables into a collection. A directory of Markdown, HTML, PDF and text files becomes passages "
+    "Import documents or tables into a collection. Markdown, HTML, PDF, office and text files become passages "
     "with embeddings and BM25, and importing it again writes only what has changed. "
     "Tables are CSV and other delimited text, spreadsheets, JSON, Parquet, Arrow, "
     "NPY, NPZ, fvecs, HDF5, directories of such files, LanceDB, Chroma. Types, names, primary key and vectors "
@@ -37,7 +37,7 @@ def _add_import(commands: Any) -> None:
         metavar="FILE",
         nargs="+",
         help=(
-            f"a directory of documents; tables with the same columns, local or at {BUCKET}; "
+            f"documents or a directory of them; tables with the same columns, local or at {BUCKET}; "
             "or a store of Milvus, milvus-lite or Elanus"
         ),
     )
@@ -55,8 +55,19 @@ def _add_import(commands: Any) -> None:
         default=0,
         help="when copying a whole store, the shard count of each collection (default: the source's)",
     )
-    command.add_argument(
+    kind = command.add_mutually_exclusive_group()
+    kind.add_argument(
         "--documents", action="store_true", help="import the documents, even if there are also files of a table"
+    )
+    kind.add_argument("--table", action="store_true", help="import a table, even if there are also documents")
+    command.add_argument(
+        "--exclude",
+        metavar="PATTERN",
+        action="append",
+        help="leave out these documents and delete their passages: a pattern as in .gitignore; may be repeated",
+    )
+    command.add_argument(
+        "--moved-from", metavar="DIRECTORY", help="the former path of the documents, whose passages they adopt"
     )
     command.add_argument("--yes", action="store_true", help="don't ask")
     command.add_argument(
@@ -67,7 +78,10 @@ def _add_import(commands: Any) -> None:
     command.add_argument(
         "--model",
         metavar="NAME",
-        help="model for documents or --embed: a hub name, a directory or a plug-in (default: all-MiniLM-L6-v2)",
+        help=(
+            "model for documents or --embed: a hub name, a directory or a plug-in (default: all-MiniLM-L6-v2, or a "
+            "multilingual model for documents that are not English)"
+        ),
     )
     command.add_argument("--words", metavar="COLUMN", help="index this text column for full-text search (BM25)")
     command.add_argument(

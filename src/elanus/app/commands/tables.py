@@ -20,11 +20,12 @@ import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
 from elanus.app.commands.connection import Connection
-from elanus.app.commands.documents import import_documents, note_documents_left_out, wants_documents
+from elanus.app.commands.documents import import_documents
+from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
 from elanus.app.commands.store_copy import StoreCopy
-from elanus.app.commands.terminal import confirm_import, print_note, progress_bar
+from elanus.app.commands.terminal import confirm_import, escape_controls, print_note, progress_bar
 from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
@@ -94,10 +95,13 @@ def run_import(args: argparse.Namespace) -> None:
             raise ElanusError(f"{stores[0]} holds whole collections: import it alone")
         _copy(args, stores[0])
         return
-    if wants_documents(args):
-        import_documents(args)
-        return
-    note_documents_left_out(args)
+    with ImportJob(args) as job:
+        is_documents, note = choose_kind(job)
+        if note:
+            print_note(escape_controls(note))
+        if is_documents:
+            import_documents(args, job)
+            return
     if getattr(args, "shards", 0):
         raise ElanusError("--shards is for copying a store; for a table, create the collection first")
     with downloaded(args.files) as locations:

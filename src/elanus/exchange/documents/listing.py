@@ -1,18 +1,41 @@
-"""Lists the documents of a directory, and decides whether `elanus import` reads a path as documents or as a table."""
+"""Lists the documents of a directory, without those that are not the user's own or that the user has excluded."""
 
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import StrEnum
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+from pathspec import GitIgnoreSpec
+
+from elanus.base.limits import MIB
 from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.documents.converters import OFFICE_ADVICE, OFFICE_EXTENSIONS, has_office_extra
 from elanus.exchange.documents.extraction import EXTENSIONS
-from elanus.exchange.file_readers import is_table_directory
+from elanus.exchange.json_tables import list_names
 
-_NEVER_TABLES: Final = (".pdf", ".html", ".htm", ".xhtml")
+_GENERATED_NAMES: Final = frozenset(
+    {"node_modules", "bower_components", "site-packages", "__pycache__", "_build", "_site", "_sources"}
+)
+_GENERATED_SUFFIXES: Final = (".egg-info", ".dist-info")
+_GENERATED_MARKERS: Final = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
+"""Entries by which a virtual environment or a cache is known under any name."""
+_GITIGNORE_BYTES_MAX: Final = MIB
+
+
+class Skip(StrEnum):
+    """Why a document or a directory is left out."""
+
+    EXCLUDED = "named by --exclude"
+    IGNORED = "named by .gitignore"
+    GENERATED = "dependencies or generated copies"
+    NEEDS_OFFICE = f"unreadable without {OFFICE_ADVICE}"
 
 
 @dataclass
@@ -26,42 +49,81 @@ class Listing:
     unreadable_directories: dict[str, str] = field(default_factory=dict)
     """The reason for each."""
     other_extensions: Counter[str] = field(default_factory=Counter)
+    skipped: dict[str, Skip] = field(default_factory=dict)
+    """Documents, and directories with a final '/'."""
+    exclusions: GitIgnoreSpec = field(default_factory=lambda: GitIgnoreSpec.from_lines([]))
+
+    def describe_skipped(self) -> list[str]:
+        """Return a sentence for each reason why something is left out."""
+        paths_by_reason: dict[Skip, list[str]] = {}
+        for path, reason in sorted(self.skipped.items()):
+            paths_by_reason.setdefault(reason, []).append(path)
+        return [f"Left out {list_names(paths)}: {reason}." for reason, paths in paths_by_reason.items()]
 
 
-def holds_documents(location: str, store: Path | None) -> bool:
-    """Return whether a path is read as documents without being asked to: only if it cannot be a table."""
-    if not os.path.isdir(location):
-        return location.lower().endswith(_NEVER_TABLES)
-    return not is_table_directory(location, store)
+class _IgnoreFile(NamedTuple):
+    """The patterns of the `.gitignore` in `directory`, which is "" or ends in '/'."""
+
+    directory: str
+    patterns: GitIgnoreSpec
 
 
-def list_documents(location: str, store: Path | None) -> Listing:
+def list_documents(location: str, store: Path | None, exclude: Sequence[str] = ()) -> Listing:
+    """Like `scan_documents`, but also raises UnreadableError if there is no document."""
+    listing = scan_documents(location, store, exclude)
+    require_documents(location, listing)
+    return listing
+
+
+def require_documents(location: str, listing: Listing) -> None:
+    """Raise UnreadableError if the listing is empty."""
+    if not listing.paths:
+        refusal = f"{location} has no documents ({', '.join(EXTENSIONS)}), so nothing was changed"
+        raise UnreadableError(". ".join([refusal, *listing.describe_skipped()]))
+
+
+def scan_documents(location: str, store: Path | None, exclude: Sequence[str] = ()) -> Listing:
     """List a directory, without hidden files and the data directory `store`, or a single file.
 
-    Links are followed, and each directory is read once. Raises UnreadableError if there is no document.
+    `exclude` has patterns as in `.gitignore`, which take precedence over all other rules. Links are followed, and each
+    directory is read once. Raises UnreadableError if the location is missing or a pattern is invalid.
     """
     path = Path(location)
     if not path.exists():
         raise UnreadableError(f"{location}: there is no such file or directory")
+    try:
+        exclusions = GitIgnoreSpec.from_lines(pattern.removeprefix("./") for pattern in exclude)
+    except (ValueError, re.error) as error:
+        raise UnreadableError(f"--exclude takes patterns as in .gitignore: {error}") from None
     if path.is_dir():
-        listing = _walk(path.resolve(), store)
+        listing = Listing(path.resolve(), exclusions=exclusions)
+        _walk(listing, store)
     else:
-        listing = Listing(path.parent.resolve(), is_single_file=True)
-        _add_file(listing, Path(path.name))
-    if not listing.paths:
-        raise UnreadableError(f"{location} has no documents ({', '.join(EXTENSIONS)}), so nothing was changed")
+        listing = Listing(path.parent.resolve(), is_single_file=True, exclusions=exclusions)
+        _add_file(listing, path.name, ())
     return listing
 
 
-def _walk(root: Path, store: Path | None) -> Listing:
-    listing = Listing(root)
+def is_generated(directory: Path) -> bool:
+    """Return whether a directory holds dependencies, or copies that a tool has made of the documents."""
+    if directory.name in _GENERATED_NAMES or directory.name.endswith(_GENERATED_SUFFIXES):
+        return True
+    return any(os.path.exists(directory / marker) for marker in _GENERATED_MARKERS)
+
+
+def _walk(listing: Listing, store: Path | None) -> None:
+    root = listing.root
     visited = {store}
     # Links come last, so that a directory is listed under its own name.
-    pending, links = [Path()], list[Path]()
+    pending: list[tuple[str, tuple[_IgnoreFile, ...]]] = [("", ())]
+    links: list[tuple[str, tuple[_IgnoreFile, ...]]] = []
     while pending or links:
-        directory = pending.pop() if pending else links.pop()
+        directory, ignore_files = pending.pop() if pending else links.pop()
         target = (root / directory).resolve()
         if target in visited or target in root.parents:
+            continue
+        if directory and (reason := _find_skip(listing, directory, ignore_files)):
+            listing.skipped[directory] = reason
             continue
         visited.add(target)
         try:
@@ -70,23 +132,64 @@ def _walk(root: Path, store: Path | None) -> Listing:
         except OSError as error:
             if target == root:
                 raise
-            listing.unreadable_directories[directory.as_posix()] = str(error.strerror)
+            listing.unreadable_directories[directory.removesuffix("/")] = str(error.strerror)
             continue
+        if lines := _read_gitignore(target / ".gitignore"):
+            ignore_files = (_IgnoreFile(directory, _compile_patterns(lines)), *ignore_files)
         for entry in entries:
-            relative = directory / entry.name
+            relative = directory + entry.name
             if os.path.isdir(entry):
-                (links if entry.is_symlink() else pending).append(relative)
-            elif not os.path.exists(entry) and relative.suffix.lower() not in EXTENSIONS:
-                listing.unreadable_directories[relative.as_posix()] = "it is a broken link"  # perhaps not mounted
+                (links if entry.is_symlink() else pending).append((f"{relative}/", ignore_files))
+            elif entry.is_symlink() and not os.path.exists(entry) and _extension(relative) not in EXTENSIONS:
+                listing.unreadable_directories[relative] = "it is a broken link"  # perhaps not mounted
             else:
-                _add_file(listing, relative)
+                _add_file(listing, relative, ignore_files)
     listing.paths.sort()
-    return listing
 
 
-def _add_file(listing: Listing, relative: Path) -> None:
-    extension = relative.suffix.lower()
-    if extension in EXTENSIONS:
-        listing.paths.append(relative.as_posix())
+def _read_gitignore(path: Path) -> list[str]:
+    with suppress(OSError):  # As for git, one that cannot be read has no effect.
+        if path.is_file() and path.stat().st_size <= _GITIGNORE_BYTES_MAX:
+            return path.read_text("utf-8-sig", "surrogateescape").splitlines()
+    return []
+
+
+def _compile_patterns(lines: Iterable[str]) -> GitIgnoreSpec:
+    """As for git, an invalid pattern matches nothing."""
+    valid_lines = []
+    for line in lines:
+        with suppress(ValueError, re.error):
+            GitIgnoreSpec.from_lines([line])
+            valid_lines.append(line)
+    return GitIgnoreSpec.from_lines(valid_lines)
+
+
+def _find_skip(listing: Listing, path: str, ignore_files: Sequence[_IgnoreFile]) -> Skip | None:
+    """Return why a file, or a directory with a final '/', is left out. `ignore_files` begins with the nearest."""
+    is_excluded = listing.exclusions.check_file(path).include
+    if is_excluded is not None:
+        return Skip.EXCLUDED if is_excluded else None
+    if path.endswith("/") and is_generated(listing.root / path):
+        return Skip.GENERATED
+    for directory, patterns in ignore_files:
+        is_ignored = patterns.check_file(path.removeprefix(directory)).include
+        if is_ignored is not None:
+            return Skip.IGNORED if is_ignored else None
+    return None
+
+
+def _extension(path: str) -> str:
+    return os.path.splitext(path)[1].lower()
+
+
+def _add_file(listing: Listing, path: str, ignore_files: Sequence[_IgnoreFile]) -> None:
+    extension = _extension(path)
+    name = path.rpartition("/")[2]
+    if extension not in EXTENSIONS or name.startswith("~$"):  # Office's lock on an open file
+        listing.other_extensions[extension or name] += 1
+    elif reason := _find_skip(listing, path, ignore_files):
+        listing.skipped[path] = reason
+    elif extension in OFFICE_EXTENSIONS and not has_office_extra():
+        listing.skipped[path] = Skip.NEEDS_OFFICE
     else:
-        listing.other_extensions[extension or relative.name] += 1
+        listing.paths.append(path)

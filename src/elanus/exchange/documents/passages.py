@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from elanus.exchange.documents.extraction import Line, Section
+from elanus.exchange.documents.sections import Line, Section
 from elanus.exchange.documents.token_budget import TokenBudget
 
 HEADING_SEPARATOR: Final = " > "
@@ -86,17 +86,24 @@ def split_section(section: Section, budget: TokenBudget) -> Iterator[Passage]:
 
 
 def _fit_heading(section: Section, budget: TokenBudget) -> tuple[str, Sequence[Line]]:
-    """Return the innermost headings that leave room for a body, and the lines. An overlong title becomes a line."""
+    """Return the title with the innermost headings that leave room for a body, and the lines.
+
+    An innermost heading that has to be shortened also becomes a line.
+    """
     tokens_max = max(1, int(_HEADING_SHARE_MAX * budget.capacity))
     first_line = next((line for line in section.lines if line.text), None)
     if not section.headings or first_line is None:
         return "", section.lines
-    for first in range(len(section.headings)):
-        heading = HEADING_SEPARATOR.join(section.headings[first:])
+    title, *inner = section.headings
+    for first in range(max(1, len(inner))):
+        heading = HEADING_SEPARATOR.join([title, *inner[first:]])
         if budget.size(heading) <= tokens_max:
             return heading, section.lines
-    title = section.headings[-1]
-    return next(_split_words(title, tokens_max, budget))[1], [Line(title, first_line.number), *section.lines]
+    parts = [title, *inner[-1:]]
+    shortened = [next(_split_words(part, max(1, tokens_max // len(parts)), budget))[1] for part in parts]
+    if shortened[-1] == parts[-1]:
+        return HEADING_SEPARATOR.join(shortened), section.lines
+    return HEADING_SEPARATOR.join(shortened), [Line(parts[-1], first_line.number), *section.lines]
 
 
 def _split_lines(lines: Sequence[Line]) -> Iterator[_Piece]:

@@ -1,7 +1,10 @@
 """Compares documents with the passages that a collection has from their directory, and writes the difference.
 
-A passage's key is a hash of its directory, path, text and occurrence, so a stored key needs no new embedding. The
-changes wait in temporary files until they are confirmed, which keeps memory independent of their number.
+A passage's key is a hash of its directory, path, text and occurrence, so a stored key needs no new embedding. A new key
+whose text is stored takes that row's vector. The changes wait in temporary files until they are confirmed.
+
+One passage of each file has a digest of the file's bytes, of how they were split, and of all its passages' keys and
+positions. So the digest fits only while both the file and its rows are as they were, also after an interrupted import.
 """
 
 from __future__ import annotations
@@ -11,25 +14,36 @@ import json
 import os
 import random
 import tempfile
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, Final, Self
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Self
 
 import msgspec
+import pyarrow as pa
 
+from elanus import __version__
 from elanus.base.errors import ElanusError
+from elanus.exchange.client import MilvusServer
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.documents.extraction import Document, read_document
+from elanus.exchange.documents.extraction import check_file, read_document
 from elanus.exchange.documents.listing import Listing
 from elanus.exchange.documents.passages import Passage, split_section
+from elanus.exchange.documents.sections import Document
 from elanus.exchange.documents.token_budget import TokenBudget
 from elanus.exchange.proposal import FieldProposal
 from elanus.exchange.reading import read
+from elanus.exchange.stored_state import embedding_functions
+from elanus.exchange.supplied_fields import Support, probe_options
+from elanus.exchange.writing import write_table
 from elanus.model.schema import CollectionSchema, FunctionSchema
-from elanus.model.types import FunctionType
+from elanus.model.types import DataType, FunctionType
+from elanus.wire.proto.own_options import KEEP_OUTPUTS
 
 TEXT: Final = "text"
+DIGEST: Final = "file_digest"
 _KEY_BYTES: Final = 16
 FIELDS: Final = {
     "id": FieldProposal("VARCHAR", key=True, max_length=2 * _KEY_BYTES),
@@ -40,11 +54,16 @@ FIELDS: Final = {
     "heading": FieldProposal("VARCHAR"),
     TEXT: FieldProposal("VARCHAR"),
 }
+DIGEST_FIELD: Final = FieldProposal("VARCHAR", nullable=True, max_length=2 * _KEY_BYTES)
+"""Collections of release 0.4.0 lack it."""
 SAMPLE_PASSAGES: Final = 500
-_FILES_PER_LOOKUP: Final = 64
+_FILES_PER_LOOKUP: Final = 256
 _PASSAGES_PER_LOOKUP: Final = 4096
+_TEXTS_PER_LOOKUP: Final = 256
 _EMBEDDED_PER_REQUEST: Final = 64
 _KEYS_PER_REQUEST: Final = 1024
+
+Row = dict[str, Any]
 
 
 def has_passages(schema: CollectionSchema) -> bool:
@@ -86,30 +105,48 @@ class Changes:
     def __init__(self) -> None:
         self.new = Spool()
         """Whole rows."""
+        self.copied = Spool()
+        """Whole rows, each paired with the key of a row that has its text."""
+        self.adopted = Spool()
+        """Whole rows, each paired with the key that it had in a former directory."""
         self.moved = Spool()
         """Keys with their new page and line."""
         self.gone = Spool()
         """Keys."""
+        self.digests = Spool()
+        """Keys with their file's new digest."""
         self.unchanged_count = 0
         self.document_count = 0
+        self.skipped_count = 0
+        """The stored passages of files that still exist, but that the listing leaves out."""
         self.sample: list[str] = []
         """A uniform sample of the new texts."""
         self._random = random.Random(0)
+        self._keys_by_text_hash: dict[bytes, str] = {}  # of `new`
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for spool in (self.new, self.moved, self.gone):
+        for spool in (self.new, self.copied, self.adopted, self.moved, self.gone, self.digests):
             spool.file.close()
 
     @property
     def passage_count(self) -> int:
         """The number of passages in the documents that were read."""
-        return self.new.count + self.moved.count + self.unchanged_count
+        return self.added_count + self.moved.count + self.unchanged_count
+
+    @property
+    def added_count(self) -> int:
+        """The number of rows that are written whole."""
+        return self.new.count + self.copied.count + self.adopted.count
 
     def add_new(self, row: Mapping[str, Any]) -> None:
-        """Record a passage that has to be embedded."""
+        """Record a passage whose text is not stored. Only the first with this text has to be embedded."""
+        first_key = self._keys_by_text_hash.setdefault(_hash(row[TEXT]), row["id"])
+        if first_key != row["id"]:
+            self.copied.append((row, first_key))
+            return
         self.new.append(row)
         if len(self.sample) < SAMPLE_PASSAGES:
             self.sample.append(row[TEXT])
@@ -124,14 +161,36 @@ class PassageStore:
         self._client = client
         self._collection = collection
         self._row_security = {name: value for name, value in row_security.items() if value}
+        self._schema = MilvusServer(client).describe(collection)[0]
 
-    def rows(self, folder: str, columns: Sequence[str], paths: Sequence[str] | None = None) -> Iterator[dict[str, Any]]:
+    @property
+    def has_digests(self) -> bool:
+        """Whether the collection has the field for the files' digests."""
+        return self._schema.field(DIGEST) is not None
+
+    def add_digest_field(self) -> None:
+        """Add the field that a collection of release 0.4.0 lacks. Raises the server's refusal."""
+        parameters = {"nullable": True, "max_length": DIGEST_FIELD.max_length}
+        self._client.add_collection_field(self._collection, DIGEST, int(DataType.VARCHAR), **parameters)
+        self._schema = MilvusServer(self._client).describe(self._collection)[0]
+
+    def rows(self, folder: str, columns: Sequence[str], paths: Sequence[str] | None = None) -> Iterator[Row]:
         """Yield the stored passages of a directory, or of these paths in it."""
         condition = f"folder == {_literal(folder)}"
         if paths is not None:
             condition += f" and path in {_literal(paths)}"
-        for batch in read(self._client, self._collection, filter=condition, columns=columns, **self._row_security):
+        for batch in self._read(condition, columns):
             yield from batch.to_pylist()
+
+    def find_texts(self, texts: Sequence[str]) -> Iterator[Row]:
+        """Yield the `id`, `folder` and text of the rows that have one of these texts."""
+        for start in range(0, len(texts), _TEXTS_PER_LOOKUP):
+            condition = f"{TEXT} in {_literal(texts[start : start + _TEXTS_PER_LOOKUP])}"
+            for batch in self._read(condition, ("id", "folder", TEXT)):
+                yield from batch.to_pylist()
+
+    def _read(self, condition: str, columns: Sequence[str]) -> pa.RecordBatchReader:
+        return read(self._client, self._collection, filter=condition, columns=columns, **self._row_security)
 
     def find_other_folder(self, folders: Sequence[str]) -> str | None:
         """Return a directory besides these from which the collection has passages."""
@@ -139,20 +198,72 @@ class PassageStore:
         rows = self._client.query(self._collection, condition, ["folder"], limit=1, **self._row_security)
         return rows[0]["folder"] if rows else None
 
-    def apply(self, changes: Changes, progress: Callable[[int], None]) -> None:
-        """Write the changes. `progress` receives the number of passages embedded so far.
+    def probe_copying(self) -> Support:
+        """Return whether the server takes a stored vector from this user, instead of embedding the text again."""
+        return probe_options(self._client, self._collection, [KEEP_OUTPUTS], self._row_security)
 
-        Deletes come last, so that a search always finds a changed passage in its old or its new form.
+    def apply(self, changes: Changes, progress: Callable[[int], None], *, copies_vectors: bool = False) -> None:
+        """Write the changes. `progress` receives the number of rows added so far. See `probe_copying`.
+
+        Deletes come last, so that a search always finds a changed passage in its old or its new form, and so that its
+        vector can be copied.
         """
-        embedded_count = 0
+        added_count = 0
         for rows in changes.new.batches(_EMBEDDED_PER_REQUEST):
-            self._client.upsert(self._collection, rows, **self._row_security)
-            embedded_count += len(rows)
-            progress(embedded_count)
-        for rows in changes.moved.batches(_KEYS_PER_REQUEST):
-            self._client.upsert(self._collection, rows, partial_update=True, **self._row_security)
+            self._upsert(rows)
+            added_count += len(rows)
+            progress(added_count)
+        vectors = list(embedding_functions(self._schema)) if copies_vectors else []
+        batch_size = _KEYS_PER_REQUEST if copies_vectors else _EMBEDDED_PER_REQUEST
+        for pairs in changes.copied.batches(batch_size):
+            self._copy(pairs, vectors, ())
+            added_count += len(pairs)
+            progress(added_count)
+        for pairs in changes.adopted.batches(batch_size):
+            self._copy(pairs, vectors, self._added_fields())
+            self._delete([former_key for _, former_key in pairs])
+            added_count += len(pairs)
+            progress(added_count)
+        for spool in (changes.moved, changes.digests) if self.has_digests else (changes.moved,):
+            for rows in spool.batches(_KEYS_PER_REQUEST):
+                self._client.upsert(self._collection, rows, partial_update=True, **self._row_security)
         for keys in changes.gone.batches(_KEYS_PER_REQUEST):
-            self._client.delete(self._collection, ids=keys, **self._row_security)
+            self._delete(keys)
+
+    def _added_fields(self) -> list[str]:
+        """Return the fields that the user has added and fills."""
+        outputs = {name for function in self._schema.functions for name in function.output_field_names}
+        return [field.name for field in self._schema.fields if field.name not in {*FIELDS, DIGEST, *outputs}]
+
+    def _storable(self, row: Row) -> Row:
+        return row if self.has_digests else {name: value for name, value in row.items() if name != DIGEST}
+
+    def _upsert(self, rows: Sequence[Row]) -> None:
+        self._client.upsert(self._collection, list(map(self._storable, rows)), **self._row_security)
+
+    def _delete(self, keys: Sequence[str]) -> None:
+        self._client.delete(self._collection, ids=keys, **self._row_security)
+
+    def _copy(self, pairs: Sequence[tuple[Row, str]], vectors: Sequence[str], others: Sequence[str]) -> None:
+        """Write rows with the `vectors` and `others` of their sources. Without a source, a row is embedded."""
+        sources = self._read(f"id in {_literal([key for _, key in pairs])}", ["id", *vectors, *others]).read_all()
+        indexes = {key: index for index, key in enumerate(sources["id"].to_pylist())}
+        complete = set(sources.select(["id", *vectors]).drop_null()["id"].to_pylist()) if vectors else set()
+        with_vectors = [pair for pair in pairs if pair[1] in complete]
+        without_vectors = [pair for pair in pairs if pair[1] in indexes and pair[1] not in complete]
+        for group, columns in ((with_vectors, [*vectors, *others]), (without_vectors, others)):
+            if group:
+                taken = sources.take([indexes[key] for _, key in group])
+                self._write([row for row, _ in group], taken.select(columns), keeps_outputs=group is with_vectors)
+        if orphans := [row for row, key in pairs if key not in indexes]:
+            self._upsert(orphans)
+
+    def _write(self, rows: Sequence[Row], columns: pa.Table, *, keeps_outputs: bool) -> None:
+        table = pa.Table.from_pylist(list(map(self._storable, rows)))
+        for name in columns.column_names:
+            table = table.append_column(columns.field(name), columns[name])
+        options = [KEEP_OUTPUTS] if keeps_outputs else []
+        write_table(self._client, self._collection, table, self._row_security, upsert=True, options=options)
 
 
 def _literal(value: str | Sequence[str]) -> str:
@@ -164,6 +275,63 @@ def stored_name(path: str | os.PathLike[str]) -> str:
     return os.fsencode(path).decode("utf-8", "backslashreplace")
 
 
+def is_missing(name: str) -> bool:
+    """Return whether it is certain that nothing exists at a path, which is in the form of `stored_name`."""
+    try:
+        os.lstat(name)
+    except (FileNotFoundError, NotADirectoryError):
+        return os.sep == "\\" or "\\x" not in name
+    except (OSError, ValueError):
+        return False
+    return False
+
+
+def _hash(value: object) -> bytes:
+    return hashlib.blake2b(msgspec.json.encode(value), digest_size=_KEY_BYTES).digest()
+
+
+def _hash_file(path: Path) -> str | None:
+    """Return None if the file cannot be read, which parsing it then explains."""
+    try:
+        check_file(path)
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+    except (UnreadableError, OSError):
+        return None
+
+
+def _hash_position(row: Row) -> int:
+    return int.from_bytes(_hash([row["id"], row["page"], row["line"]]))
+
+
+@dataclass(slots=True)
+class _StoredFile:
+    """What the collection has of a file. `positions_hash` is the XOR of `_hash_position` over its passages."""
+
+    passage_count: int = 0
+    positions_hash: int = 0
+    digests: set[str | None] = field(default_factory=set)
+
+
+class _ParsedFile(NamedTuple):
+    """`content_hash` is None if the file has changed while it was parsed."""
+
+    path: str
+    passages: list[Passage]
+    content_hash: str | None
+
+
+class FormerFolders(NamedTuple):
+    """The directories whose rows an import adopts: those that are `named`, and perhaps all that are missing here."""
+
+    named: frozenset[str] = frozenset()
+    includes_missing: bool = False
+
+    def includes(self, folder: str) -> bool:
+        """Return whether a stored directory is one of them."""
+        return folder in self.named or (self.includes_missing and is_missing(folder))
+
+
 def find_changes(
     listing: Listing,
     store: PassageStore | None,
@@ -172,59 +340,150 @@ def find_changes(
     budget: TokenBudget,
     encoding: str,
     on_file: Callable[[str, Document | UnreadableError], None],
+    parse: Callable[[Path], Document] | None = None,
+    former: FormerFolders | None = None,
 ) -> None:
     """Add one directory's changes. `store` is None if the collection does not exist yet.
 
-    `on_file` receives each path with its document or its error. A file that cannot be read keeps its passages.
+    `on_file` receives each path with its error or its document, which is empty if the file is unchanged. A file that
+    cannot be read keeps its passages. `parse` replaces `read_document`.
     """
-    folder = stored_name(listing.root)
-    passages_by_path: dict[str, list[Passage]] = {}
+    former = former or FormerFolders()
+    comparison = _Comparison(listing, store, changes, former, [__version__, budget.model, budget.capacity, encoding])
+    stored_files = comparison.read_stored_files()
+    batch: list[_ParsedFile] = []
     for path in listing.paths:
+        location = listing.root / path
+        content_hash = _hash_file(location)
+        stored = stored_files.pop(stored_name(path), None)
+        # A named directory may have a second copy of unchanged passages.
+        if stored and not former.named and comparison.digest(content_hash, stored.positions_hash) in stored.digests:
+            changes.unchanged_count += stored.passage_count
+            changes.document_count += 1
+            on_file(path, Document([]))
+            continue
         try:
-            document = read_document(listing.root / path, encoding)
+            document = parse(location) if parse else read_document(location, encoding)
         except UnreadableError as error:
             on_file(path, error)
             continue
         passages = [passage for section in document.sections for passage in split_section(section, budget)]
-        passages_by_path[stored_name(path)] = passages
+        is_stable = content_hash == _hash_file(location)
+        batch.append(_ParsedFile(stored_name(path), passages, content_hash if is_stable else None))
         changes.document_count += 1
         on_file(path, document)
-        passage_count = sum(map(len, passages_by_path.values()))
-        if len(passages_by_path) >= _FILES_PER_LOOKUP or passage_count >= _PASSAGES_PER_LOOKUP:
-            _compare(folder, passages_by_path, store, changes)
-            passages_by_path = {}
-    _compare(folder, passages_by_path, store, changes)
-    if store is not None and not listing.is_single_file:
-        _find_removed_files(listing, store, changes)
+        if len(batch) >= _FILES_PER_LOOKUP or sum(len(file.passages) for file in batch) >= _PASSAGES_PER_LOOKUP:
+            comparison.compare(batch)
+            batch = []
+    comparison.compare(batch)
+    if not listing.is_single_file:
+        comparison.remove_unlisted(stored_files)
 
 
-def _compare(
-    folder: str, passages_by_path: Mapping[str, Sequence[Passage]], store: PassageStore | None, changes: Changes
-) -> None:
-    positions = {}
-    if store is not None and passages_by_path:
-        stored = store.rows(folder, ("id", "page", "line"), list(passages_by_path))
+class _Comparison:
+    """Compares one directory's files with their rows. `settings` is all that decides how a file's bytes are split."""
+
+    def __init__(
+        self, listing: Listing, store: PassageStore | None, changes: Changes, former: FormerFolders, settings: object
+    ) -> None:
+        self._listing = listing
+        self._folder = stored_name(listing.root)
+        self._store = store
+        self._changes = changes
+        self._former = former
+        self._settings = settings
+
+    def digest(self, content_hash: str | None, positions_hash: int) -> str:
+        """Return a file's digest. Without a `content_hash`, none is ever stored."""
+        return _hash([self._settings, content_hash, str(positions_hash)]).hex()
+
+    def _rows(self, columns: Sequence[str], paths: Sequence[str] | None) -> Iterator[Row]:
+        if self._store is not None and (paths is None or paths):
+            yield from self._store.rows(self._folder, columns, paths)
+
+    def read_stored_files(self) -> dict[str, _StoredFile]:
+        """Return what the collection has of each path."""
+        digest_column = [DIGEST] if self._store is not None and self._store.has_digests else []
+        paths = list(map(stored_name, self._listing.paths)) if self._listing.is_single_file else None
+        files: dict[str, _StoredFile] = defaultdict(_StoredFile)
+        for row in self._rows(("id", "path", "page", "line", *digest_column), paths):
+            file = files[row["path"]]
+            file.passage_count += 1
+            file.positions_hash ^= _hash_position(row)
+            file.digests.add(row.get(DIGEST))
+        return files
+
+    def compare(self, files: Sequence[_ParsedFile]) -> None:
+        """Add the changes of these files."""
+        stored = self._rows(("id", "page", "line"), [file.path for file in files])
         positions = {row["id"]: (row["page"], row["line"]) for row in stored}
-    for path, passages in passages_by_path.items():
-        occurrences: Counter[str] = Counter()
-        for passage in passages:
-            occurrences[passage.text] += 1
-            identity = msgspec.json.encode([folder, path, passage.text, occurrences[passage.text]])
-            key = hashlib.blake2b(identity, digest_size=_KEY_BYTES).hexdigest()
-            position = positions.pop(key, None)
-            if position is None:
-                changes.add_new({"id": key, "folder": folder, "path": path, **passage._asdict()})
-            elif position != (passage.page, passage.line):
-                changes.moved.append({"id": key, "page": passage.page, "line": passage.line})
+        rows = [pair for file in files for pair in self._build_rows(file)]
+        sought = [row[TEXT] for row, _ in rows if row["id"] not in positions or self._former.named]
+        keys_by_text, former_folders = self._find_sources(sought)
+        for row, occurrence in rows:
+            position = positions.pop(row["id"], None)
+            keys = (_key(folder, row["path"], row[TEXT], occurrence) for folder in former_folders)
+            former_key = next((key for key in keys if key in keys_by_text.get(row[TEXT], ())), None)
+            if former_key is not None:
+                self._changes.adopted.append((row, former_key))
+            elif position is not None:
+                self._update(row, position)
+            elif row[TEXT] in keys_by_text:
+                self._changes.copied.append((row, next(iter(keys_by_text[row[TEXT]]))))
             else:
-                changes.unchanged_count += 1
-    for key in positions:
-        changes.gone.append(key)
+                self._changes.add_new(row)
+        for key in positions:
+            self._changes.gone.append(key)
+
+    def _build_rows(self, file: _ParsedFile) -> list[tuple[Row, int]]:
+        """Return each passage's row, and which occurrence of its text in the file it is, from 1."""
+        rows = []
+        occurrences: Counter[str] = Counter()
+        positions_hash = 0
+        for passage in file.passages:
+            occurrences[passage.text] += 1
+            key = _key(self._folder, file.path, passage.text, occurrences[passage.text])
+            row = {"id": key, "folder": self._folder, "path": file.path, **passage._asdict(), DIGEST: None}
+            positions_hash ^= _hash_position(row)
+            rows.append((row, occurrences[passage.text]))
+        if rows and file.content_hash is not None:
+            rows[0][0][DIGEST] = self.digest(file.content_hash, positions_hash)
+        return rows
+
+    def _find_sources(self, texts: Sequence[str]) -> tuple[dict[str, set[str]], list[str]]:
+        """Return the keys of the stored rows with each text, and the former directories among theirs."""
+        keys_by_text: dict[str, set[str]] = {}
+        folders = set()
+        for row in self._store.find_texts(sorted(set(texts))) if self._store is not None else ():
+            keys_by_text.setdefault(row[TEXT], set()).add(row["id"])
+            folders.add(row["folder"])
+        return keys_by_text, sorted(filter(self._former.includes, folders - {self._folder}))
+
+    def _update(self, row: Row, stored_position: tuple[int | None, int | None]) -> None:
+        if stored_position == (row["page"], row["line"]):
+            self._changes.unchanged_count += 1
+        else:
+            self._changes.moved.append({name: row[name] for name in ("id", "page", "line")})
+        if row[DIGEST] is not None:
+            self._changes.digests.append({name: row[name] for name in ("id", DIGEST)})
+
+    def remove_unlisted(self, files: Mapping[str, _StoredFile]) -> None:
+        """Add the deletion of these stored files, which the listing lacks, unless they were only skipped."""
+        listing = self._listing
+        unknown = tuple(f"{stored_name(directory)}/" for directory in listing.unreadable_directories)
+        skipped = set(map(stored_name, listing.skipped))
+        removed = []
+        for path, file in files.items():
+            enclosing = {path[: index + 1] for index, character in enumerate(path) if character == "/"}
+            is_skipped = not skipped.isdisjoint({path, *enclosing}) and not is_missing(f"{self._folder}/{path}")
+            if listing.exclusions.match_file(path) or not (is_skipped or path.startswith(unknown)):
+                removed.append(path)
+            elif is_skipped:
+                self._changes.skipped_count += file.passage_count
+        for start in range(0, len(removed), _FILES_PER_LOOKUP):
+            for row in self._rows(("id",), removed[start : start + _FILES_PER_LOOKUP]):
+                self._changes.gone.append(row["id"])
 
 
-def _find_removed_files(listing: Listing, store: PassageStore, changes: Changes) -> None:
-    present = set(map(stored_name, listing.paths))
-    unknown = tuple(f"{stored_name(directory)}/" for directory in listing.unreadable_directories)
-    for row in store.rows(stored_name(listing.root), ("id", "path")):
-        if row["path"] not in present and not row["path"].startswith(unknown):
-            changes.gone.append(row["id"])
+def _key(folder: str, path: str, text: str, occurrence: int) -> str:
+    return _hash([folder, path, text, occurrence]).hex()

@@ -29,6 +29,8 @@ class TokenBudget:
     capacity: int
     tokenize: Callable[[Sequence[str]], list[int]]
     """Returns the number of tokens of each text."""
+    model: str = ""
+    """Identifies the tokenizer, unless tokens are estimated."""
 
     def measure(self, texts: Sequence[str]) -> list[int]:
         """Return the size of each text. A size above `capacity` may be too low, since long texts are not tokenized."""
@@ -63,7 +65,9 @@ def load_budget(parameters: Mapping[str, str]) -> TokenBudget:
     def tokenize(texts: Sequence[str]) -> list[int]:
         return [len(tokens.ids) - overhead for tokens in tokenizer.encode([prompt + text for text in texts])]
 
-    return TokenBudget(min(files.config.tokens_max, PASSAGE_TOKENS_MAX) - overhead, tokenize)
+    return TokenBudget(
+        min(files.config.tokens_max, PASSAGE_TOKENS_MAX) - overhead, tokenize, f"{name}@{files.revision}"
+    )
 
 
 def _estimate(texts: Sequence[str]) -> list[int]:

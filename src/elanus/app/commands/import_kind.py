@@ -1,0 +1,145 @@
+"""Decides whether `elanus import` reads its paths as documents or as a table, and says why."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from contextlib import ExitStack
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Self
+
+from elanus.app.commands.connection import Connection
+from elanus.app.commands.terminal import count_of
+from elanus.app.embedded_link import store_directory
+from elanus.base.platform import SYSTEM
+from elanus.exchange.client import MilvusServer
+from elanus.exchange.documents.census import count_documents, count_tables
+from elanus.exchange.documents.extraction import EXTENSIONS
+from elanus.exchange.documents.listing import Listing, Skip, scan_documents
+from elanus.exchange.documents.sync import has_passages
+from elanus.exchange.file_readers import is_table_directory
+from elanus.exchange.proposal import collection_name
+from elanus.model.schema import CollectionSchema
+
+_TABLE_OPTIONS: Final = (
+    *("table", "schema", "embed", "words", "metric", "skip_bad", "separator", "decimal", "dates", "shards"),
+    "keep_keys",
+)
+_DOCUMENT_OPTIONS: Final = ("documents", "exclude", "moved_from")
+_NEVER_TABLES: Final = (".pdf", ".html", ".htm", ".xhtml")
+_PLAIN_TEXT: Final = (".txt", ".text")
+"""Many tables have these extensions, so a single file with one says nothing about its kind."""
+
+
+class ImportJob:
+    """The paths and the collection of one import. Each is looked at once, and only on demand.
+
+    Connecting creates a data directory, so a new one waits until there is something to write.
+    """
+
+    def __init__(self, args: argparse.Namespace) -> None:
+        self.args = args
+        self.collection: str = args.into or collection_name([str(Path(args.files[0]).absolute())])
+        self.local_store = None
+        if not Connection(args.to).is_server:
+            self.local_store = Path(SYSTEM.canonical_path(store_directory(args.to)))
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *details: Any) -> None:
+        self._stack.__exit__(*details)
+
+    @cached_property
+    def client(self) -> Any:
+        """The client of `--to`."""
+        return self._stack.enter_context(Connection.from_args(self.args, self.args.to).client(self.args.database))
+
+    @cached_property
+    def schema(self) -> CollectionSchema | None:
+        """The collection's schema before the import, or None if it is new."""
+        is_new_store = self.local_store is not None and not self.local_store.exists()
+        if is_new_store or not self.client.has_collection(self.collection):
+            return None
+        return MilvusServer(self.client).describe(self.collection)[0]
+
+    @cached_property
+    def listings(self) -> dict[str, Listing]:
+        """The documents at each path."""
+        exclude = getattr(self.args, "exclude", None) or ()
+        return {path: scan_documents(path, self.local_store, exclude) for path in self.args.files}
+
+
+class KindChoice(NamedTuple):
+    """`note` says why, and how to choose the other kind. It is empty if there was no choice."""
+
+    is_documents: bool
+    note: str = ""
+
+
+def find_table_option(args: argparse.Namespace) -> str | None:
+    """Return the first option that is given and applies only to tables."""
+    if getattr(args, "keep_keys", None) is False:
+        return "--new-keys"
+    return next((f"--{name.replace('_', '-')}" for name in _TABLE_OPTIONS if getattr(args, name, None)), None)
+
+
+def choose_kind(job: ImportJob) -> KindChoice:
+    """Decide by an option, else by the existing collection, else by a Parquet file, else by the number of files."""
+    args = job.args
+    if any(getattr(args, name, None) for name in _DOCUMENT_OPTIONS):
+        return KindChoice(True)
+    if getattr(args, "table", False) or not all(map(_may_hold_documents, args.files)):
+        return KindChoice(False)
+    if all(os.path.isfile(path) and path.lower().endswith(_NEVER_TABLES) for path in args.files):
+        return KindChoice(True)
+    listings = job.listings.values()
+    if not any(listing.paths or Skip.NEEDS_OFFICE in listing.skipped.values() for listing in listings):
+        return KindChoice(not any(is_table_directory(path, job.local_store) for path in args.files))
+    return _weigh_kinds(job)
+
+
+def _weigh_kinds(job: ImportJob) -> KindChoice:
+    """Decide for paths that have documents."""
+    listings = job.listings.values()
+    option = find_table_option(job.args)
+    document_count = sum(map(count_documents, listings))
+    holds_passages = not option and job.schema is not None and has_passages(job.schema)
+    if holds_passages and not any(listing.other_extensions for listing in listings):
+        return KindChoice(True)
+    tables = [count_tables(listing, job.local_store) for listing in listings]
+    table_count = sum(table.file_count for table in tables)
+    is_certain = any(table.is_certain for table in tables)
+    if not table_count and not all(listing.is_single_file for listing in listings):
+        return KindChoice(True)
+    if option:
+        return _explain(job, False, f"{option} is for tables")
+    if holds_passages and (document_count or not is_certain):  # An export of passages may have a README.
+        return _explain(job, True, f"{job.collection} holds passages")
+    if is_certain:
+        return _explain(job, False, "it has files of Parquet, LanceDB or Chroma")
+    if job.schema is not None:
+        return _explain(job, False, f"{job.collection} exists and holds no passages")
+    if not table_count:
+        is_plain_text = all(path.lower().endswith(_PLAIN_TEXT) for path in job.args.files)
+        return _explain(job, not is_plain_text, "of the extension")
+    counts = f"{count_of(table_count, 'table file')} and {count_of(document_count, 'document')}"
+    return _explain(job, document_count > table_count, f"it has {counts} besides READMEs and licences")
+
+
+def _may_hold_documents(path: str) -> bool:
+    if "://" in path:
+        return False
+    return os.path.isdir(path) or (os.path.exists(path) and path.lower().endswith(EXTENSIONS))
+
+
+def _explain(job: ImportJob, is_documents: bool, reason: str) -> KindChoice:
+    first, *others = job.args.files
+    subject = f"{first}, with the other paths," if others else first
+    if is_documents:
+        return KindChoice(True, f"{subject} is read as documents, because {reason}. For a table, pass --table.")
+    documents = count_of(sum(len(listing.paths) for listing in job.listings.values()), "document")
+    advice = f"To import its {documents} instead, pass --documents."
+    return KindChoice(False, f"{subject} is read as a table, because {reason}. {advice}")

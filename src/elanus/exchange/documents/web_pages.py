@@ -1,0 +1,147 @@
+"""Extracts the main content of an HTML page, with the line at which each part stands in the file."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass
+from html.parser import HTMLParser
+from typing import Final, NamedTuple
+
+from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.documents.markup import markdown_sections
+from elanus.exchange.documents.sections import NON_LETTERS, Line, Section, normalize
+
+_NAVIGATION: Final = (
+    *("nav", "[role=navigation]", "[role=search]", "a.headerlink", "svg"),
+    *("div.navheader", "div.navfooter", "div.nosearch"),  # DocBook's and SQLite's
+)
+_CONTENT_SHARE_MIN: Final = {"main": 0.1, "article": 0.5}
+"""Of the page's letters. A smaller element is a teaser or a placeholder."""
+
+
+def html_sections(html: str, name: str) -> list[Section]:
+    """Convert a page to Markdown without its navigation, markup and link targets, and split that."""
+    source = _HtmlSource(html)
+    markdown = convert_html(source.take_main_content())
+    if not markdown.strip():
+        raise UnreadableError("it has no text; a page that scripts fill must be saved from a browser")
+    return [
+        section._replace(lines=[Line(line.text, source.locate(line.text)) for line in section.lines])
+        for section in markdown_sections(normalize(source.title), markdown, name)
+    ]
+
+
+def convert_html(html: str) -> str:
+    """Return the text as Markdown. Raises UnreadableError if some would be lost."""
+    from html_to_markdown import ConversionOptions, PreprocessingOptions, convert
+
+    options = ConversionOptions(
+        # The library's own removal of navigation takes a <header> with its title, and some sites are one <form>.
+        preprocessing=PreprocessingOptions(enabled=False),
+        exclude_selectors=list(_NAVIGATION),
+        strip_tags=["a", "b", "strong", "i", "em"],
+        skip_images=True,
+        compact_tables=True,
+        extract_metadata=False,
+    )
+    converted = convert(html, options)
+    if any("depth" in str(warning.kind).lower() for warning in converted.warnings):
+        raise UnreadableError("its elements are nested too deeply, so some of its text would be lost")
+    return normalize(converted.content or "")
+
+
+class _Position(NamedTuple):
+    """`line` is from 1 and `column` from 0. `letters` counts those of the page's text before it."""
+
+    line: int
+    column: int
+    letters: int
+
+
+@dataclass
+class _Element:
+    """An element that may be the main content. `depth` counts the open tags of its name, from its own."""
+
+    tag: str
+    start: _Position
+    stop: _Position | None = None
+    depth: int = 0
+
+
+class _HtmlSource(HTMLParser):
+    """Finds the main content, and where a converted line stands in the file. The converter tells neither."""
+
+    _LETTERS_COMPARED: Final = 40
+    _LETTERS_TRUSTED: Final = 12
+    """A shorter match may be an accident, so the search does not continue from it."""
+    _LETTERS_SKIPPED_MAX: Final = 100_000
+
+    def __init__(self, html: str) -> None:
+        super().__init__()
+        self.title = ""
+        self._html = html
+        self._open_tag = ""
+        self._parts: list[str] = []
+        self._offsets = [0]  # of each part in `_letters`
+        self._line_numbers: list[int] = []  # of each part
+        self._candidates: dict[str, list[_Element]] = {role: [] for role in _CONTENT_SHARE_MIN}  # the outermost
+        self._unclosed: dict[str, _Element] = {}
+        self.feed(html)
+        self.close()
+        self._letters = "".join(self._parts)
+        self._cursor = 0
+        self._last_number = 1
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self._open_tag = tag
+        role = "main" if ("role", "main") in attrs else tag
+        if role in self._candidates and role not in self._unclosed:
+            self._unclosed[role] = _Element(tag, self._position())
+            self._candidates[role].append(self._unclosed[role])
+        for element in self._unclosed.values():
+            element.depth += element.tag == tag
+
+    def handle_endtag(self, tag: str) -> None:
+        self._open_tag = ""
+        for role, element in list(self._unclosed.items()):
+            element.depth -= element.tag == tag
+            if not element.depth:
+                element.stop = self._position()
+                del self._unclosed[role]
+
+    def handle_data(self, data: str) -> None:
+        if self._open_tag == "title" and not self._parts:
+            self.title += data
+        elif self._open_tag not in ("script", "style"):
+            for number, line in enumerate(data.split("\n"), self.getpos()[0]):
+                if letters := NON_LETTERS.sub("", line):
+                    self._parts.append(letters)
+                    self._offsets.append(self._offsets[-1] + len(letters))
+                    self._line_numbers.append(number)
+
+    def _position(self) -> _Position:
+        return _Position(*self.getpos(), self._offsets[-1])
+
+    def take_main_content(self) -> str:
+        """Return the page's only `<main>` or `<article>`, or else all of it. `locate` then searches from there."""
+        for role, elements in self._candidates.items():
+            if len(elements) != 1:
+                continue
+            start, stop = elements[0].start, elements[0].stop
+            if stop is not None and stop.letters - start.letters > _CONTENT_SHARE_MIN[role] * len(self._letters):
+                self._cursor, self._last_number = start.letters, start.line
+                lines = self._html.split("\n")[start.line - 1 : stop.line]
+                lines[-1] = f"{lines[-1][: stop.column]}</{elements[0].tag}>"
+                return "\n".join(lines)[start.column :]
+        return self._html
+
+    def locate(self, text: str) -> int:
+        """Return the line at which the next converted line begins, or that of the previous one if it is not found."""
+        letters = NON_LETTERS.sub("", text)
+        start = letters[: self._LETTERS_COMPARED]
+        offset = self._letters.find(start, self._cursor, self._cursor + self._LETTERS_SKIPPED_MAX) if start else -1
+        if offset >= 0:
+            self._last_number = self._line_numbers[bisect_right(self._offsets, offset) - 1]
+            if offset == self._cursor or len(start) >= self._LETTERS_TRUSTED:
+                self._cursor = offset + len(letters if self._letters.startswith(letters, offset) else start)
+        return self._last_number

@@ -115,6 +115,18 @@ def test_search_and_query(load: Import, server: LocalServer, capsys: pytest.Capt
     assert f"1. id {hit['id']}" in run(capsys, "search", "notes", "--like", hit["id"], *source, "--columns", "path")[0]
     assert run(capsys, "explain", "notes", "--text", "owl", *source)[0].startswith("hybrid_search")
 
+    def scores(*options: str) -> dict[str, float]:
+        hits = json.loads(run(capsys, "search", "notes", "kite mice", *source, "--json", *options)[0])
+        assert all(sync.DIGEST not in hit for hit in hits)
+        return {hit["id"]: hit["distance"] for hit in hits}
+
+    sums: Counter[str] = Counter()
+    for half in (scores("--field", "words"), scores("--field", "embedding")):
+        low, high = min(half.values()), max(half.values())
+        sums.update({key: (score - low) / (high - low) for key, score in half.items()})
+    assert scores() == pytest.approx(sums)
+    assert list(scores("--limit", "3").values()) == pytest.approx(sorted(sums.values(), reverse=True)[:3])
+
     write_bert(Path("reranker"), "BertForSequenceClassification")
     words = ("search", "notes", "owl", *source, "--json")
     fused, reranked = (json.loads(run(capsys, *words, *more)[0]) for more in ((), ("--reranker", "reranker")))

@@ -13,7 +13,7 @@ from elanus.model.durations import parse_duration_ms
 
 SEARCH: Final = (
     "Search a collection, and print the hits with their source. Words are searched in every field that an embedding "
-    "or BM25 function fills, and the hits are fused (RRF)."
+    "or BM25 function fills, and the scores of each field, scaled from 0 to 1, are added."
 )
 QUERY: Final = "Print the rows that match a filter, and how many there are. Long values are cut, except with --json."
 RERANKER: Final = "ms-marco-MiniLM-L6-v2"
@@ -32,9 +32,7 @@ def add(commands: Any) -> None:
     # With nargs="?", older versions of argparse would not find the words after an option.
     command.add_argument("words", metavar="WORDS", help="what to search for, unless an option says it").required = False
     _add_read(command)
-    command.add_argument(
-        "--rerank", action="store_true", help="order the best hits by a local model: slower and better"
-    )
+    command.add_argument("--rerank", action="store_true", help="order the best hits by a local model, which is slower")
     command.add_argument(
         "--reranker",
         metavar="NAME",

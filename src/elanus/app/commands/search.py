@@ -9,16 +9,18 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from elanus.app.commands.explain import connected
 from elanus.app.commands.explain_args import RERANKER
 from elanus.app.commands.read_request import Body, build_body, plan_text_search, route_of
+from elanus.app.commands.score_fusion import can_add_scores, search_adding_scores
 from elanus.app.commands.terminal import count_of, escape_controls, print_note
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
-from elanus.exchange.documents.sync import TEXT, has_passages
+from elanus.exchange.documents.sync import DIGEST, TEXT, has_passages
 from elanus.model.schema import CollectionSchema
 
 CELL_CHARACTERS_MAX: Final = 60
@@ -53,7 +55,11 @@ def run_search(args: argparse.Namespace) -> None:
         elif route_of(body) == "search" and len(dense := _dense_fields(schema)) == 1:
             body.setdefault("annsField", dense[0])
         shows_passages = has_passages(schema) and "outputFields" not in body
-        hits = _post(client, route_of(body), {"outputFields": _readable_fields(schema)} | body)
+        body = {"outputFields": _readable_fields(schema)} | body
+        if args.text is not None and can_add_scores(body):
+            hits = search_adding_scores(body, schema.primary.name, partial(_post, client, "search"))
+        else:
+            hits = _post(client, route_of(body), body)
     if args.json:
         _print_json(hits)
     elif not hits:
@@ -104,8 +110,9 @@ def _dense_fields(schema: CollectionSchema) -> list[str]:
 
 
 def _readable_fields(schema: CollectionSchema) -> list[str]:
-    """Return all output fields but the vectors."""
-    return [field.name for field in schema.fields if not field.data_type.is_vector]
+    """Return all output fields but the vectors and the import's own record of a file."""
+    names = [field.name for field in schema.fields if not field.data_type.is_vector]
+    return [name for name in names if name != DIGEST] if has_passages(schema) else names
 
 
 def _prints_unicode() -> bool:

@@ -253,11 +253,13 @@ def documents(client: MilvusClient, uri: str) -> None:
     Path("notes/kite.md").write_text("# Kite\n\n" + "kite " * 99)
     Path("notes/bread.html").write_text("<nav>Home</nav><h1>Bread</h1>\n<p>It needs <b>flour</b>.</p>")
     tiny_pdf.write_pdf(Path("notes/owl.pdf"), [[], ["Owl", "It hunts."]], {"Owl": 1})
+    Path("notes/lease.rtf").write_text(r"{\rtf1\ansi Feed the alpaca.\par}")
     tiny_models.write_lookup(Path("notes-model"))
     command("import", "notes", "--to", uri, "--token", TOKEN, "--model", "notes-model", "--yes")
     expect(count(client, "notes", 'heading == "Kite"') > 3, True, "Markdown")
     expect(count(client, "notes", r'text == "Bread\n\nIt needs flour." and line == 2'), 1, "HTML")
-    expect(count(client, "notes", 'heading == "Owl" and page == 2'), 1, "PDF")
+    expect(count(client, "notes", 'heading == "owl > Owl" and page == 2'), 1, "PDF")
+    expect(count(client, "notes", r'text == "lease\n\nFeed the alpaca."'), 1, "an office file")
     command("search", "notes", "owl", "--from", uri, "--token", TOKEN)
 
 

@@ -115,6 +115,7 @@ def test_released_note_names_the_option(capsys: pytest.CaptureFixture[str]) -> N
         ("Der Fehler bedeutet, dass das Gerät ohne Wasser ist.", False),
         ("Het is een fout van de ketel, en dat is niet goed.", False),
         ("每个月用醋清除水垢。 Run the kettle with the lid closed.", False),
+        ("清除水垢 `with open(path) as file: for line in file: print(line)` # the loop", False),
         ("Ketel ini harus dibersihkan setiap bulan dengan cuka agar tidak rusak. " * 10, False),
     ],
 )

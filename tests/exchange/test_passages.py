@@ -216,6 +216,13 @@ def test_other_ways_of_saving_give_the_same_passages(tmp_path: Path, encoding: s
             assert passages_of(tmp_path / name, text.replace("\n", line_end).encode(encoding)) == expected
 
 
+@pytest.mark.parametrize("charset", ["", "us-ascii", "unknown-8bit", "iso-8859-1"])
+def test_mail_with_a_missing_or_wrong_charset(tmp_path: Path, charset: str) -> None:
+    head = f"Content-Type: text/plain; charset={charset}" if charset else "X: y"
+    for encoding in ("cp1252",) if charset == "iso-8859-1" else ("cp1252", "utf-8"):
+        assert body_of(passages_of(tmp_path / "a.eml", f"{head}\n\nGrüße".encode(encoding))[0]) == "Grüße"
+
+
 def test_stated_encodings_apply_only_to_what_is_not_unicode(tmp_path: Path) -> None:
     html = '<meta charset="koi8-r"><p>Чай</p>'
     for encoding in ("koi8-r", "utf-8"):

@@ -78,13 +78,15 @@ def is_english(texts: Sequence[str]) -> bool:
     """Return whether a model that knows only English serves these texts."""
     words = _words(texts)
     letters = "".join(words)
-    if len(letters.encode("ascii", "ignore")) < _ENGLISH_ASCII_SHARE_MIN * len(letters):
+    analyzer = _best_analyzer(texts)
+    ascii_count = len(letters.encode("ascii", "ignore"))
+    if analyzer in dict(_UNSPACED_SCRIPTS) or ascii_count < _ENGLISH_ASCII_SHARE_MIN * len(letters):
         return False
     scores = _count_function_words(words)
     if scores["english"] < _ENGLISH_WORD_SHARE_MIN * len(words):
         # Indonesian or Swahili has neither known function words nor other letters.
-        return len(words) < _ENGLISH_WORDS_MIN and (not words or _best_analyzer(texts) == "english")
-    return _best_analyzer(texts) == "english" or scores["english"] == max(scores.values())
+        return len(words) < _ENGLISH_WORDS_MIN and (not words or analyzer == "english")
+    return analyzer == "english" or scores["english"] == max(scores.values())
 
 
 def _words(texts: Sequence[str]) -> list[str]:

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from elanus import __version__
 from elanus.app.commands.import_kind import ImportJob, find_table_option
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
@@ -227,6 +228,7 @@ class _Import:
                     on_file=on_file,
                     parse=self._parser.read,
                     former=former,
+                    release=__version__,
                 )
         for encoding, paths in guessed.items():
             _note(f"Read as {encoding}: {list_names(paths)}. If that is wrong, pass --encoding.")

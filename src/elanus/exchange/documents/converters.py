@@ -5,6 +5,8 @@ from __future__ import annotations
 import email
 import email.policy
 import json
+from contextlib import suppress
+from email.message import Message
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -44,13 +46,23 @@ def mail_sections(path: Path, name: str) -> list[Section]:
     body = message.get_body(("plain", "html"))
     if body is None:
         raise UnreadableError("it has no text outside its attachments")
-    text = body.get_content()
+    text = _decode_body(body)
     if body.get_content_subtype() == "html":
         text = convert_html(normalize(text))
     headers = [f"{header}: {message[header]}" for header in _MAIL_HEADERS if header in message]
     text = normalize("\n".join([*headers, "", text]))
     check_text_size(len(text.encode()))
     return _without_line_numbers(build_sections(number_lines(text), (), normalize(message.get("Subject", "")), name))
+
+
+def _decode_body(body: Message) -> str:
+    """Much mail declares no charset, or a wrong one."""
+    data = body.get_payload(decode=True)
+    assert isinstance(data, bytes)
+    for encoding in (body.get_content_charset("utf-8"), "utf-8"):
+        with suppress(LookupError, UnicodeError):
+            return data.decode(encoding)
+    return data.decode("cp1252", "replace")
 
 
 def notebook_sections(path: Path, name: str) -> list[Section]:

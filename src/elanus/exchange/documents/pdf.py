@@ -12,7 +12,6 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -89,23 +88,20 @@ class _FallbackReader:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-
-    @cached_property
-    def _pages(self) -> Sequence[Any]:
-        import pypdf
-
-        logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # It reports every flaw that it works around.
-        try:
-            return list(pypdf.PdfReader(self._path).pages)
-        except Exception:  # It raises anything on a damaged file. The pages are then named as unread.
-            return ()
+        self._pages: Sequence[Any] | None = None
 
     def read_page(self, index: int) -> str:
-        """Return a page's text, or "" if pypdf cannot read it either."""
+        """Return a page's text. Raises UnreadableError if pypdf cannot read it."""
+        import pypdf
+
         try:
+            if self._pages is None:
+                logging.getLogger("pypdf").setLevel(logging.CRITICAL)  # It reports every flaw that it works around.
+                self._pages = ()  # A file that cannot be opened is tried only once.
+                self._pages = list(pypdf.PdfReader(self._path).pages)
             return _clean(self._pages[index].extract_text())
-        except Exception:
-            return ""
+        except Exception as error:  # It raises anything on a damaged file.
+            raise UnreadableError(str(error)) from error
 
 
 def _read_page(pdf: Any, index: int, fallback: _FallbackReader) -> tuple[str, bool]:
@@ -118,7 +114,8 @@ def _read_page(pdf: Any, index: int, fallback: _FallbackReader) -> tuple[str, bo
         if _count_letters(text) < _PAGE_LETTERS_MIN:
             has_image = any(True for _ in page.get_objects([pypdfium2.raw.FPDF_PAGEOBJ_IMAGE]))
     if _count_letters(text) < _PAGE_LETTERS_MIN:
-        text = max(text, fallback.read_page(index), key=_count_letters)
+        with suppress(UnreadableError):  # An empty page is then named as unread.
+            text = max(text, fallback.read_page(index), key=_count_letters)
     decoded, undecoded_count = _UNDECODED.subn("\ufffd", text)
     is_scan = has_image and _count_letters(text) < _PAGE_LETTERS_MIN
     is_decoded = undecoded_count <= _UNDECODED_SHARE_MAX * len(text)

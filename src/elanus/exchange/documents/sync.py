@@ -24,7 +24,6 @@ from typing import Any, Final, NamedTuple, Self
 import msgspec
 import pyarrow as pa
 
-from elanus import __version__
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.delimited import UnreadableError
@@ -342,14 +341,15 @@ def find_changes(
     on_file: Callable[[str, Document | UnreadableError], None],
     parse: Callable[[Path], Document] | None = None,
     former: FormerFolders | None = None,
+    release: str = "",
 ) -> None:
     """Add one directory's changes. `store` is None if the collection does not exist yet.
 
     `on_file` receives each path with its error or its document, which is empty if the file is unchanged. A file that
-    cannot be read keeps its passages. `parse` replaces `read_document`.
+    cannot be read keeps its passages. `parse` replaces `read_document`. Another `release` parses all files again.
     """
     former = former or FormerFolders()
-    comparison = _Comparison(listing, store, changes, former, [__version__, budget.model, budget.capacity, encoding])
+    comparison = _Comparison(listing, store, changes, former, [release, budget.model, budget.capacity, encoding])
     stored_files = comparison.read_stored_files()
     batch: list[_ParsedFile] = []
     for path in listing.paths:

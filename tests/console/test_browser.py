@@ -18,8 +18,11 @@ from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, expect
+from tools.tiny_models import write_lookup
+from tools.tiny_pdf import write_pdf
 
 import elanus
+from elanus.app.cli import main as run_command
 from tests.cluster.local import Up
 from tests.cluster.test_proxies import process_of
 from tests.console.browser import Tab, chromium
@@ -760,3 +763,41 @@ def test_row_policies_are_managed_and_applied(uri: str, open_tab: OpenTab) -> No
     confirm(tab, "Show all rows", "Row policies are skipped")
     assert keys_shown(tab) == ["0", "1", "2", "3"]
     assert not tab.page.evaluate("window.injected")
+
+
+def test_passages_show_their_source_and_a_dropped_document_its_command(
+    uri: str, open_tab: OpenTab, tmp_path: Path
+) -> None:
+    notes, model = tmp_path / "manuals", tmp_path / "model"
+    notes.mkdir()
+    model.mkdir()
+    write_lookup(model)
+    (notes / "kite.md").write_text("# Kite\n\n## Food\n\nThe kite eats <b>mice\n")
+    write_pdf(notes / "owl.pdf", [["A cover."], ["The owl hunts at night."]])
+    assert not run_command(["import", str(notes), "--to", uri, "--model", str(model), "--yes"])
+    tab = open_tab(uri)
+    page = tab.page
+    tab.open("/collections/default/manuals/data")
+    tab.shows("1–3 of 3 rows")
+    cells = page.locator("tbody tr").first.locator("td:not(.select)").all_inner_texts()
+    assert cells[:5] == ["The kite eats <b>mice", "kite.md", "null", "5", "Kite > Food"]
+    tab.check_accessible()
+
+    go_to(tab, "Search")
+    tab.field("Query").fill("kite mice")
+    tab.button("Search").click()
+    hit = page.locator(".hits li").first
+    expect(hit.locator(".row > *")).to_have_text(["kite.md:5", "Kite > Food"])
+    expect(hit.locator("p")).to_have_text("The kite eats <b>mice")
+    expect(hit.locator("mark")).to_have_text(["kite", "mice"])
+    expect(page.locator(".hits")).to_contain_text("owl.pdf, page 2")
+    tab.check_accessible()
+
+    dropped = page.evaluate_handle(
+        "name => { const data = new DataTransfer(); data.items.add(new File(['%PDF'], name)); return data; }",
+        "Ann's lease.pdf",
+    )
+    page.dispatch_event("body", "drop", {"dataTransfer": dropped})
+    tab.shows(f"elanus import 'Ann'\\''s lease.pdf' --to {uri} --into manuals")
+    tab.check_accessible()
+    rest(uri, "collections/drop", {"collectionName": "manuals"})

@@ -10,6 +10,7 @@ import { call, isAbort, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { isFilterError } from "../../lib/filter_errors.js";
 import { count, counted } from "../../lib/format.js";
+import { holdsPassages, textFirst, withoutHeading } from "../../lib/passages.js";
 import { href, remember } from "../../lib/router.js";
 import { fieldsIn, isDense, isNumber, isSortable, scalarOutputs, typeLabel } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
@@ -32,7 +33,9 @@ export async function render(context, collection) {
   const previews = fields.filter((field) => isDense(field) && Number(field.params.dim) <= PREVIEW_DIMENSIONS_MAX);
   const outputFields = [...scalarOutputs(collection), ...previews.slice(0, 2).map((field) => field.name)];
   const sorted = fields.find((field) => field.name === query.get("sort") && isSortable(field));
-  let order = { field: sorted ?? key, isDescending: query.has("desc") };
+  const arePassages = holdsPassages(collection);
+  const defaultSort = fields.find((field) => arePassages && field.name === "path") ?? key;
+  let order = { field: sorted ?? defaultSort, isDescending: query.has("desc") };
   let filter = query.get("filter") ?? "";
   /** @type {Row[]} The last row of each earlier page. */
   let cursors = [];
@@ -70,7 +73,7 @@ export async function render(context, collection) {
   /** @param {string} [focused] */
   function restart(focused) {
     cursors = [];
-    remember({ filter, sort: order.field !== key && order.field.name, desc: order.isDescending });
+    remember({ filter, sort: order.field !== defaultSort && order.field.name, desc: order.isDescending });
     load(focused);
   }
 
@@ -82,11 +85,16 @@ export async function render(context, collection) {
       restart("[aria-sort] button");
     };
     const direction = !isCurrent ? "" : order.isDescending ? "desc" : "asc";
-    return {
+    const shared = {
       title: field.name,
       note: typeLabel(field),
-      kind: isNumber(field) && field !== key ? "number" : "",
       sort: isSortable(field) ? { order: direction, toggle } : undefined,
+    };
+    if (arePassages && field.name === "text")
+      return { ...shared, kind: "wrap passage", cell: (/** @type {Row} */ row) => plainText(withoutHeading(row)) };
+    return {
+      ...shared,
+      kind: isNumber(field) && field !== key ? "number" : "",
       cell: (/** @type {Row} */ row) =>
         field === key ? rowButton(row[key.name], () => open(row)) : briefValue(field, row),
     };
@@ -117,7 +125,8 @@ export async function render(context, collection) {
       { role: "status" },
       `${count(first + 1)}–${count(first + rows.length)} of ${counted(total, "row")}`,
     );
-    const columns = fieldsIn(collection, rows).slice(0, COLUMNS_MAX).map(column);
+    const present = fieldsIn(collection, rows);
+    const columns = (arePassages ? textFirst(present) : present).slice(0, COLUMNS_MAX).map(column);
     const selection = context.can("Delete") ? selectionOf(rows) : null;
     const footer = h("footer", "", h("div", "row", range, selection?.remove), h("div", "row", previous, next));
     return [table("Rows", [selection?.column ?? false, ...columns], rows, open), footer];

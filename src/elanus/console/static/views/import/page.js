@@ -13,6 +13,7 @@ import { viewerOf } from "../../lib/principal.js";
 import { collectionHref, href, navigate } from "../../lib/router.js";
 import { rightsOn } from "../../lib/session.js";
 import { latest, poll } from "../../lib/tasks.js";
+import { documentAdvice, isDocument } from "./documents.js";
 import { takeDroppedFile } from "./drop.js";
 import { proposalEditor } from "./proposal.js";
 import { encodeFile } from "./upload.js";
@@ -46,6 +47,10 @@ export async function render({ query, signal }) {
     );
     const other = button("Choose another file", choose);
     fill(subtitle, `${file.name} · ${bytes(file.size)}`);
+    if (isDocument(file)) {
+      nextSignal();
+      return fill(content, documentAdvice(file, scope), h("div", "row", other));
+    }
     fill(content, loading("Reading every row to find the types…"));
     try {
       const request = { ...scope, ...viewerOf(scope), ...reading.value(), ...(await encodeFile(file)) };

@@ -1,16 +1,19 @@
 /** The list of a search's hits. */
 
+/** @import {Child} from "../../lib/dom.js" */
 /** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
 import { badge } from "../../components/blocks.js";
 import { plainText } from "../../components/values.js";
 import { h } from "../../lib/dom.js";
 import { sum } from "../../lib/format.js";
+import { holdsPassages, passageSource } from "../../lib/passages.js";
 import { fieldsIn, isText, valueIn } from "../../lib/schema.js";
 import { rowButton } from "../data/row.js";
 import { MARK_END, MARK_START } from "./request.js";
 
 const FACTS_MAX = 3;
 const TEXT_CHARACTERS = 280;
+const PASSAGE_CHARACTERS = 2000;
 const TITLE_CHARACTERS = 80;
 const TITLE_NAME = /(^|_)(title|name|subject|heading|headline)$/i;
 /** Numbers, UUIDs and hashes say nothing about a row. */
@@ -38,7 +41,8 @@ export function summaryFields(collection, rows) {
   const short = fields.filter(
     (field) => field !== main && field !== title && !["JSON", "Array", "Geometry"].includes(field.type),
   );
-  return { key, title, main, short: [...short.slice(0, FACTS_MAX), ...(title === key ? [] : [key])] };
+  const arePassages = holdsPassages(collection) && rows.every((row) => "path" in row && "text" in row);
+  return { key, title, main, short: [...short.slice(0, FACTS_MAX), ...(title === key ? [] : [key])], arePassages };
 }
 
 /**
@@ -48,7 +52,12 @@ export function summaryFields(collection, rows) {
  * @param {((key: Key) => void) | null} onOpen Null if the title is not a button.
  * @param {string[]} [fragments] Highlighted parts of the main text, which are shown instead.
  */
-export function rowSummary({ key, title, main, short }, row, onOpen, fragments = []) {
+export function rowSummary({ key, title, main, short, arePassages }, row, onOpen, fragments = []) {
+  /** @param {Child} label */
+  const titleOf = (label) =>
+    onOpen ? rowButton(row[key.name], () => onOpen(row[key.name]), label) : h("strong", "", label);
+  if (arePassages)
+    return { title: [titleOf(passageSource(row)), h("span", "muted", row.heading)], body: passageText(row, fragments) };
   const text = plainText((main && valueIn(main, row)) ?? "", TEXT_CHARACTERS);
   const passage = fragments.length ? marked(fragments.join(" … ")) : text;
   const isInTitle = title === main && text.length <= TITLE_CHARACTERS;
@@ -57,9 +66,26 @@ export function rowSummary({ key, title, main, short }, row, onOpen, fragments =
     .filter((field) => (valueIn(field, row) ?? "") !== "")
     .map((field) => h("span", "", field.name, " ", h("b", "", plainText(row[field.name], 40))));
   return {
-    title: onOpen ? rowButton(row[key.name], () => onOpen(row[key.name]), label) : h("strong", "", label),
+    title: titleOf(label),
     body: [!isInTitle && passage ? h("p", "", passage) : null, facts.length > 0 && h("small", "hit-facts", facts)],
   };
+}
+
+/**
+ * Return a passage's text without its heading, with the words marked that its fragments mark.
+ * @param {Row} row
+ * @param {string[]} fragments
+ */
+function passageText(row, fragments) {
+  let text = String(row.text);
+  for (const fragment of fragments) text = text.replace(withoutMarks(fragment), () => fragment);
+  const headingEnd = withoutMarks(text).startsWith(`${row.heading}\n\n`) ? text.indexOf("\n\n") + 2 : 0;
+  return h("p", "", marked(plainText(text.slice(headingEnd), PASSAGE_CHARACTERS)));
+}
+
+/** @param {string} text */
+function withoutMarks(text) {
+  return text.replaceAll(MARK_START, "").replaceAll(MARK_END, "");
 }
 
 /** @param {string} fragment */

@@ -212,7 +212,7 @@ class PassageStore:
             self._upsert(rows)
             added_count += len(rows)
             progress(added_count)
-        vectors = list(embedding_functions(self._schema)) if copies_vectors else []
+        vectors = self._text_embeddings() if copies_vectors else []
         batch_size = _KEYS_PER_REQUEST if copies_vectors else _EMBEDDED_PER_REQUEST
         for pairs in changes.copied.batches(batch_size):
             self._copy(pairs, vectors, ())
@@ -228,6 +228,10 @@ class PassageStore:
                 self._client.upsert(self._collection, rows, partial_update=True, **self._row_security)
         for keys in changes.gone.batches(_KEYS_PER_REQUEST):
             self._delete(keys)
+
+    def _text_embeddings(self) -> list[str]:
+        functions = embedding_functions(self._schema)
+        return [name for name, function in functions.items() if TEXT in function.input_field_names]
 
     def _added_fields(self) -> list[str]:
         """Return the fields that the user has added and fills."""

@@ -108,7 +108,9 @@ def test_flood_of_password_changes_delays_login_by_one_check() -> None:
         clock = SimpleNamespace(now_ms=lambda: 0, monotonic_s=lambda: 0.0)
         runtime: Any = SimpleNamespace(compute=checks, clock=clock, memory=MemoryBudget(), tasks=None)
         policy = Policy(users=(User(name="ada", password_hash=FIRST_POLICY.users[0].password_hash),))
-        coordinator: Any = SimpleNamespace(policy=partial(asyncio.sleep, 0, policy))
+        coordinator: Any = SimpleNamespace(
+            policy=partial(asyncio.sleep, 0, policy), allocate_ids=None, allocate_keys=None
+        )
         proxy = Proxy(runtime, coordinator, {})
         checks.open.clear()
         request = PasswordRequest(user="ada", old_password="guess-1", password="secret")

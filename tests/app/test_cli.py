@@ -66,6 +66,7 @@ def test_help_explains_every_option() -> None:
     assert set(commands.choices) == {
         "milvus",
         "leases",
+        "jobs",
         *("check", "repair", "explain", "why-not", "tune", "ui", "stop", "fork", "history", "keys", "erase"),
         "search",
         "query",

@@ -201,7 +201,7 @@ NO_ROWS: Final = """
     common/run_analyzer v1/collections v1/collections/describe v1/collections/create elanus/settings elanus/log_level
     elanus/row_policies/create elanus/row_policies/update elanus/row_policies/drop elanus/row_policies/list
     elanus/principals/set_tags elanus/principals/get_tags elanus/principals/delete_tags elanus/principals/list
-    elanus/leases/list elanus/leases/end
+    elanus/leases/list elanus/leases/end elanus/jobs/list elanus/jobs/cancel
     elanus/erase elanus/erase/describe elanus/keys/create elanus/keys/list elanus/keys/revoke
     elanus/history elanus/session elanus/files/propose elanus/demo/embed elanus/demo/queries
 """

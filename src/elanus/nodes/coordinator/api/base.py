@@ -21,7 +21,14 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError, suppress_transient
+from elanus.base.errors import (
+    Action,
+    ElanusError,
+    OutcomeUnknownError,
+    QuarantinedError,
+    UnforeseenError,
+    suppress_transient,
+)
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.tasks import create_detached_future, settle, spawn_awaiting
 from elanus.meta.catalog import combine, replace, run
@@ -109,12 +116,12 @@ class DdlRunner:
         """Return a timestamp above that of every read of the collection so far.
 
         Shards count on their own within the oracle's window, so the oracle alone could be behind them. It stands in
-        for a shard that is failing over, which is exact unless that node's clock was ahead.
+        for a shard that is failing over or quarantined, which is exact unless that node's clock was ahead.
         """
         leader = self.leader
         timestamps = []
         for vchannel in record.vchannels:
-            with suppress(TimeoutError), suppress_transient():
+            with suppress(TimeoutError, QuarantinedError), suppress_transient():
                 status = await leader.tasks.timeout(OWNER_WAIT_S, leader.placement.owner_status(vchannel))
                 timestamps.append(status.last_timestamp + 1)
         return max([await leader.oracle.next(), *timestamps])

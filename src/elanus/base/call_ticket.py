@@ -26,6 +26,9 @@ class Ticket(msgspec.Struct, gc=False):
     """Time on the event loop, which is measured only if the call had to wait, and on threads."""
     has_company: bool = False
     """Whether other calls started in the same turn."""
+    has_had_thread: bool = False
+    is_refused: bool = False
+    """A call can have several parts that wait for threads. These two say what has become of its first."""
     has_ended: bool = False
 
 

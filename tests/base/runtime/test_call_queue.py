@@ -162,3 +162,21 @@ def test_threads_are_shared_and_no_cancellation_loses_a_place(seed: int) -> None
         assert threads._free_count == 2 and not server.queue.thread_lane.waiters.length
 
     play(scenario)
+
+
+def test_call_that_waits_behind_its_own_parts_is_no_overload() -> None:
+    async def scenario(server: Server) -> None:
+        async def run_in_pool(function: Callable[..., Any], *arguments: Any) -> Any:
+            await asyncio.sleep(0)
+            return function(*arguments)
+
+        def scan() -> None:
+            server.now_s += 1.0
+
+        lane = server.queue.thread_lane
+        threads = ThreadQueue(lane, run_in_pool, at_once=2)
+        CURRENT_TICKET.set(Ticket(("", ""), ("", 0), deadline_s=server.now_s + 17))
+        await asyncio.gather(*(threads.run(scan) for _ in range(16)))
+        assert lane.find_overload() is None
+
+    play(scenario)

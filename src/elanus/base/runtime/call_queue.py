@@ -7,7 +7,8 @@ request that it has read, in order, whether or not its client still waits. Rules
 2. Each iteration has one *turn*, which starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A turn
    only starts them: a call that then waits for something holds up no other.
 3. A read that has waited for most of its remaining time is refused. So those that start still have time to finish.
-4. When the serving threads are busy, calls wait for them by the same rules.
+4. When the serving threads are busy, calls wait for them by the same rules. Once a part of a call has had a thread, its
+   other parts may be waiting behind that one, so they count as no overload and are refused only past the deadline.
 
 Work without a `Ticket`, such as the calls that keep a cluster together, does not pass through here.
 """
@@ -89,16 +90,18 @@ class Lane:
         (ticket, started, since_s), flow, estimate_s = self.waiters.pop()
         now_s = self.now_s()
         waited_s = now_s - since_s
-        is_late = waited_s > WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
-        if is_late or waited_s >= LONG_WAIT_S:
-            self._note_overload(now_s, is_refused=is_late)
+        if not (ticket.has_had_thread or ticket.is_refused):
+            ticket.is_refused = waited_s > WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
+            if ticket.is_refused or waited_s >= LONG_WAIT_S:
+                self._note_overload(now_s, is_refused=ticket.is_refused)
+            if not started.done():
+                ticket.waited_s += waited_s
+                self._wait_seconds.observe(waited_s)
+                self._refusals.inc(int(ticket.is_refused))
         if started.done():
             flow.settle(estimate_s, None)
             return None, COST_MIN_S
-        ticket.waited_s += waited_s
-        self._wait_seconds.observe(waited_s)
-        if is_late:
-            self._refusals.inc()
+        if ticket.is_refused or now_s > ticket.deadline_s:
             flow.settle(estimate_s, None)
             started.set_result(None)
             return None, COST_MIN_S
@@ -240,6 +243,7 @@ class ThreadQueue:
         charge = None
         if self._free_count:
             self._free_count -= 1
+            ticket.has_had_thread = True
         else:
             charge = await self._wait(ticket)
         seconds: list[float] = []
@@ -274,6 +278,8 @@ class ThreadQueue:
     def _pass_on(self) -> None:
         """Give a place to the next call that still wants one."""
         while self._lane.waiters.length:
-            if self._lane.start_next()[0] is not None:
+            ticket, _ = self._lane.start_next()
+            if ticket is not None:
+                ticket.has_had_thread = True
                 return
         self._free_count += 1

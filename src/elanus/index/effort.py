@@ -16,6 +16,8 @@ BACKGROUND: Final = "background"
 """An internal search parameter that marks a measurement, for which no client waits."""
 EXHAUSTIVE_TYPES: Final = ("FLAT", "BIN_FLAT")
 """The index types that compare a query with every row."""
+CALIBRATED_TYPES: Final = ("AUTOINDEX", "HNSW", "DISKANN")
+"""The index types whose default parameters reach `calibrate.RECALL`. The others default to Milvus's fixed values."""
 _WIDENING: Final = ("ef", "nprobe", "search_list")
 _RESCORING: Final = ("refine_k", "reorder_k")
 _APPROXIMATING: Final = frozenset((*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search"))

@@ -93,8 +93,6 @@ MEMO_ENTRIES_MAX: Final = 64
 """The plans, and the widths of walks, that one scorer retains."""
 EXACT: Final = "exact"
 """The search parameter that requests exact results, bypassing any approximate index."""
-CALIBRATED_TYPES: Final = ("AUTOINDEX", "HNSW", "DISKANN")
-"""The index types whose own default parameters reach `calibrate.RECALL`. For the others, the planner chooses some."""
 NO_EFFORT: Final = frozenset((EXACT, "radius", "range_filter"))
 """Search parameters that do not tune the index's recall; all others do."""
 
@@ -578,11 +576,9 @@ def _default_reach(
 ) -> _PostFilterAttempt | None:
     """Return the calibrated attempt for a search of nearly all rows whose user has chosen no parameter.
 
-    Return None if the index's defaults are calibrated already, or if it would have to wait for the object store.
+    Return None unless the index is an IVF one, whose defaults are fixed, and its lists are cached.
     """
-    if not _is_nearly_all(mask) or not request.params.keys() <= NO_EFFORT:
-        return None
-    if isinstance(index, InterimIndex) or index.index_type in CALIBRATED_TYPES:
+    if not isinstance(index, IvfIndex) or not _is_nearly_all(mask) or not request.params.keys() <= NO_EFFORT:
         return None
     width = _first_reach(index, request, mask).width
     params = dict(index.params_for(request.k, request.k, request.params))

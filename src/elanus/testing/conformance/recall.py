@@ -13,8 +13,8 @@ import numpy as np
 
 from elanus.index.autoindex import HNSW_PARAMS
 from elanus.index.contract import RowMask, SearchParams, VectorIndex
-from elanus.index.effort import EFFORT, scaled_params
-from elanus.index.planner import CALIBRATED_TYPES, VectorSearch, search_planned
+from elanus.index.effort import CALIBRATED_TYPES, EFFORT, scaled_params
+from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.scan.faiss_kernels import faiss_metric, library
 from elanus.index.vectors import normalize
 from elanus.model.types import Metric

@@ -26,8 +26,8 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
 from elanus.base.telemetry.profile import leave_profile
 from elanus.index.calibrate import RECALL
-from elanus.index.effort import BACKGROUND, EFFORT, EXHAUSTIVE_TYPES, chosen_efforts
-from elanus.index.planner import CALIBRATED_TYPES, EXACT
+from elanus.index.effort import BACKGROUND, CALIBRATED_TYPES, EFFORT, EXHAUSTIVE_TYPES, chosen_efforts
+from elanus.index.planner import EXACT
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.recall import TARGET_RECALL, IndexRecall, RecallSums
 from elanus.model.types import ConsistencyLevel

@@ -85,9 +85,13 @@ class StrictLoad:
         assert sorted(int(row["id"]) for row in found) == [0, *keys], (keys, found)
 
     def _post(self, operation: str, **fields: Any) -> Any:
+        return self.post(f"entities/{operation}", **fields)
+
+    def post(self, route: str, **fields: Any) -> Any:
+        """Make one REST call that must succeed, and return its data."""
         body = json.dumps({"collectionName": self.name, **fields}).encode()
         headers = {"Content-Type": "application/json", "Request-Timeout": f"{CALL_S_MAX:.0f}"}
-        request = urllib.request.Request(f"{self._uri}/v2/vectordb/entities/{operation}", body, headers)
+        request = urllib.request.Request(f"{self._uri}/v2/vectordb/{route}", body, headers)
         with self._opener.open(request, timeout=CALL_S_MAX) as response:
             reply = json.load(response)
         assert reply["code"] == 0, reply

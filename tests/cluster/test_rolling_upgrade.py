@@ -5,9 +5,11 @@ Each role's new process starts before its old one gets SIGTERM. No call fails an
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -108,14 +110,15 @@ class RollingCluster:
         return load
 
     def roll(self, load: StrictLoad, roles: Sequence[str], package: Path, *flags: str) -> None:
-        """Replace each role's process. The workload, an open iterator and DDL run on every mix of releases."""
+        """Replace each role's process. The workload, an open iterator, an import and DDL run on every mix."""
         with load.iterating() as read_page:
             for role in roles:
                 old = self.current[role]
                 self._adopt(self.start(role, package, *flags))
                 load.wait_turns()
                 read_page()
-                assert old.stop() == 0, old.said()[-2000:]
+                with self._importing(load):
+                    assert old.stop() == 0, old.said()[-2000:]
                 assert "node.drain_cut" not in old.said(), "it handed over all its work"
                 read_page()
                 load.wait_turns(4)
@@ -124,6 +127,19 @@ class RollingCluster:
                 assert len(load.client.get(role, [0, 1, 2], consistency_level="Strong")) == 3
                 load.client.drop_collection(role)
                 extend_texts(load.client)
+
+    @contextmanager
+    def _importing(self, load: StrictLoad) -> Iterator[None]:
+        """Start an import job before the block, and require all of its rows after it."""
+        name = f"imported_{len(self.started)}"
+        (self._directory / "objects" / f"{name}.json").write_text(json.dumps(rows(range(TEXT_ROWS))))
+        load.client.create_collection(name, DIMENSION, num_shards=2, consistency_level="Strong")
+        job_id = load.post("jobs/import/create", collectionName=name, files=[[f"{name}.json"]])["jobId"]
+        yield
+        describe = partial(load.post, "jobs/import/describe", jobId=job_id)
+        wait_until(lambda: describe()["state"] == "Completed", describe)
+        assert load.client.query(name, "", ["count(*)"])[0]["count(*)"] == TEXT_ROWS
+        load.client.drop_collection(name)
 
     def faults(self) -> list[str]:
         """Return the unexpected failures that any process has logged."""

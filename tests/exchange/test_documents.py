@@ -103,7 +103,7 @@ def test_search_and_query(load: Import, server: LocalServer, capsys: pytest.Capt
     write_files({"notes/loud.txt": "Flour \x1b]0;title\x07 \x9b2J [red]is[/red] \u202eloud."})
     load("notes")
     source = ("--from", server.uri)
-    printed, _ = run(capsys, "search", "notes", "owl", *source, "--limit", "1")
+    printed, _ = run(capsys, "search", "notes", "owl hunts", *source, "--limit", "1")
     assert (
         printed.startswith(f"1. {Path('notes/owl.pdf')}, page 2  owl  (score ")
         and "   The owl hunts at night." in printed
@@ -121,8 +121,9 @@ def test_search_and_query(load: Import, server: LocalServer, capsys: pytest.Capt
         return {hit["id"]: hit["distance"] for hit in hits}
 
     sums: Counter[str] = Counter()
-    for half in (scores("--field", "words"), scores("--field", "embedding")):
-        low, high = min(half.values()), max(half.values())
+    matches, similar = scores("--field", "words"), scores("--field", "embedding")
+    for half, low in ((matches, 0.0), (similar, min(similar.values()))):  # A row without the words has a BM25 of 0.
+        high = max(half.values())
         sums.update({key: (score - low) / (high - low) for key, score in half.items()})
     assert scores() == pytest.approx(sums)
     assert list(scores("--limit", "3").values()) == pytest.approx(sorted(sums.values(), reverse=True)[:3])
@@ -319,8 +320,13 @@ def test_collection_of_the_previous_release_is_upgraded(
     environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release").parent)}
     command = [sys.executable, "-m", "elanus", "import", "notes", "--to", server.uri, "--model", model, "--yes"]
     subprocess.run(command, env=environment, check=True, capture_output=True)
+    client.add_collection_field("notes", "tag", DataType.VARCHAR, max_length=40, nullable=True)
+    rows = client.query("notes", "", ["text"], limit=999, consistency_level="Strong")
+    client.upsert("notes", [{"id": row["id"], "tag": row["text"][-8:]} for row in rows], partial_update=True)
     printed, notes = load("notes")
     assert "2 to embed, 0 moved, 4 unchanged; 2 to delete" in printed and "is from Elanus 0.4" in notes
+    rows = client.query("notes", "", ["text", "tag"], limit=999, consistency_level="Strong")
+    assert len(rows) == 6 and all(row["tag"] == row["text"][-8:] for row in rows)
     parsed.clear()
     assert "0.4" not in load("notes")[1] and parsed == []
     complete = stored(client)

@@ -72,6 +72,8 @@ def test_listing_honours_gitignore_and_exclusions(monkeypatch: pytest.MonkeyPatc
         ("README.md LICENSE.txt sub/README.de.md a.csv", "docs", False, "1 table file and 0 documents"),
         ("a.md b.md c.md data/a.parquet", "docs", False, "Parquet"),
         ("a.md b.md data/a.csv data/b.csv", "docs", False, "2 table files"),
+        ("README.md requirements.txt eda.ipynb train.csv", "docs", False, "1 table file and 1 document"),
+        ("README.md dist/a.csv", "docs --words name", False, "--words is for tables"),
         ("a.md dist/a.json dist/b.json node_modules/a.parquet", "docs", True, ""),
         ("a.md b.md a.csv", "docs --embed text", False, "--embed is for tables"),
         ("a.md b.md a.csv", "docs --table", False, ""),

@@ -186,9 +186,11 @@ def test_outermost_heading_is_the_title_or_the_name(
 @pytest.mark.parametrize("tag", ["main", "article", 'div role="main"'])
 def test_html_prefers_its_main_content(tmp_path: Path, tag: str) -> None:
     content = f"<{tag}><div>Descale it.</div>\n<p>Then rinse it twice.</p></{tag.split()[0]}>"
-    (passage,) = passages_of(tmp_path / "a.html", f"<div>Descale it.</div>\n<b>Shop</b>{content}<p>Imprint</p>")
+    (passage,) = passages_of(
+        tmp_path / "a.html", f"<header>Descale it.</header>\n<b>Shop</b>{content}<footer>Imprint</footer>"
+    )
     assert (body_of(passage), passage.line) == ("Descale it.\n\nThen rinse it twice.", 2)
-    for page in (f"{content}{content}<p>Imprint</p>", f"{content}<p>{'Imprint ' * 40}</p>"):
+    for page in (f"{content}{content}<p>Imprint</p>", f"{content}<p>{'Imprint ' * 8}</p>"):
         assert "Imprint" in passages_of(tmp_path / "a.html", page)[-1].text
 
 

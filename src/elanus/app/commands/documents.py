@@ -245,11 +245,14 @@ class _Import:
 
     def _note_stored_rows(self, store: PassageStore, changes: Changes) -> None:
         name = self._job.collection
-        if not store.has_digests and changes.new.count:
+        if not store.has_digests and (changes.new.count or changes.retitled.count):
             print_note(
                 f"{name} is from Elanus 0.4 and keeps its model. Passages now begin with their document's title, and "
                 "PDF and HTML files are read better, so those whose text changes are embedded again, once."
             )
+        if store.added_fields and changes.gone.count > changes.retitled.count:
+            passages = count_of(changes.gone.count - changes.retitled.count, "passage")
+            _note(f"The values of {list_names(store.added_fields)} are deleted with {passages} that changed or went.")
         if changes.skipped_count:
             passages = count_of(changes.skipped_count, "passage")
             print_note(f"{name} keeps {passages} of files that are left out. To delete them, name them with --exclude.")
@@ -301,7 +304,7 @@ def _describe_pages(pages: Sequence[int]) -> str:
 
 
 def _describe_changes(changes: Changes) -> str:
-    counts = [f"{changes.new.count:,} to embed"]
+    counts = [f"{changes.new.count + changes.retitled.count:,} to embed"]
     if changes.copied.count:
         counts.append(f"{changes.copied.count:,} to copy")
     if changes.adopted.count:

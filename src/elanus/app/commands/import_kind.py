@@ -60,10 +60,20 @@ class ImportJob:
     @cached_property
     def schema(self) -> CollectionSchema | None:
         """The collection's schema before the import, or None if it is new."""
+        return self._describe(self.collection)
+
+    @cached_property
+    def table_collection(self) -> str | None:
+        """The existing collection that a table at these paths goes into, unless it holds passages."""
+        name: str = self.args.into or collection_name(self.args.files)
+        schema = self.schema if name == self.collection else self._describe(name)
+        return None if schema is None or has_passages(schema) else name
+
+    def _describe(self, name: str) -> CollectionSchema | None:
         is_new_store = self.local_store is not None and not self.local_store.exists()
-        if is_new_store or not self.client.has_collection(self.collection):
+        if is_new_store or not self.client.has_collection(name):
             return None
-        return MilvusServer(self.client).describe(self.collection)[0]
+        return MilvusServer(self.client).describe(name)[0]
 
     @cached_property
     def listings(self) -> dict[str, Listing]:
@@ -113,15 +123,18 @@ def _weigh_kinds(job: ImportJob) -> KindChoice:
     table_count = sum(table.file_count for table in tables)
     is_certain = any(table.is_certain for table in tables)
     if not table_count and not all(listing.is_single_file for listing in listings):
-        return KindChoice(True)
+        # Only someone who asks for a table means the files of a build or a dependency.
+        has_skipped_table = any(is_table_directory(path, job.local_store) for path in job.args.files)
+        if not (has_skipped_table and (option or job.table_collection)):
+            return KindChoice(True)
     if option:
         return _explain(job, False, f"{option} is for tables")
-    if holds_passages and (document_count or not is_certain):  # An export of passages may have a README.
+    if holds_passages and (document_count or not table_count):  # An export of passages may have a README.
         return _explain(job, True, f"{job.collection} holds passages")
     if is_certain:
         return _explain(job, False, "it has files of Parquet, LanceDB or Chroma")
-    if job.schema is not None:
-        return _explain(job, False, f"{job.collection} exists and holds no passages")
+    if job.table_collection:
+        return _explain(job, False, f"{job.table_collection} exists and holds no passages")
     if not table_count:
         is_plain_text = all(path.lower().endswith(_PLAIN_TEXT) for path in job.args.files)
         return _explain(job, not is_plain_text, "of the extension")

@@ -39,8 +39,11 @@ def add_scores(rankings: Sequence[Sequence[Hit]], key: str) -> list[Hit]:
     """Return the distinct hits by descending sum. Each ranking is best first, and is scaled from 1 down to 0."""
     hits_by_key: dict[Any, Hit] = {}
     sums: dict[Any, float] = defaultdict(float)
+    longest = max(map(len, rankings), default=0)
     for ranking in filter(None, rankings):
         best, worst = ranking[0][_SCORE], ranking[-1][_SCORE]
+        if len(ranking) < longest and best > worst > 0:
+            worst = 0.0  # BM25 has listed every match, and its last one is still better than a row without the words.
         for hit in ranking:
             identity = hit[key] if key in hit else hit["id"]
             hits_by_key.setdefault(identity, hit)

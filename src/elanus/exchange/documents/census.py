@@ -11,7 +11,9 @@ from elanus.exchange.file_readers import find_table_files
 from elanus.exchange.lancedb_chroma import stored_table
 from elanus.rows.table_listing import PARQUET
 
-_BOILERPLATE: Final = re.compile(r"(README|(UN)?LICEN[CS]E|COPYING|NOTICE)([-_.].*)?", re.IGNORECASE)
+_BOILERPLATE: Final = re.compile(
+    r"(README|(UN)?LICEN[CS]E|COPYING|NOTICE|requirements(?=.*\.txt$))([-_.].*)?", re.IGNORECASE
+)
 _BUILD_NAMES: Final = frozenset({"build", "dist", "site", "public", "target", "coverage"})
 """Of ignored directories. Any other may be ignored because it holds data."""
 
@@ -24,7 +26,7 @@ class TableCount(NamedTuple):
 
 
 def count_documents(listing: Listing) -> int:
-    """Return the number of documents, without the READMEs and licences that also accompany a table."""
+    """Return the number of documents, without the READMEs, licences and requirements that also accompany a table."""
     unread = [path for path, reason in listing.skipped.items() if reason is Skip.NEEDS_OFFICE]
     return sum(not _BOILERPLATE.fullmatch(path.rpartition("/")[2]) for path in (*listing.paths, *unread))
 

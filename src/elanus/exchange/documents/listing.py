@@ -79,7 +79,10 @@ def require_documents(location: str, listing: Listing) -> None:
     """Raise UnreadableError if the listing is empty."""
     if not listing.paths:
         refusal = f"{location} has no documents ({', '.join(EXTENSIONS)}), so nothing was changed"
-        raise UnreadableError(". ".join([refusal, *listing.describe_skipped()]))
+        sentences = listing.describe_skipped()
+        if {Skip.IGNORED, Skip.GENERATED} & set(listing.skipped.values()):
+            sentences.append("To import them anyway, pass --exclude '!*'.")
+        raise UnreadableError(f"{refusal}. {' '.join(sentences)}" if sentences else refusal)
 
 
 def scan_documents(location: str, store: Path | None, exclude: Sequence[str] = ()) -> Listing:

@@ -108,6 +108,8 @@ class Changes:
         """Whole rows, each paired with the key of a row that has its text."""
         self.adopted = Spool()
         """Whole rows, each paired with the key that it had in a former directory."""
+        self.retitled = Spool()
+        """Whole rows, each paired with the key of the row that it replaces, whose added fields it keeps."""
         self.moved = Spool()
         """Keys with their new page and line."""
         self.gone = Spool()
@@ -127,7 +129,7 @@ class Changes:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for spool in (self.new, self.copied, self.adopted, self.moved, self.gone, self.digests):
+        for spool in (self.new, self.copied, self.adopted, self.retitled, self.moved, self.gone, self.digests):
             spool.file.close()
 
     @property
@@ -138,7 +140,7 @@ class Changes:
     @property
     def added_count(self) -> int:
         """The number of rows that are written whole."""
-        return self.new.count + self.copied.count + self.adopted.count
+        return self.new.count + self.copied.count + self.adopted.count + self.retitled.count
 
     def add_new(self, row: Mapping[str, Any]) -> None:
         """Record a passage whose text is not stored. Only the first with this text has to be embedded."""
@@ -212,6 +214,10 @@ class PassageStore:
             self._upsert(rows)
             added_count += len(rows)
             progress(added_count)
+        for pairs in changes.retitled.batches(_EMBEDDED_PER_REQUEST):
+            self._copy(pairs, (), self.added_fields)
+            added_count += len(pairs)
+            progress(added_count)
         vectors = self._text_embeddings() if copies_vectors else []
         batch_size = _KEYS_PER_REQUEST if copies_vectors else _EMBEDDED_PER_REQUEST
         for pairs in changes.copied.batches(batch_size):
@@ -219,7 +225,7 @@ class PassageStore:
             added_count += len(pairs)
             progress(added_count)
         for pairs in changes.adopted.batches(batch_size):
-            self._copy(pairs, vectors, self._added_fields())
+            self._copy(pairs, vectors, self.added_fields)
             self._delete([former_key for _, former_key in pairs])
             added_count += len(pairs)
             progress(added_count)
@@ -233,8 +239,9 @@ class PassageStore:
         functions = embedding_functions(self._schema)
         return [name for name, function in functions.items() if TEXT in function.input_field_names]
 
-    def _added_fields(self) -> list[str]:
-        """Return the fields that the user has added and fills."""
+    @property
+    def added_fields(self) -> list[str]:
+        """The fields that the user has added and fills."""
         outputs = {name for function in self._schema.functions for name in function.output_field_names}
         return [field.name for field in self._schema.fields if field.name not in {*FIELDS, DIGEST, *outputs}]
 
@@ -424,6 +431,7 @@ class _Comparison:
         rows = [pair for file in files for pair in self._build_rows(file)]
         sought = [row[TEXT] for row, _ in rows if row["id"] not in positions or self._former.named]
         keys_by_text, former_folders = self._find_sources(sought)
+        replaced_keys = self._find_replaced_keys(files, {row["id"] for row, _ in rows})
         for row, occurrence in rows:
             position = positions.pop(row["id"], None)
             keys = (_key(folder, row["path"], row[TEXT], occurrence) for folder in former_folders)
@@ -432,6 +440,8 @@ class _Comparison:
                 self._changes.adopted.append((row, former_key))
             elif position is not None:
                 self._update(row, position)
+            elif replaced_key := replaced_keys.get(_identify_body(row)):
+                self._changes.retitled.append((row, replaced_key))
             elif row[TEXT] in keys_by_text:
                 self._changes.copied.append((row, next(iter(keys_by_text[row[TEXT]]))))
             else:
@@ -463,6 +473,13 @@ class _Comparison:
             folders.add(row["folder"])
         return keys_by_text, sorted(filter(self._former.includes, folders - {self._folder}))
 
+    def _find_replaced_keys(self, files: Sequence[_ParsedFile], keys: set[str]) -> dict[tuple[str, str], str]:
+        """Return the stored keys of these files that are not among `keys`, if their rows may have a user's values."""
+        if self._store is None or not self._store.added_fields:
+            return {}
+        stored = self._rows(("id", "path", "heading", TEXT), [file.path for file in files])
+        return {_identify_body(row): row["id"] for row in stored if row["id"] not in keys}
+
     def _update(self, row: Row, stored_position: tuple[int | None, int | None]) -> None:
         if stored_position == (row["page"], row["line"]):
             self._changes.unchanged_count += 1
@@ -487,6 +504,11 @@ class _Comparison:
         for start in range(0, len(removed), _FILES_PER_LOOKUP):
             for row in self._rows(("id",), removed[start : start + _FILES_PER_LOOKUP]):
                 self._changes.gone.append(row["id"])
+
+
+def _identify_body(row: Row) -> tuple[str, str]:
+    """Return what stays of a passage when only its heading changes."""
+    return row["path"], row[TEXT].removeprefix(row["heading"]).lstrip("\n")
 
 
 def _key(folder: str, path: str, text: str, occurrence: int) -> str:

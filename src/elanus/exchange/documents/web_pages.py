@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import defaultdict
 from dataclasses import dataclass
 from html.parser import HTMLParser
 from typing import Final, NamedTuple
@@ -15,8 +16,13 @@ _NAVIGATION: Final = (
     *("nav", "[role=navigation]", "[role=search]", "a.headerlink", "svg"),
     *("div.navheader", "div.navfooter", "div.nosearch"),  # DocBook's and SQLite's
 )
-_CONTENT_SHARE_MIN: Final = {"main": 0.1, "article": 0.5}
-"""Of the page's letters. A smaller element is a teaser or a placeholder."""
+_CONTENT_SHARE_MIN: Final = {"main": 1 / 3, "article": 0.8}
+"""Of the page's letters without its margins. A smaller element is a teaser, or only a part of the content."""
+_MARGIN: Final = "margin"
+_MARGIN_NAMES: Final = frozenset(
+    {"nav", "aside", "header", "footer", "navigation", "complementary", "banner", "contentinfo"}
+)
+"""Tags, and the ARIA roles that stand for them."""
 
 
 def html_sections(html: str, name: str) -> list[Section]:
@@ -60,7 +66,7 @@ class _Position(NamedTuple):
 
 @dataclass
 class _Element:
-    """An element that may be the main content. `depth` counts the open tags of its name, from its own."""
+    """An element that may be the main content, or a margin. `depth` counts the open tags of its name."""
 
     tag: str
     start: _Position
@@ -84,7 +90,7 @@ class _HtmlSource(HTMLParser):
         self._parts: list[str] = []
         self._offsets = [0]  # of each part in `_letters`
         self._line_numbers: list[int] = []  # of each part
-        self._candidates: dict[str, list[_Element]] = {role: [] for role in _CONTENT_SHARE_MIN}  # the outermost
+        self._candidates: dict[str, list[_Element]] = defaultdict(list)  # the outermost of each role
         self._unclosed: dict[str, _Element] = {}
         self.feed(html)
         self.close()
@@ -95,7 +101,9 @@ class _HtmlSource(HTMLParser):
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self._open_tag = tag
         role = "main" if ("role", "main") in attrs else tag
-        if role in self._candidates and role not in self._unclosed:
+        if role != "main" and not _MARGIN_NAMES.isdisjoint((tag, dict(attrs).get("role"))):
+            role = _MARGIN
+        if role in (*_CONTENT_SHARE_MIN, _MARGIN) and role not in self._unclosed:
             self._unclosed[role] = _Element(tag, self._position())
             self._candidates[role].append(self._unclosed[role])
         for element in self._unclosed.values():
@@ -124,16 +132,25 @@ class _HtmlSource(HTMLParser):
 
     def take_main_content(self) -> str:
         """Return the page's only `<main>` or `<article>`, or else all of it. `locate` then searches from there."""
-        for role, elements in self._candidates.items():
+        for role, share_min in _CONTENT_SHARE_MIN.items():
+            elements = self._candidates[role]
             if len(elements) != 1:
                 continue
             start, stop = elements[0].start, elements[0].stop
-            if stop is not None and stop.letters - start.letters > _CONTENT_SHARE_MIN[role] * len(self._letters):
+            if stop is not None and stop.letters - start.letters > share_min * self._count_content_letters(start, stop):
                 self._cursor, self._last_number = start.letters, start.line
                 lines = self._html.split("\n")[start.line - 1 : stop.line]
                 lines[-1] = f"{lines[-1][: stop.column]}</{elements[0].tag}>"
                 return "\n".join(lines)[start.column :]
         return self._html
+
+    def _count_content_letters(self, start: _Position, stop: _Position) -> int:
+        """Return the number of the page's letters, without those of the margins before `start` and after `stop`."""
+        count = len(self._letters)
+        for margin in self._candidates[_MARGIN]:
+            if margin.stop is not None and (margin.stop <= start or stop <= margin.start):
+                count -= margin.stop.letters - margin.start.letters
+        return count
 
     def locate(self, text: str) -> int:
         """Return the line at which the next converted line begins, or that of the previous one if it is not found."""

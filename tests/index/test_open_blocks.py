@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -33,7 +34,8 @@ class ByRow(Whole):
             blocks.verify(16 * row, 16 * row + 16)
             return list(np.frombuffer(data, np.float32).reshape(-1, 4)[row].tolist())
 
-        return read_row
+        shape = {"row_count": len(VECTORS), "dimension": 4}
+        return SimpleNamespace(index_type=self.name, metric=Metric.L2, scores_exactly=True, read_row=read_row, **shape)
 
 
 def test_a_plugin_opens_its_own_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,5 +43,5 @@ def test_a_plugin_opens_its_own_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     whole, by_row = (IndexFile(1, 100, name, "L2", FileRef("", 0, 0)) for name in ("WHOLE", "BY_ROW"))
     assert registry.has_blocks(by_row) and not registry.has_blocks(whole)
     file = AbsentBytes(registry.build(ResolvedIndex("BY_ROW", Metric.L2, {}, needs_file=True), VECTORS, 1))
-    read_row: Any = registry.open_blocks(by_row, file.data, file)
-    assert (read_row(500), file.fetched_bytes) == (VECTORS[500].tolist(), 16)
+    index: Any = registry.open_blocks(by_row, file.data, file)
+    assert (index.read_row(500), file.fetched_bytes) == (VECTORS[500].tolist(), 16)

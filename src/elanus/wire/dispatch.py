@@ -171,13 +171,13 @@ class RpcDispatcher:
         try:
             if self.gate is not None:
                 user = await self.identify(caller, name)
-            if name in UNQUEUED_CALLS:
-                response = await self._serve(caller, call, user, data, progress)
-            else:
+            if name not in UNQUEUED_CALLS:
                 deadline_s = inf if call.mutates else caller.deadline_s
                 connection = caller.address, caller.connection_id
                 ticket = Ticket((str(user), caller.database), connection, deadline_s, len(data or b""))
-                response = await self._queue.run(ticket, self._serve, caller, call, user, data, progress)
+            serving = self._serve_in_turn(ticket, caller, call, user, data, progress)
+            is_shielded = data is None and call.mutates  # With `data`, the transport shields a write.
+            response = await (self.run_shielded(name, serving) if is_shielded else serving)
             code = 0
             return response
         except Exception as error:
@@ -199,6 +199,11 @@ class RpcDispatcher:
                 queue_s = 0.0 if ticket is None else ticket.waited_s
                 observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording, queue_s))
 
+    async def _serve_in_turn(self, ticket: Ticket | None, *arguments: Any) -> Any:
+        if ticket is None:
+            return await self._serve(*arguments)
+        return await self._queue.run(ticket, self._serve, *arguments)
+
     async def _serve(self, caller: Caller, call: Call, user: str, data: bytes | None, progress: _Progress) -> Any:
         """Decode, run and encode a call whose turn has come."""
         name, observer, compute, request = call.name, self.observer, self._runtime.compute, progress.request
@@ -215,7 +220,7 @@ class RpcDispatcher:
         if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
             handling, progress.recording = recording.run(handling), recording
         if data is None:
-            progress.reply = await (self.run_shielded(name, handling) if call.mutates else handling)
+            progress.reply = await handling
             return progress.reply
         reply = progress.reply = await handling
         is_small = BYTE_US * _column_bytes(reply) <= INLINE_US_MAX

@@ -71,6 +71,8 @@ def test_every_command_works_on_the_secured_server(
     for command in (
         "tune notes --index IVF_FLAT --from",
         "history --from",
+        "jobs --from",
+        "leases --from",
         "fork notes copy --from",
         "erase copy --yes --from",
         "restore backups --collection notes=restored --to",

@@ -9,7 +9,9 @@ import subprocess
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -120,6 +122,8 @@ def test_every_dashboard_query_returns_data(kind: str, tmp_path: Path) -> None:
         def check_panels() -> None:
             search()
             client.upsert("books", [{"id": 0, "vector": vectors[0]}])
+            with ThreadPoolExecutor(16) as pool:  # Some of them wait in the queue.
+                list(pool.map(partial(client.get, "books"), range(64)))
             assert [query for query in QUERIES if not prometheus.values(query)] == []
             assert len(prometheus.values("count by (instance, process) (elanus_up)")) == max(2, len(announcements))
 

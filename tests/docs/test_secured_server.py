@@ -72,7 +72,7 @@ def test_every_command_works_on_the_secured_server(
         "tune notes --index IVF_FLAT --from",
         "history --from",
         "jobs --from",
-        "leases --from",
+        "leases notes --from",
         "fork notes copy --from",
         "erase copy --yes --from",
         "restore backups --collection notes=restored --to",

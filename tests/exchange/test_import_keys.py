@@ -167,7 +167,9 @@ def test_copy_draws_from_the_range_of_its_source(client: MilvusClient, has_long_
 CLIENT_CALLS = [name for name in dir(MilvusClient) if not name.startswith("_") and name != "close"]
 
 
-def fail_at_each_call(words: tuple[str, ...], prepare: Callable[[], None]) -> Iterator[None]:
+def fail_at_each_call(
+    words: tuple[str, ...], prepare: Callable[[], None], *, is_refused: bool = False
+) -> Iterator[None]:
     """Run the command so that its first call and all later ones fail, then its second, and so on. Yield after each."""
 
     def failing(call: Callable[..., Any], is_allowed: Callable[[], bool]) -> Callable[..., Any]:
@@ -191,6 +193,8 @@ def fail_at_each_call(words: tuple[str, ...], prepare: Callable[[], None]) -> It
             except SystemExit:
                 pass
         yield
+        if is_refused and next(permits, False):  # No failure was injected, and the command has ended by itself.
+            break
         assert allowed_count < 500, f"the command fails without an injected failure: {words}"
     assert allowed_count > 3
 
@@ -215,7 +219,8 @@ def test_failed_store_copy_loses_no_row(server: LocalServer, tmp_path: Path) -> 
             create(source, "added")
             before = texts_of(target)
             words = ("import", other.uri, "--to", server.uri, "--yes")
-            for _ in fail_at_each_call(words, lambda: target.drop_collection("added")):
+            # The copy of `target` is refused, since the two collections differ.
+            for _ in fail_at_each_call(words, lambda: target.drop_collection("added"), is_refused=True):
                 assert texts_of(target) == before and len(texts_of(source, "added")) == 3
     finally:
         other.kill()

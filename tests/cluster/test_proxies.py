@@ -19,7 +19,8 @@ from typing import Any
 
 import psutil
 import pytest
-from pymilvus import MilvusClient
+from pymilvus import MilvusClient, MilvusException
+from pymilvus.client.types import Status
 
 from tests.cluster.local import Up
 from tests.support.certificates import Authority
@@ -156,7 +157,9 @@ def test_killing_processes_that_share_a_port_fails_no_call(guarded: Guarded) -> 
         for victim in processes[:2]:
             ends = Event()
             with ThreadPoolExecutor(len(clients)) as threads:
-                busy = [threads.submit(write_and_read, client, number, ends) for number, client in enumerate(clients)]
+                busy = [
+                    threads.submit(write_and_read, client, key, victim, ends) for key, client in enumerate(clients)
+                ]
                 try:
                     victim.kill()
                     again, another = announced(proxy)
@@ -196,14 +199,24 @@ def serves(process: psutil.Process, address: str) -> bool:
     return any(one.laddr.port == port and one.status == psutil.CONN_ESTABLISHED for one in found)
 
 
-def write_and_read(client: MilvusClient, number: int, ends: Event) -> int:
-    """Repeatedly update and read a row, and return the count. No call may fail."""
+def write_and_read(client: MilvusClient, key: int, victim: psutil.Process, ends: Event) -> int:
+    """Repeatedly update and read a row, and return the count. No call may fail, with one exception.
+
+    Linux closes a killed process's connections before its listening socket. A client that reconnects in between reaches
+    the victim again and is reset, and pymilvus does not retry a reconnection.
+    """
     count = 0
     while not ends.is_set():
         count += 1
-        client.upsert("shelves", {"id": number, "vector": [number, count]})
-        (row,) = client.query("shelves", ids=[number])
-        assert row["vector"] == [number, count]
+        may_reach_victim = victim.is_running()
+        try:
+            client.upsert("shelves", {"id": key, "vector": [key, count]})
+            (row,) = client.query("shelves", ids=[key])
+        except MilvusException as error:
+            if error.code != Status.CONNECT_FAILED or not may_reach_victim:
+                raise
+        else:
+            assert row["vector"] == [key, count]
     return count
 
 

@@ -184,26 +184,29 @@ def wait_until_calm(target: Target) -> None:
 
 def compare_overload(targets: Mapping[str, Target], options: argparse.Namespace) -> None:
     name = "top 100, keys"
-    capacities = {label: median(measure_capacity(target, name) for _ in range(3)) for label, target in targets.items()}
+    capacities: dict[str, list[float]] = {label: [] for label in targets}
     curves: dict[str, list[tuple[float, float]]] = {label: [] for label in targets}
     print_table([f"Answers within {1000 * TIMEOUT_S:.0f} ms, over the capacity", *targets])
-    print_row("The capacity, searches/s", *(f"{capacity:,.0f}" for capacity in capacities.values()))
     loads = [*((factor, CALLERS, False) for factor in LOAD_FACTORS), (2.0, 1, False), (2.0, CALLERS, True)]
     for factor, connection_count, retries in loads:
         cells = []
         for label, target in targets.items():
-            offered_per_s = factor * capacities[label]
-            timely_per_s = offer_load(target, name, offered_per_s, connection_count, retries=retries)
-            cells.append(f"{timely_per_s / capacities[label]:.2f}")
+            shares = []
+            for _ in range(max(1, options.turns // 3)):
+                capacities[label].append(capacity := measure_capacity(target, name))
+                shares.append(offer_load(target, name, factor * capacity, connection_count, retries=retries) / capacity)
+            cells.append(f"{median(shares):.2f}")
             if connection_count == CALLERS and not retries:
-                curves[label].append((offered_per_s, timely_per_s))
+                curves[label].append((factor, median(shares)))
         how = ", with pymilvus's retries" if retries else "" if connection_count == CALLERS else ", on one connection"
         print_row(f"{factor:g} times the capacity{how}", *cells)
+    print_row("The capacity, searches/s", *(f"{median(values):,.0f}" for values in capacities.values()))
     if options.chart:
-        draw_chart(curves, options.chart)
+        draw_chart({label: median(capacities[label]) * np.array(curves[label]) for label in targets}, options.chart)
 
 
-def draw_chart(curves: Mapping[str, Sequence[tuple[float, float]]], path: Path) -> None:
+def draw_chart(curves: Mapping[str, np.ndarray], path: Path) -> None:
+    """Each curve has rows of the offered load and the answers in time."""
     from matplotlib.figure import Figure
 
     figure = Figure(figsize=(7, 3.6), layout="constrained")

@@ -21,6 +21,7 @@ _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _CANCEL: Final = (8).to_bytes(4, "big")
 _KEPT_BYTES: Final = 300
 _EMPTY_STATUS: Final = b"\n\0"
+_RATE_LIMITED: Final = b"\x081"
 
 
 class Reply(NamedTuple):
@@ -37,7 +38,8 @@ class Reply(NamedTuple):
     @property
     def is_refused(self) -> bool:
         """Whether its status has the legacy error code for a rate limit, which goes with the code 8."""
-        return self.start[2:4] == b"\x081"
+        length_bytes = 1 if self.start[1:2] < b"\x80" else 2
+        return self.start.startswith(_RATE_LIMITED, 1 + length_bytes)
 
 
 @dataclass(slots=True)

@@ -157,9 +157,7 @@ def test_killing_processes_that_share_a_port_fails_no_call(guarded: Guarded) -> 
         for victim in processes[:2]:
             ends = Event()
             with ThreadPoolExecutor(len(clients)) as threads:
-                busy = [
-                    threads.submit(write_and_read, client, key, victim, ends) for key, client in enumerate(clients)
-                ]
+                busy = [threads.submit(write_and_read, client, key, victim, ends) for key, client in enumerate(clients)]
                 try:
                     victim.kill()
                     again, another = announced(proxy)

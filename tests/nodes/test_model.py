@@ -6,21 +6,27 @@ After any sequence of writes, flushes, compactions, releases, restarts and power
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
+import numpy as np
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from elanus.base.thresholds import Thresholds
 from elanus.index.scalars import default_indexes, lookups
-from elanus.model.requests import Comparison, WriteCondition
+from elanus.model.requests import Comparison, SearchRequest, WriteCondition
+from elanus.model.types import DataType
 from elanus.nodes.coordinator.jobs import compaction_policy, index_builds
 from elanus.nodes.query import bundles
+from elanus.testing.client import STRONG
 from elanus.testing.harness.standalone import Options, World
 from elanus.testing.thresholds import as_environment
 from tests.nodes.node_calls import Client, at, python_values, row, run
+from tests.nodes.reads.test_merged_searches import open_dispatcher, search
 
 PARTITIONS = ("_default", "p")
 KEYS = st.integers(0, 11)
@@ -76,7 +82,7 @@ WRITES = st.one_of(
     st.tuples(st.just("delete"), SOME, st.sampled_from(("", *PARTITIONS))),
     st.tuples(st.just("delete_where"), st.integers(0, 30), st.just("")),
 )
-UPKEEP = st.sampled_from(["flush", "flush", "compact", "rest", "restart", "crash", "power", "reload"])
+UPKEEP = st.sampled_from(["flush", "flush", "compact", "rest", "restart", "crash", "power", "reload", "burst"])
 STEPS = st.lists(st.one_of(WRITES, WRITES, UPKEEP), min_size=3, max_size=22)
 
 
@@ -143,6 +149,29 @@ class Player:
             case "reload":
                 await self.client.release()
                 await self.client.load()
+            case "burst":
+                await self.search_at_once()
+
+    async def search_at_once(self) -> None:
+        """Send searches that the proxy merges. One of them is invalid, and one is cancelled."""
+        calls = open_dispatcher(self.world)
+        request = SearchRequest(
+            collection="c",
+            queries=np.zeros((1, 2), np.float32),
+            query_type=DataType.FLOAT_VECTOR,
+            params={"topk": "50"},
+            consistency=STRONG,
+            partitions=("p",),
+        )
+        requests = [replace(request, queries=request.queries + offset) for offset in (0, 1, 2, 3, np.nan, 5, 6)]
+        searches = [asyncio.ensure_future(search(calls, 0, request)) for request in requests]
+        for _ in range(self.turn % 8):
+            await asyncio.sleep(0)
+        searches.pop().cancel()
+        code, _ = await searches.pop(4)
+        assert code == 1100
+        for _, keys, _, _ in await asyncio.gather(*searches):
+            assert sorted(keys) == list(self.model.newest("p"))
 
     async def compare(self) -> None:
         client, expected = self.client, self.model.newest()

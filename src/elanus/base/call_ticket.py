@@ -25,7 +25,7 @@ class Ticket(msgspec.Struct, gc=False):
     used_s: float = 0.0
     """Time on the event loop, which is measured only if the call had to wait, and on threads."""
     has_company: bool = False
-    """Whether other calls started in the same turn."""
+    """Whether other calls of its account started in the same turn."""
     has_had_thread: bool = False
     is_refused: bool = False
     """A call can have several parts that wait for threads. These two say what has become of its first."""

@@ -48,6 +48,16 @@ class GrpcError(Exception):
 
 UnaryHandler: TypeAlias = Callable[[bytes, GrpcCall], Awaitable[bytes]]
 StreamHandler: TypeAlias = Callable[[bytes, GrpcCall], AsyncIterator[bytes]]
+Resume: TypeAlias = Callable[[UnaryHandler | bytes], None]
+"""Ends a deferred call's wait: starts it with this handler, or answers it with this message."""
+
+
+class Deferred(Protocol):
+    """A call that waits for its start."""
+
+    def cancel(self) -> None:
+        """Withdraw the call, which is then never resumed."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +72,8 @@ class Method:
     """Returns the response to one request message, without blocking. Any error but GrpcError ends the connection."""
     prepare: Callable[[bytes, GrpcCall], Awaitable[Method]] | None = None
     """Makes a statement of a request on a direct connection: a method whose messages are the arguments of its calls."""
+    defer: Callable[[GrpcCall, int, Resume], Deferred | None] | None = None
+    """Is offered each HTTP/2 call and its size before `handle`. A call that it takes has no task or timer yet."""
 
 
 @dataclass(frozen=True, slots=True)

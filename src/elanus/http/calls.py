@@ -7,12 +7,12 @@ connection's request limit until its work has ended.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from elanus.http import grpc
-from elanus.http.application import GrpcError, HttpRequest, Method
+from elanus.http.application import GrpcError, HttpRequest, Method, UnaryHandler
 from elanus.http.flow_control import Sender
 from elanus.http.frames import END_STREAM
 from elanus.http.headers import Headers, encode_headers
@@ -38,6 +38,8 @@ class ConnectionCalls:
         self._ended = ended
         self._left: set[Exchange] = set()
         """Calls that keep running after their client has gone."""
+        self._unsent_replies: list[tuple[Exchange, bytes]] = []
+        """The deferred calls that were answered in this iteration of the loop. They share one system call."""
 
     @property
     def count(self) -> int:
@@ -63,17 +65,41 @@ class ConnectionCalls:
         if exchange.is_bidirectional:
             self._finish_bidirectional(exchange)
             return
-        parts = exchange.body
+        parts, size_bytes, method = exchange.body, exchange.body_bytes, exchange.method
         self._free(exchange)
-        if exchange.method is None:
-            work = self._plain(exchange, b"".join(parts))
+        exchange.is_received = True
+        if method is None:
+            self._start(exchange, self._plain(exchange, b"".join(parts)))
+            return
+        if method.defer is not None:
+            resume = partial(self._resume, exchange, parts, self._host.loop.time())
+            exchange.deferred = method.defer(exchange, size_bytes, resume)
+        if exchange.deferred is None:
+            self._start(exchange, self._grpc(exchange, method.handle, *grpc.split(parts)))
+
+    def _resume(self, exchange: Exchange, parts: list[bytes], received_s: float, outcome: UnaryHandler | bytes) -> None:
+        exchange.deferred = None
+        if isinstance(outcome, bytes):
+            if not self._unsent_replies:
+                self._host.loop.call_soon(self._send_replies)
+            self._unsent_replies.append((exchange, outcome))
         else:
-            head, content = grpc.split(parts)
-            work = self._grpc(exchange, exchange.method, head, content)
+            waited_s = self._host.loop.time() - received_s
+            self._start(exchange, self._grpc(exchange, outcome, *grpc.split(parts)), waited_s)
+
+    def _send_replies(self) -> None:
+        replies, self._unsent_replies = self._unsent_replies, []
+        self._sender.hold()
+        for exchange, reply in replies:
+            if exchange.number in self.open:
+                self._reply(exchange, reply)
+        self._sender.release()
+
+    def _start(self, exchange: Exchange, work: Coroutine[Any, Any, None], waited_s: float = 0.0) -> None:
         if exchange.timeout:
             timeout_s = grpc.seconds_of(exchange.timeout)
             if timeout_s is not None:
-                exchange.timer = self._host.loop.call_later(timeout_s, self._expire, exchange)
+                exchange.timer = self._host.loop.call_later(timeout_s - waited_s, self._expire, exchange)
         exchange.task = task = self._host.loop.create_task(work)
         task.add_done_callback(partial(self._done, exchange))
 
@@ -107,14 +133,14 @@ class ConnectionCalls:
             self._end_with(exchange, ((b":status", b"%d" % code),))
 
     # --- responses --------------------------------------------------------------------------------------------------
-    async def _grpc(self, exchange: Exchange, method: Method, head: bytes, content: bytes) -> None:
+    async def _grpc(self, exchange: Exchange, handle: UnaryHandler | None, head: bytes, content: bytes) -> None:
         try:
-            message = self._message(exchange, head, content)
-            if method.handle is not None:
-                reply = await method.handle(message, exchange)
+            message, method = self._message(exchange, head, content), exchange.method
+            if handle is not None:
+                reply = await handle(message, exchange)
                 if exchange.number in self.open:
                     self._reply(exchange, reply)
-            elif method.stream is not None:
+            elif method is not None and method.stream is not None:
                 await self._stream(exchange, method, message)
         except GrpcError as error:
             self.fail(exchange, error.status, error.message)
@@ -225,6 +251,9 @@ class ConnectionCalls:
         self._cancel(exchange)
 
     def _cancel(self, exchange: Exchange) -> None:
+        if exchange.deferred is not None:
+            exchange.deferred.cancel()
+            exchange.deferred = None
         if exchange.task is None or exchange.task.done():
             return
         if exchange.method is not None and exchange.method.runs_to_end:

@@ -403,7 +403,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _trailers(self, flags: int, number: int, headers: Headers) -> None:
         exchange = self._calls.open.get(number)
-        if exchange is None or exchange.task is not None:
+        if exchange is None or exchange.is_received:
             if number in self._forgotten:
                 return
             raise ConnectionFault(Code.STREAM_CLOSED, "a HEADERS frame on a closed stream")
@@ -437,7 +437,7 @@ class Http2Connection(asyncio.Protocol):
         size = len(payload)
         self._replenish_window(number, size)
         exchange = self._calls.open.get(number)
-        if exchange is None or exchange.task is not None:
+        if exchange is None or exchange.is_received:
             if number in self._forgotten:
                 return
             self._check_known(number)

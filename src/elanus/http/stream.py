@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from elanus.http import grpc
-from elanus.http.application import Method, Peer
+from elanus.http.application import Deferred, Method, Peer
 from elanus.http.flow_control import OutgoingResponse
 from elanus.http.headers import Headers
 
@@ -25,11 +25,13 @@ class Exchange(OutgoingResponse):
     __slots__ = (
         "body",
         "body_bytes",
+        "deferred",
         "expected_bytes",
         "has_begun",
         "headers",
         "is_bidirectional",
         "is_grpc",
+        "is_received",
         "method",
         "peer",
         "pseudo",
@@ -59,14 +61,16 @@ class Exchange(OutgoingResponse):
         """Received bytes not yet returned to the stream's window."""
         self.has_begun = False
         """Whether the response headers were sent, so that messages may follow."""
+        self.is_received = False
+        """Whether the complete request was passed on, to `deferred` or to the handler's `task`."""
+        self.deferred: Deferred | None = None
         self.task: asyncio.Task[None] | None = None
-        """The handler's task; None until the request is complete."""
         self.timer: asyncio.TimerHandle | None = None
 
     @property
     def is_incomplete(self) -> bool:
         """Whether the peer owes the rest of a request. A bidirectional call may idle between messages."""
-        return bool(self.body) if self.is_bidirectional else self.task is None
+        return bool(self.body) if self.is_bidirectional else not self.is_received
 
     def accept(self, headers: Headers) -> bool:
         """Validate and store the request headers; return False if they violate the protocol."""

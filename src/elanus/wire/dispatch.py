@@ -13,16 +13,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from functools import lru_cache, partial
 from math import inf
 from operator import attrgetter
-from typing import Any, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 import msgspec
 from google.protobuf.message import DecodeError
 
 from elanus.base.call_ticket import Ticket
-from elanus.base.errors import Action, ElanusError
+from elanus.base.errors import Action, ElanusError, OverloadedError
 from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
+from elanus.base.runtime.call_queue import Charge, describe_refusal
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX
 from elanus.base.telemetry.call_codes import ABANDONED_CODE, EXPIRED_CODE
@@ -61,6 +63,7 @@ UNQUEUED_CALLS: Final = frozenset(
     )
 )
 """An operator needs them most when the queue is long."""
+CACHED_REFUSALS_MAX: Final = 1024
 ANALYZED_BYTE_COST: Final = 500
 """Cost of tokenizing one byte of text, relative to encoding one byte."""
 _FIELD_BYTES: Final[Callable[[OutgoingField], int]] = attrgetter("column.nbytes")
@@ -98,6 +101,49 @@ class Gate(Protocol):
         ...
 
 
+@runtime_checkable
+class CachingGate(Gate, Protocol):
+    """A gate that remembers the callers whom it has authenticated."""
+
+    def find_identity(self, caller: Caller) -> str | None:
+        """Return what `identify` would, if that is known without a wait or an error."""
+        ...
+
+
+ReadHandler: TypeAlias = Callable[[bytes], Coroutine[Any, Any, bytes | None]]
+"""`RpcDispatcher.handle_bytes` for one call."""
+
+
+class DeferredRead(msgspec.Struct):
+    """A read that waits in the queue without a task. Implements `call_queue.Waiter`.
+
+    Under overload most reads are refused, and a task would cost more than all the rest of a refusal.
+    """
+
+    calls: RpcDispatcher
+    name: str
+    caller: Caller
+    ticket: Ticket
+    received_s: float
+    resume: Callable[[ReadHandler | bytes], None] | None
+    """None once the read has left the queue."""
+    charge: Charge | None = None
+
+    def done(self) -> bool:
+        return self.resume is None
+
+    def set_result(self, charge: Charge | None) -> None:
+        """Pass the handler or the encoded refusal to the transport."""
+        resume, self.resume, self.charge = self.resume, None, charge
+        assert resume is not None
+        resume(self.calls._refuse_deferred(self) if charge is None else self.calls._start_deferred(self))
+
+    def cancel(self) -> None:
+        """Withdraw the read, which has not left the queue yet."""
+        self.resume = None
+        self.calls._end_deferred(self, ABANDONED_CODE)
+
+
 class RpcDispatcher:
     """The RPC table bound to a `Frontend`. Without a gate there is no authentication or authorization."""
 
@@ -118,6 +164,7 @@ class RpcDispatcher:
         self.audit = audit
         self._check_write = check_write
         self.gate = gate
+        self._caching_gate = gate if isinstance(gate, CachingGate) else None
         self.observer = observer
         self._monotonic_s = runtime.clock.monotonic_s
         self._queue = runtime.calls
@@ -162,22 +209,55 @@ class RpcDispatcher:
         """Like `handle`, for a call that need not be in the table."""
         return self._run(caller, call, request, None)
 
-    async def _run(self, caller: Caller, call: Call, request: Any, data: bytes | None) -> Any:
+    def defer_read(
+        self, name: str, caller: Caller, size_bytes: int, resume: Callable[[ReadHandler | bytes], None]
+    ) -> DeferredRead | None:
+        """Enqueue a read while the queue is busy. Return None if its user is not known yet: it needs `handle_bytes`."""
+        user: str | None = ""
+        if self.gate is not None:
+            user = None if self._caching_gate is None else self._caching_gate.find_identity(caller)
+        if user is None:
+            return None
+        ticket = _create_ticket(user, caller, caller.deadline_s, size_bytes)
+        read = DeferredRead(self, name, caller, ticket, self._monotonic_s(), resume)
+        self._queue.add(ticket, read)
+        return read
+
+    def _start_deferred(self, read: DeferredRead) -> ReadHandler:
+        self._queue.release(read.ticket)
+        return partial(self._run, read.caller, CALLS[read.name], None, deferred=read)
+
+    def _refuse_deferred(self, read: DeferredRead) -> bytes:
+        self._end_deferred(read, OverloadedError.code)
+        return _encode_refusal(self._status_numbers[read.name], round(1000 * read.ticket.waited_s))
+
+    def _end_deferred(self, read: DeferredRead, code: int) -> None:
+        self._queue.release(read.ticket)
+        user, _ = read.ticket.account
+        self._record_end(read.name, read.caller, user, read.ticket, _Progress(None), code, read.received_s)
+
+    async def _run(
+        self, caller: Caller, call: Call, request: Any, data: bytes | None, deferred: DeferredRead | None = None
+    ) -> Any:
         """Authenticate, queue, time and count a call. With `data`, encode the outcome, and decode a missing request."""
-        name, observer = call.name, self.observer
+        name = call.name
         user, ticket, code = "", None, ABANDONED_CODE  # Only a cancellation leaves this code.
         progress = _Progress(request)
-        started_s = self._monotonic_s()
+        started_s = self._monotonic_s() if deferred is None else deferred.received_s
         try:
             if self.gate is not None:
                 user = await self.identify(caller, name)
-            if name not in UNQUEUED_CALLS:
-                deadline_s = inf if call.mutates else caller.deadline_s
-                connection = caller.address, caller.connection_id
-                ticket = Ticket((str(user), caller.database), connection, deadline_s, len(data or b""))
-            serving = self._serve_in_turn(ticket, caller, call, user, data, progress)
-            is_shielded = data is None and call.mutates  # With `data`, the transport shields a write.
-            response = await (self.run_shielded(name, serving) if is_shielded else serving)
+            arguments = caller, call, user, data, progress
+            if deferred is not None:
+                ticket = deferred.ticket
+                assert deferred.charge is not None
+                response = await self._queue.run_charged(ticket, deferred.charge, self._serve, *arguments)
+            else:
+                if name not in UNQUEUED_CALLS:
+                    ticket = _create_ticket(user, caller, inf if call.mutates else caller.deadline_s, len(data or b""))
+                serving = self._serve_in_turn(ticket, *arguments)
+                is_shielded = data is None and call.mutates  # With `data`, the transport shields a write.
+                response = await (self.run_shielded(name, serving) if is_shielded else serving)
             code = 0
             return response
         except Exception as error:
@@ -186,23 +266,36 @@ class RpcDispatcher:
                 raise
             return self._encode_error(call, progress.request, error)
         finally:
-            ended_s = self._monotonic_s()
-            seconds = ended_s - started_s
-            is_late = code == 0 and started_s <= caller.deadline_s < ended_s
-            if is_late or (code == ABANDONED_CODE and ended_s > caller.deadline_s - _DEADLINE_SLACK_S):
-                code = EXPIRED_CODE
-            if ticket is not None:
-                ticket.has_ended = True
-            self._observe(name, code, seconds)
-            request, recording = progress.request, progress.recording
-            if observer is not None and (observer.count(name, request, progress.reply, code, seconds) or recording):
-                queue_s = 0.0 if ticket is None else ticket.waited_s
-                observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording, queue_s))
+            self._record_end(name, caller, user, ticket, progress, code, started_s)
 
     async def _serve_in_turn(self, ticket: Ticket | None, *arguments: Any) -> Any:
         if ticket is None:
             return await self._serve(*arguments)
         return await self._queue.run(ticket, self._serve, *arguments)
+
+    def _record_end(
+        self,
+        name: str,
+        caller: Caller,
+        user: str,
+        ticket: Ticket | None,
+        progress: _Progress,
+        code: int,
+        began_s: float,
+    ) -> None:
+        """Count a call that has ended with the Milvus `code`, and report it if the observer asks for that."""
+        ended_s = self._monotonic_s()
+        seconds = ended_s - began_s
+        is_late = code == 0 and began_s <= caller.deadline_s < ended_s
+        if is_late or (code == ABANDONED_CODE and ended_s > caller.deadline_s - _DEADLINE_SLACK_S):
+            code = EXPIRED_CODE
+        if ticket is not None:
+            ticket.has_ended = True
+        self._observe(name, code, seconds)
+        observer, request, recording = self.observer, progress.request, progress.recording
+        if observer is not None and (observer.count(name, request, progress.reply, code, seconds) or recording):
+            queue_s = 0.0 if ticket is None else ticket.waited_s
+            observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording, queue_s))
 
     async def _serve(self, caller: Caller, call: Call, user: str, data: bytes | None, progress: _Progress) -> Any:
         """Decode, run and encode a call whose turn has come."""
@@ -317,6 +410,21 @@ def too_large(size_bytes: int) -> str:
         f"grpc: received message larger than max ({size_bytes} vs. {REQUEST_BYTES_MAX}): "
         f"a request may hold {REQUEST_BYTES_MAX // MIB} MiB; split it, an insert into several of fewer rows"
     )
+
+
+def is_deferrable(name: str) -> bool:
+    """Return whether `defer_read` takes the call: a queued read whose errors are a plain status."""
+    call = CALLS[name]
+    return not call.mutates and call.refuse is None and name not in UNQUEUED_CALLS
+
+
+def _create_ticket(user: str, caller: Caller, deadline_s: float, size_bytes: int) -> Ticket:
+    return Ticket((str(user), caller.database), (caller.address, caller.connection_id), deadline_s, size_bytes)
+
+
+@lru_cache(CACHED_REFUSALS_MAX)
+def _encode_refusal(status_number: int, waited_ms: int) -> bytes:
+    return in_response(status_number, status_of(describe_refusal(waited_ms / 1000)))
 
 
 def _code_of(error: Exception) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Awaitable
 from typing import Any
 
 import numpy as np
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError
 from elanus.model.caller import Caller
-from elanus.model.requests import Consistency, SearchRequest
+from elanus.model.requests import Consistency, SearchReply, SearchRequest
 from elanus.model.row_policies import PutRowPolicyRequest, RowAction
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.reads import merged_searches
@@ -59,8 +60,13 @@ def draw_request(rng: random.Random, varied: str) -> SearchRequest:
 
 
 async def search(calls: RpcDispatcher, number: int, request: SearchRequest) -> Any:
+    return await describe_outcome(calls.handle(Caller(connection_id=number % 7), "Search", request))
+
+
+async def describe_outcome(searching: Awaitable[SearchReply]) -> Any:
+    """Return a search's hits as plain values, or its error's code and message."""
     try:
-        reply = await calls.handle(Caller(connection_id=number % 7), "Search", request)
+        reply = await searching
     except ElanusError as error:
         return error.code, error.message
     fields = {field.field.name: python_values(field.column) for field in reply.fields}

@@ -20,7 +20,7 @@ import types
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from elanus.base.call_ticket import CURRENT_TICKET, ConnectionKey, Ticket, current_ticket
 from elanus.base.errors import OverloadedError
@@ -52,11 +52,16 @@ _REFUSALS: Final = METRICS.counter(
 )
 
 
-class _Waiter(NamedTuple):
-    ticket: Ticket
-    started: asyncio.Future[Charge | None]
-    """Gets None if the call is refused."""
-    since_s: float
+class Waiter(Protocol):
+    """The part of a future through which a lane starts a call."""
+
+    def done(self) -> bool:
+        """Return whether the call was cancelled."""
+        ...
+
+    def set_result(self, charge: Charge | None, /) -> None:
+        """Start the call, or refuse it if there is no charge."""
+        ...
 
 
 @dataclass(slots=True)
@@ -73,39 +78,37 @@ class Lane:
     """The calls that wait for one resource, the `loop` or the `threads`."""
 
     def __init__(self, name: str, now_s: Now) -> None:
-        self.waiters: FairQueue[_Waiter] = FairQueue()
+        self.waiters: FairQueue[tuple[Ticket, Waiter, float]] = FairQueue()
+        """Each with the time since which it waits."""
         self.now_s = now_s
         self._wait_seconds = _WAIT_SECONDS.of(name)
         self._refusals = _REFUSALS.of(name)
         self._overload: Overload | None = None
 
-    def add(self, ticket: Ticket) -> asyncio.Future[Charge | None]:
-        """Enqueue a call, and return the future that `start_next` settles."""
-        started: asyncio.Future[Charge | None] = asyncio.get_running_loop().create_future()
-        self.waiters.push(ticket.account, ticket.connection, _Waiter(ticket, started, self.now_s()))
-        return started
+    def add(self, ticket: Ticket, waiter: Waiter) -> None:
+        """Enqueue a call, whose waiter `start_next` settles."""
+        self.waiters.push(ticket.account, ticket.connection, (ticket, waiter, self.now_s()))
 
     def start_next(self) -> tuple[Ticket | None, float]:
         """Take the next call. Return its ticket, or None if it was cancelled or is refused, and its estimated cost."""
-        (ticket, started, since_s), flow, estimate_s = self.waiters.pop()
+        (ticket, waiter, since_s), flow, estimate_s = self.waiters.pop()
         now_s = self.now_s()
         waited_s = now_s - since_s
+        is_cancelled = waiter.done()
         if not (ticket.has_had_thread or ticket.is_refused):
             ticket.is_refused = waited_s > WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
             if ticket.is_refused or waited_s >= LONG_WAIT_S:
                 self._note_overload(now_s, is_refused=ticket.is_refused)
-            if not started.done():
+            if not is_cancelled:
                 ticket.waited_s += waited_s
                 self._wait_seconds.observe(waited_s)
                 self._refusals.inc(int(ticket.is_refused))
-        if started.done():
+        if is_cancelled or ticket.is_refused or now_s > ticket.deadline_s:
             flow.settle(estimate_s, None)
+            if not is_cancelled:
+                waiter.set_result(None)
             return None, COST_MIN_S
-        if ticket.is_refused or now_s > ticket.deadline_s:
-            flow.settle(estimate_s, None)
-            started.set_result(None)
-            return None, COST_MIN_S
-        started.set_result((flow, estimate_s))
+        waiter.set_result((flow, estimate_s))
         return ticket, estimate_s
 
     def find_overload(self) -> Overload | None:
@@ -125,9 +128,10 @@ class Lane:
             overload.delayed_count += 1
 
 
-def _refusal(ticket: Ticket) -> OverloadedError:
+def describe_refusal(waited_s: float) -> OverloadedError:
+    """Return the error for a read that has waited too long."""
     return OverloadedError(
-        f"the server is overloaded: the call waited {1000 * ticket.waited_s:.0f} ms in its queue, most of its timeout, "
+        f"the server is overloaded: the call waited {1000 * waited_s:.0f} ms in its queue, most of its timeout, "
         "and was not run; send fewer calls, or add capacity"
     )
 
@@ -188,21 +192,42 @@ class CallQueue:
         share_bytes = self._bytes_max // max(1, len(self._bytes_by_connection))
         return self._bytes_by_connection[connection] > share_bytes
 
-    async def _run_in_turn(
-        self, ticket: Ticket, start: Callable[..., Coroutine[Any, Any, T]], arguments: tuple[Any, ...]
-    ) -> T:
+    def is_busy(self) -> bool:
+        """Return whether a new call would have to wait."""
+        return self._turn_loop is not None and self._turn_loop is asyncio.get_running_loop()
+
+    def add(self, ticket: Ticket, waiter: Waiter) -> None:
+        """Enqueue a call while the queue `is_busy`. The caller must call `release` when the wait ends in any way."""
         self._count_bytes(ticket.connection, ticket.size_bytes)
-        try:
-            charge = await self.loop_lane.add(ticket)
-        finally:
-            self._count_bytes(ticket.connection, -ticket.size_bytes)
-        if charge is None:
-            raise _refusal(ticket)
+        self.loop_lane.add(ticket, waiter)
+
+    def release(self, ticket: Ticket) -> None:
+        """Stop counting the memory of a call that no longer waits."""
+        self._count_bytes(ticket.connection, -ticket.size_bytes)
+
+    async def run_charged(
+        self, ticket: Ticket, charge: Charge, start: Callable[..., Coroutine[Any, Any, T]], *arguments: Any
+    ) -> T:
+        """Like `run`, for a call whose turn has come."""
+        CURRENT_TICKET.set(ticket)
         flow, estimate_s = charge
         try:
             return await measure_steps(start(*arguments), ticket, self._now_s)
         finally:
             flow.settle(estimate_s, ticket.used_s)
+
+    async def _run_in_turn(
+        self, ticket: Ticket, start: Callable[..., Coroutine[Any, Any, T]], arguments: tuple[Any, ...]
+    ) -> T:
+        started: asyncio.Future[Charge | None] = asyncio.get_running_loop().create_future()
+        self.add(ticket, started)
+        try:
+            charge = await started
+        finally:
+            self.release(ticket)
+        if charge is None:
+            raise describe_refusal(ticket.waited_s)
+        return await self.run_charged(ticket, charge, start, *arguments)
 
     def _count_bytes(self, connection: ConnectionKey, size_bytes: int) -> None:
         self._queued_bytes += size_bytes
@@ -215,14 +240,18 @@ class CallQueue:
             self._turn_loop = None
             return
         left_s, tickets = TURN_S, []
-        while left_s > 0 and lane.waiters.length:
-            ticket, cost_s = lane.start_next()
-            left_s -= cost_s
-            if ticket is not None:
-                tickets.append(ticket)
-        for ticket in tickets:
-            ticket.has_company = len(tickets) > 1
-        loop.call_soon(self._take_turn, loop)
+        try:
+            while left_s > 0 and lane.waiters.length:
+                ticket, cost_s = lane.start_next()
+                left_s -= cost_s
+                if ticket is not None:
+                    tickets.append(ticket)
+        finally:  # A waiter's exception must not stop the queue.
+            loop.call_soon(self._take_turn, loop)
+        if len(tickets) > 1:
+            counts = Counter(ticket.account for ticket in tickets)
+            for ticket in tickets:
+                ticket.has_company = counts[ticket.account] > 1
 
 
 class ThreadQueue:
@@ -263,7 +292,8 @@ class ThreadQueue:
             seconds.append(self._now_s() - started_s)
 
     async def _wait(self, ticket: Ticket) -> Charge:
-        started = self._lane.add(ticket)
+        started: asyncio.Future[Charge | None] = asyncio.get_running_loop().create_future()
+        self._lane.add(ticket, started)
         try:
             with stage("queue"):
                 charge = await started
@@ -272,7 +302,7 @@ class ThreadQueue:
                 self._pass_on()
             raise
         if charge is None:
-            raise _refusal(ticket)
+            raise describe_refusal(ticket.waited_s)
         return charge
 
     def _pass_on(self) -> None:

@@ -89,7 +89,7 @@ class Subject(NamedTuple):
 
 
 class AccessGate:
-    """Implements `wire.dispatch.Gate`."""
+    """Implements `wire.dispatch.CachingGate`."""
 
     def __init__(self, known: AccessState, logins: Authenticator) -> None:
         self._known = known
@@ -102,6 +102,12 @@ class AccessGate:
             user = await self._logins.user_of(caller, privileges)
             if privileges is self._known.rights():  # The password was not changed while it was checked.
                 return user
+
+    def find_identity(self, caller: Caller) -> str | None:
+        try:
+            return self._logins.cached_user_of(caller, self._known.rights())
+        except UnavailableError:  # `identify` will raise it.
+            return None
 
     async def has_secret_logins(self) -> bool:
         with suppress(UnavailableError):  # The policy has expired, so the last one decides, and calls fail anyway.

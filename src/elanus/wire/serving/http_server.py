@@ -15,7 +15,7 @@ from elanus.base.limits import REQUEST_BYTES_MAX
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
-from elanus.http.application import GrpcCall, GrpcError, Method, Peer, Site
+from elanus.http.application import GrpcCall, GrpcError, Method, Peer, Resume, Site
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
@@ -25,7 +25,16 @@ from elanus.nodes.protocols.contracts import Frontend
 from elanus.wire.auth.authenticate import caller_of
 from elanus.wire.auth.read_only import WriteGuard
 from elanus.wire.convert.statements import CODECS
-from elanus.wire.dispatch import Gate, Observe, Report, RpcDispatcher, too_large
+from elanus.wire.dispatch import (
+    DeferredRead,
+    Gate,
+    Observe,
+    ReadHandler,
+    Report,
+    RpcDispatcher,
+    is_deferrable,
+    too_large,
+)
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.dispatch import RestDispatcher
 from elanus.wire.rpc_table import CALLS
@@ -112,6 +121,7 @@ class HttpServer:
                 partial(self._handle, name),
                 runs_to_end=CALLS[name].mutates,
                 prepare=partial(self._prepare, name) if name in CODECS else None,
+                defer=partial(self._defer, name) if is_deferrable(name) else None,
             )
             for name in calls.names
         }
@@ -181,6 +191,12 @@ class HttpServer:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         return _respond(self.calls.handle_bytes(name, data, caller))
 
+    def _defer(self, name: str, call: GrpcCall, size_bytes: int, resume: Resume) -> DeferredRead | None:
+        if not self._runtime.calls.is_busy():
+            return None
+        caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
+        return self.calls.defer_read(name, caller, size_bytes, partial(_resume_read, resume))
+
     async def _prepare(self, name: str, message: bytes, call: GrpcCall) -> Method:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         try:
@@ -192,6 +208,10 @@ class HttpServer:
             lambda arguments, _: _respond(statement.run(arguments)),
             runs_to_end=CALLS[name].mutates,
         )
+
+
+def _resume_read(resume: Resume, outcome: ReadHandler | bytes) -> None:
+    resume(outcome if isinstance(outcome, bytes) else lambda data, _: _respond(outcome(data)))
 
 
 async def _respond(handling: Awaitable[bytes | None]) -> bytes:

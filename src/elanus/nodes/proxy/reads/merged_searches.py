@@ -5,7 +5,8 @@ alone. Rules:
 
 1. Members have the same account and equal reads, row policies and template values included. Only the vectors, the
    deadline and the guarantee timestamp may differ. The read gets the highest of the latter.
-2. A search looks for others only among those that started in its own turn, so none waits in order to be merged.
+2. A search looks for others only among those that started in its own turn, so none waits in order to be merged. It
+   does so only if a recent search had its filter: looking costs a tenth of a search.
 3. The read runs in a task of its own, until its last member is cancelled.
 4. If it fails, each member runs alone, and so gets its own error.
 """
@@ -13,6 +14,7 @@ alone. Rules:
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -34,6 +36,7 @@ from elanus.nodes.proxy.collection_info import AdmittedEntry
 MERGED_QUERIES_MAX: Final = 15
 MERGED_HITS_MAX: Final = 2048
 """Larger reads would leave the event loop for threads, and have little fixed cost to share."""
+RECENT_SEARCHES_MAX: Final = 4
 _MERGED: Final = METRICS.counter(
     "elanus_merged_searches_total", "Searches that ran as part of one read with others."
 ).of()
@@ -66,13 +69,19 @@ class SearchMerger:
         self._runtime = runtime
         self._search = search
         self._open_groups: dict[Hashable, list[_Group]] = {}
+        self._recent_keys: deque[Hashable] = deque(maxlen=RECENT_SEARCHES_MAX)
 
     def search(self, entry: AdmittedEntry, read: ShardRead) -> Awaitable[Hits]:
         """Return the read's hits, as if it ran alone."""
         ticket = current_ticket()
-        if ticket is None or not ticket.has_company or not self._may_merge(read):
+        if ticket is None or not ticket.has_company:
             return self._search(entry, read)
-        return self._join(entry, read, ticket)
+        key = ticket.account, entry.collection_id, read.filter
+        is_recent = key in self._recent_keys
+        self._recent_keys.append(key)
+        if is_recent and self._may_merge(read):
+            return self._join(key, entry, read, ticket)
+        return self._search(entry, read)
 
     def _may_merge(self, read: ShardRead) -> bool:
         vector = read.vector
@@ -84,13 +93,13 @@ class SearchMerger:
         # The others would have to wait for a timestamp in the future.
         return physical_ms(read.guarantee_timestamp) <= self._runtime.clock.now_ms()
 
-    async def _join(self, entry: AdmittedEntry, read: ShardRead, ticket: Ticket) -> Hits:
+    async def _join(self, key: Hashable, entry: AdmittedEntry, read: ShardRead, ticket: Ticket) -> Hits:
         assert read.vector is not None
         loop = asyncio.get_running_loop()
         member = _Member(read, read.vector.queries, ticket, loop.create_future())
         if not self._open_groups:
             loop.call_soon(self._start_groups)
-        group = self._add_member(entry, member)
+        group = self._add_member(key, entry, member)
         try:
             hits = await member.hits
         except asyncio.CancelledError:
@@ -99,9 +108,9 @@ class SearchMerger:
             raise
         return await self._search(entry, read) if hits is None else hits
 
-    def _add_member(self, entry: AdmittedEntry, member: _Member) -> _Group:
+    def _add_member(self, key: Hashable, entry: AdmittedEntry, member: _Member) -> _Group:
         read = member.read
-        groups = self._open_groups.setdefault((member.ticket.account, entry.collection_id, read.filter), [])
+        groups = self._open_groups.setdefault(key, [])
         for group in groups:
             has_room = group.query_count + len(member.queries) <= _query_limit(read)
             if has_room and have_same_rows(group.entry, entry) and differ_in_queries(group.members[0].read, read):

@@ -13,9 +13,9 @@ import argparse
 import json
 import shutil
 import time
-from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
+from heapq import heappop, heappush
 from itertools import cycle, islice
 from pathlib import Path
 from statistics import median
@@ -137,9 +137,11 @@ class _Attempt(NamedTuple):
     pause_s: float
 
 
-def offer_load(target: Target, name: str, per_s: float, connection_count: int, *, retries: bool = False) -> float:
+def offer_load(
+    target: Target, name: str, per_s: float, connection_count: int, *, retries: bool = False, for_s: float = OFFER_S
+) -> float:
     """Send at a steady rate, and return the answers in time for each second, after a third of the run."""
-    in_flight: deque[tuple[float, int, int]] = deque()
+    in_flight: list[tuple[float, int, int]] = []  # A heap: a retry's deadline is earlier than a new call's.
     refused: list[tuple[float, _Attempt]] = []
     offered_count = timely_count = 0
     with target.connect(connection_count) as pool:
@@ -150,12 +152,12 @@ def offer_load(target: Target, name: str, per_s: float, connection_count: int, *
             remaining_s = attempt.deadline_s - now_s
             if len(connection.streams) < STREAMS_MAX and remaining_s > 0.001:
                 number = connection.send(next(target.workloads[name]), attempt, remaining_s)
-                in_flight.append((attempt.deadline_s, position, number))
+                heappush(in_flight, (attempt.deadline_s, position, number))
 
         started_s = time.monotonic()
-        while (now_s := time.monotonic()) < started_s + OFFER_S:
+        while (now_s := time.monotonic()) < started_s + for_s:
             while in_flight and in_flight[0][0] < now_s:
-                _, position, number = in_flight.popleft()
+                _, position, number = heappop(in_flight)
                 pool.connections[position].cancel(number)
             while offered_count < (now_s - started_s) * per_s:
                 offered_count += 1
@@ -167,10 +169,9 @@ def offer_load(target: Target, name: str, per_s: float, connection_count: int, *
             for reply in pool.poll(0.001):
                 if retries and reply.is_refused:
                     refused.append((now_s + reply.tag.pause_s, reply.tag))
-                elif reply.is_ok and started_s + OFFER_S / 3 < time.monotonic() <= reply.tag.deadline_s:
+                elif reply.is_ok and started_s + for_s / 3 < time.monotonic() <= reply.tag.deadline_s:
                     timely_count += 1
-    wait_until_calm(target)
-    return timely_count / (2 / 3 * OFFER_S)
+    return timely_count / (2 / 3 * for_s)
 
 
 def wait_until_calm(target: Target) -> None:
@@ -195,6 +196,7 @@ def compare_overload(targets: Mapping[str, Target], options: argparse.Namespace)
             for _ in range(max(1, options.turns // 3)):
                 capacities[label].append(capacity := measure_capacity(target, name))
                 shares.append(offer_load(target, name, factor * capacity, connection_count, retries=retries) / capacity)
+                wait_until_calm(target)
             cells.append(f"{median(shares):.2f}")
             if connection_count == CALLERS and not retries:
                 curves[label].append((factor, median(shares)))

@@ -108,6 +108,34 @@ def test_late_and_cancelled_calls_never_start_and_one_without_a_deadline_always_
     play(scenario)
 
 
+def test_overloaded_flow_starts_its_newest_reads_and_keeps_the_order_of_its_writes() -> None:
+    async def scenario(server: Server) -> None:
+        tasks, waits_s, writes = [], [], []
+
+        async def read(sent_s: float) -> None:
+            waits_s.append(server.now_s - sent_s)
+            server.now_s += TURN_S
+
+        async def call(timeout_s: float, start: Any, argument: Any) -> None:
+            await server.queue.run(Ticket(("", ""), ("", 0), server.now_s + timeout_s), start, argument)
+
+        async def write(number: int) -> None:
+            writes.append(number)
+
+        for number in range(200):  # Each turn has time for one read, and gets three.
+            tasks += [asyncio.create_task(call(0.1, read, server.now_s)) for _ in range(3)]
+            if number % 10 == 0:
+                tasks.append(asyncio.create_task(call(inf, write, number)))
+            await asyncio.sleep(0)
+        steady_waits_s = waits_s[100:]
+        await asyncio.gather(*tasks, return_exceptions=True)
+        assert max(waits_s[:100]) > 0.05, "reads start in their order until one is refused"
+        assert steady_waits_s and max(steady_waits_s) < 0.03, "in their order they would wait for 0.06 s"
+        assert writes == list(range(0, 200, 10))
+
+    play(scenario)
+
+
 def test_call_that_waits_for_something_holds_no_turn() -> None:
     async def scenario(server: Server) -> None:
         event = asyncio.Event()

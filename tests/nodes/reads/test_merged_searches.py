@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, OverloadedError
 from elanus.model.caller import Caller
 from elanus.model.requests import Consistency, SearchReply, SearchRequest
 from elanus.model.row_policies import PutRowPolicyRequest, RowAction
@@ -136,6 +136,23 @@ def test_members_of_a_read_that_fails_run_alone(monkeypatch: pytest.MonkeyPatch)
         calls, requests = open_dispatcher(world), [draw_request(random.Random(seed), "") for seed in range(20)]
         alone = [await search(calls, 0, request) for request in requests]
         assert await asyncio.gather(*[search(calls, *pair) for pair in enumerate(requests)]) == alone
+
+    monkeypatch.setattr(merged_searches.SearchMerger, "_search_together", refuse)
+    play(scenario, check=None)
+
+
+def test_members_of_a_read_that_waited_too_long_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: Any) -> None:
+        raise OverloadedError("the query node is overloaded")
+
+    async def scenario(world: Any) -> None:
+        await fill(world, 1)
+        calls, request = open_dispatcher(world), draw_request(random.Random(0), "")
+        caller = Caller(deadline_s=world.process.runtime.clock.monotonic_s() + 60)
+        hurried = await asyncio.gather(*[describe_outcome(calls.handle(caller, "Search", request)) for _ in range(9)])
+        patient = await asyncio.gather(*[search(calls, 0, request) for _ in range(9)])
+        assert hurried[-1] == (8, "the query node is overloaded")
+        assert patient == [hurried[0]] * 9
 
     monkeypatch.setattr(merged_searches.SearchMerger, "_search_together", refuse)
     play(scenario, check=None)

@@ -7,7 +7,9 @@ request that it has read, in order, whether or not its client still waits. Rules
 2. Each iteration has one *turn*, which starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A turn
    only starts them: a call that then waits for something holds up no other.
 3. A read that has waited for most of its remaining time is refused. So those that start still have time to finish.
-4. When the serving threads are busy, calls wait for them by the same rules. Once a part of a call has had a thread, its
+4. For `NEWEST_FIRST_S` after a refusal, that flow's newest reads start first. Some must be refused anyway, and the
+   others then keep their time for the nodes that they pass next. Calls without a deadline keep their order.
+5. When the serving threads are busy, calls wait for them by the same rules. Once a part of a call has had a thread, its
    other parts may be waiting behind that one, so they count as no overload and are refused only past the deadline.
 
 Work without a `Ticket`, such as the calls that keep a cluster together, does not pass through here.
@@ -20,6 +22,7 @@ import types
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from elanus.base.call_ticket import CURRENT_TICKET, ConnectionKey, Ticket, current_ticket
@@ -38,6 +41,9 @@ Charge = tuple[Flow[Any], float]
 TURN_S: Final = 0.003
 WAITING_SHARE_MAX: Final = 0.6
 """The part of its remaining time that a read may spend in one queue."""
+NEWEST_FIRST_S: Final = 1.0
+NEWEST_COMPARED_MAX: Final = 64
+"""Of so many newest reads, the one with the latest deadline starts: a retry has little time left."""
 QUEUED_BYTES_MAX: Final = 256 * MIB
 """The connections with waiting requests share this, or less on a small memory budget."""
 LONG_WAIT_S: Final = 1.0
@@ -64,6 +70,10 @@ class Waiter(Protocol):
         ...
 
 
+_Entry = tuple[Ticket, Waiter, float]
+"""A call, and the time since which it waits."""
+
+
 @dataclass(slots=True)
 class Overload:
     """The calls that were refused or have waited for `LONG_WAIT_S`, between two times on the monotonic clock."""
@@ -78,8 +88,7 @@ class Lane:
     """The calls that wait for one resource, the `loop` or the `threads`."""
 
     def __init__(self, name: str, now_s: Now) -> None:
-        self.waiters: FairQueue[tuple[Ticket, Waiter, float]] = FairQueue()
-        """Each with the time since which it waits."""
+        self.waiters: FairQueue[_Entry] = FairQueue()
         self.now_s = now_s
         self._wait_seconds = _WAIT_SECONDS.of(name)
         self._refusals = _REFUSALS.of(name)
@@ -91,12 +100,14 @@ class Lane:
 
     def start_next(self) -> tuple[Ticket | None, float]:
         """Take the next call. Return its ticket, or None if it was cancelled or is refused, and its estimated cost."""
-        (ticket, waiter, since_s), flow, estimate_s = self.waiters.pop()
+        (ticket, waiter, since_s), flow, estimate_s = self.waiters.pop(self._choose_next)
         now_s = self.now_s()
         waited_s = now_s - since_s
         is_cancelled = waiter.done()
         if not (ticket.has_had_thread or ticket.is_refused):
-            ticket.is_refused = waited_s > WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
+            ticket.is_refused = _has_waited_too_long(ticket, since_s, now_s)
+            if ticket.is_refused:
+                flow.refused_s = now_s
             if ticket.is_refused or waited_s >= LONG_WAIT_S:
                 self._note_overload(now_s, is_refused=ticket.is_refused)
             if not is_cancelled:
@@ -110,6 +121,21 @@ class Lane:
             return None, COST_MIN_S
         waiter.set_result((flow, estimate_s))
         return ticket, estimate_s
+
+    def _choose_next(self, flow: Flow[_Entry]) -> int:
+        """Return the position of the flow's call that starts or is refused next (rule 4)."""
+        now_s, waiting = self.now_s(), flow.waiting
+        if now_s - flow.refused_s > NEWEST_FIRST_S:
+            return 0
+        oldest, _, since_s = waiting[0]
+        if oldest.deadline_s == inf or oldest.has_had_thread or _has_waited_too_long(oldest, since_s, now_s):
+            return 0
+        chosen, latest_s = 0, -inf
+        for position in range(max(0, len(waiting) - NEWEST_COMPARED_MAX), len(waiting)):
+            ticket, _, _ = waiting[position]
+            if latest_s < ticket.deadline_s < inf:
+                chosen, latest_s = position, ticket.deadline_s
+        return chosen
 
     def find_overload(self) -> Overload | None:
         """Return the current overload, if there is one."""
@@ -126,6 +152,10 @@ class Lane:
             overload.refused_count += 1
         else:
             overload.delayed_count += 1
+
+
+def _has_waited_too_long(ticket: Ticket, since_s: float, now_s: float) -> bool:
+    return now_s - since_s > WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
 
 
 def describe_refusal(waited_s: float) -> OverloadedError:
@@ -255,7 +285,7 @@ class CallQueue:
 
 
 class ThreadQueue:
-    """Passes clients' work to a thread pool, which would take it in the order of its arrival (rule 4)."""
+    """Passes clients' work to a thread pool, which would take it in the order of its arrival (rule 5)."""
 
     def __init__(self, lane: Lane, run: Callable[..., Awaitable[Any]], at_once: int) -> None:
         """`at_once` is a little more than the pool's threads, so that none of them waits for the event loop."""

@@ -8,9 +8,10 @@ item's cost is not known in advance: `pop` charges an estimate, and `settle` cor
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from heapq import heappop, heappush, heapreplace
 from itertools import count
+from math import inf
 from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
@@ -66,14 +67,16 @@ class _Account(_Share, Generic[T]):
 
 
 class Flow(_Share, Generic[T]):
-    """The items of one account on one connection, which leave in their order."""
+    """The items of one account on one connection, oldest first."""
 
-    __slots__ = ("account", "cost_s", "waiting")
+    __slots__ = ("account", "cost_s", "refused_s", "waiting")
 
     def __init__(self, account: _Account[T]) -> None:
         super().__init__()
         self.account = account
         self.cost_s = FIRST_COST_S
+        self.refused_s = -inf
+        """When the queue's owner last refused one of the items."""
         self.waiting: deque[T] = deque()
 
     def settle(self, estimate_s: float, used_s: float | None) -> None:
@@ -104,11 +107,16 @@ class FairQueue(Generic[T]):
         flow.waiting.append(item)
         self.length += 1
 
-    def pop(self) -> tuple[T, Flow[T], float]:
-        """Return the next item, its flow, and the estimate that the flow was charged. The queue must not be empty."""
+    def pop(self, choose: Callable[[Flow[T]], int] = lambda _: 0) -> tuple[T, Flow[T], float]:
+        """Return the next item, its flow, and the estimate that the flow was charged. The queue must not be empty.
+
+        `choose` returns the position of the next flow's item, near either end.
+        """
         account = self._rotation.find_next()
         flow = account.flows.find_next()
-        item = flow.waiting.popleft()
+        position = choose(flow)
+        item = flow.waiting[position]
+        del flow.waiting[position]
         self.length -= 1
         flow.served_s += flow.cost_s
         account.served_s += flow.cost_s

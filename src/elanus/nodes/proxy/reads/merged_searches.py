@@ -8,7 +8,8 @@ alone. Rules:
 2. A search looks for others only among those that started in its own turn, so none waits in order to be merged. It
    does so only if a recent search had its filter: looking costs a tenth of a search.
 3. The read runs in a task of its own, until its last member is cancelled.
-4. If it fails, each member runs alone, and so gets its own error.
+4. If it fails, each member runs alone, and so gets its own error. But if another node has refused it for waiting too
+   long, all are refused: it had the latest of their deadlines, and their own reads would add to that node's queue.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from math import inf
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -23,7 +25,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.call_ticket import CURRENT_TICKET, Ticket, current_ticket
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.runtime.call_queue import measure_steps
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
@@ -37,6 +39,8 @@ MERGED_QUERIES_MAX: Final = 15
 MERGED_HITS_MAX: Final = 2048
 """Larger reads would leave the event loop for threads, and have little fixed cost to share."""
 RECENT_SEARCHES_MAX: Final = 4
+MERGED_CONNECTION: Final = ("merged searches", 0)
+"""In later queues, an account's merged reads are one flow."""
 _MERGED: Final = METRICS.counter(
     "elanus_merged_searches_total", "Searches that ran as part of one read with others."
 ).of()
@@ -48,7 +52,7 @@ class _Member(NamedTuple):
     read: ShardRead
     queries: np.ndarray
     ticket: Ticket
-    hits: asyncio.Future[Hits | None]
+    hits: asyncio.Future[Hits | OverloadedError | None]
     """Gets None if the member must run alone."""
 
 
@@ -59,7 +63,8 @@ class _Group:
         self.entry = entry
         self.members = [first]
         self.query_count = len(first.queries)
-        self.job: Job | None = None
+        self.is_running = False
+        self.job: Job
 
 
 class SearchMerger:
@@ -95,17 +100,16 @@ class SearchMerger:
 
     async def _join(self, key: Hashable, entry: AdmittedEntry, read: ShardRead, ticket: Ticket) -> Hits:
         assert read.vector is not None
-        loop = asyncio.get_running_loop()
-        member = _Member(read, read.vector.queries, ticket, loop.create_future())
-        if not self._open_groups:
-            loop.call_soon(self._start_groups)
+        member = _Member(read, read.vector.queries, ticket, asyncio.get_running_loop().create_future())
         group = self._add_member(key, entry, member)
         try:
             hits = await member.hits
         except asyncio.CancelledError:
-            if group.job is not None and all(other.hits.cancelled() for other in group.members):
+            if group.is_running and all(other.hits.cancelled() for other in group.members):
                 group.job.cancel()
             raise
+        if isinstance(hits, OverloadedError):
+            raise OverloadedError(hits.message)
         return await self._search(entry, read) if hits is None else hits
 
     def _add_member(self, key: Hashable, entry: AdmittedEntry, member: _Member) -> _Group:
@@ -117,31 +121,34 @@ class SearchMerger:
                 group.members.append(member)
                 group.query_count += len(member.queries)
                 return group
-        groups.append(_Group(entry, member))
-        return groups[-1]
+        group = _Group(entry, member)
+        groups.append(group)
+        # Its first step follows those of this turn's other calls.
+        group.job = self._runtime.tasks.spawn(self._close_group(key, group), name="merged search")
+        return group
 
-    def _start_groups(self) -> None:
-        open_groups, self._open_groups = self._open_groups, {}
-        for groups in open_groups.values():
-            for group in groups:
-                group.members = [member for member in group.members if not member.hits.done()]
-                if len(group.members) == 1:
-                    group.members[0].hits.set_result(None)
-                elif group.members:
-                    group.job = self._runtime.tasks.spawn(self._run_group(group), name="merged search")
+    async def _close_group(self, key: Hashable, group: _Group) -> None:
+        self._open_groups.pop(key, None)
+        group.members = [member for member in group.members if not member.hits.done()]
+        if len(group.members) == 1:
+            group.members[0].hits.set_result(None)
+        elif group.members:
+            group.is_running = True
+            await self._run_group(group)
 
     async def _run_group(self, group: _Group) -> None:
         members = group.members
-        first = members[0].ticket
-        ticket = Ticket(first.account, first.connection, max(member.ticket.deadline_s for member in members))
+        deadline_s = max(member.ticket.deadline_s for member in members)
+        ticket = Ticket(members[0].ticket.account, MERGED_CONNECTION, deadline_s)
         CURRENT_TICKET.set(ticket)
-        results: Sequence[Hits | None] = [None] * len(members)
+        results: Sequence[Hits | OverloadedError | None] = [None] * len(members)
         try:
             with isolate_errors(self._runtime.tasks, "a merged search"):
                 results = await measure_steps(self._search_together(group), ticket, self._runtime.clock.monotonic_s)
             _MERGED.inc(len(members))
-        except ElanusError:
-            pass  # Rule 4.
+        except ElanusError as error:  # Rule 4.
+            if isinstance(error, OverloadedError) and ticket.deadline_s < inf:
+                results = [OverloadedError(error.message)] * len(members)
         finally:
             ticket.has_ended = True
             for member, hits in zip(members, results, strict=True):

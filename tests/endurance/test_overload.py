@@ -87,5 +87,5 @@ def test_a_minute_of_overload_leaves_no_trace(address: str) -> None:
     assert list_memberships(after) == list_memberships(before)
     assert "overloaded" in [warning["kind"] for warning in after["warnings"]]
     for node in after["nodes"]:
-        assert node["unfit"] is None
-        assert 0 < node["resident_bytes"] < node["memory"]["limit_bytes"]
+        assert not node.get("unfit")
+        assert 0 < node["residentBytes"] < node["memory"]["limitBytes"]

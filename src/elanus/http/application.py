@@ -72,7 +72,7 @@ class Method:
     """Returns the response to one request message, without blocking. Any error but GrpcError ends the connection."""
     prepare: Callable[[bytes, GrpcCall], Awaitable[Method]] | None = None
     """Makes a statement of a request on a direct connection: a method whose messages are the arguments of its calls."""
-    defer: Callable[[GrpcCall, int, Resume], Deferred | None] | None = None
+    defer: Callable[[GrpcCall, int, Resume], Deferred | None] | None = field(default=None, kw_only=True)
     """Is offered each HTTP/2 call and its size before `handle`. A call that it takes has no task or timer yet."""
 
 

@@ -429,9 +429,11 @@ def _encode_refusal(status_number: int, waited_ms: int) -> bytes:
 
 def _code_of(error: Exception) -> int:
     """Return the Milvus code under which a failed call is counted."""
-    if isinstance(error, ElanusError):
-        return error.code
-    return EXPIRED_CODE if isinstance(error, TimeoutError) else INTERNAL_CODE
+    if not isinstance(error, ElanusError):
+        return EXPIRED_CODE if isinstance(error, TimeoutError) else INTERNAL_CODE
+    if error.code == INTERNAL_CODE and error.action is Action.FIX_REQUEST:
+        return RequestError.code  # Milvus calls a few invalid requests internal errors. They must raise no alert.
+    return error.code
 
 
 def _column_bytes(reply: Any) -> int:

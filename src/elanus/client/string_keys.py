@@ -57,10 +57,12 @@ class KeyIterator(_Inherited):
         inherited, key = super()._QueryIterator__setup_next_expr, self._next_id
         if not isinstance(key, str) or (key.isprintable() and '"' not in key and "\\" not in key):
             return inherited()
-        # The cursor may stand before or after the user's filter, so only the difference tells where it is.
-        first, second = (self._with_cursor(f"{_PLACEHOLDER}-{letter}", inherited) for letter in "ab")
-        end = next(index for index, pair in enumerate(zip(first, second, strict=True)) if pair[0] != pair[1])
-        return first[: end - len(f'"{_PLACEHOLDER}-')] + quote(key) + first[end + len('a"') :]
+        # pymilvus writes a placeholder unchanged, before or after the user's filter, which must not contain it.
+        placeholder = _PLACEHOLDER
+        while placeholder in self._with_cursor(None, inherited):
+            placeholder += "-"
+        filter_ = self._with_cursor(placeholder, inherited)
+        return filter_.replace(f'"{placeholder}"', quote(key))
 
     def _QueryIterator__save_pk_cursor(self) -> None:
         key = self._next_id
@@ -87,7 +89,11 @@ def _survives_checkpoint(key: str) -> bool:
 
 
 def _with_key_iterator(method: Any) -> Any:
-    """Return a copy of pymilvus's method that creates a `KeyIterator`, whose constructor may already use a cursor."""
+    """Return a copy of pymilvus's method in which the name `QueryIterator` stands for `KeyIterator`.
+
+    The iterator's constructor already uses a cursor, for an offset or a checkpoint, so its class cannot be changed
+    afterwards. Patching pymilvus's module would change the process's other clients too.
+    """
     if "QueryIterator" not in method.__code__.co_names:
         raise AttributeError("query_iterator does not create a QueryIterator")
     names = method.__globals__ | {"QueryIterator": KeyIterator}

@@ -511,6 +511,11 @@ class Intent(CatalogRecord, frozen=True, kw_only=True):
     body: bytes = b""
 
     @property
+    def may_change_any_collection(self) -> bool:
+        """Whether it names no collection, as the restore of several does."""
+        return not self.collection_id
+
+    @property
     def key(self) -> str:
         return f"{INTENTS}{self.intent_id:020d}"
 

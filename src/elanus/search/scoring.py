@@ -42,6 +42,10 @@ class SegmentScorer(msgspec.Struct, frozen=True):
     lists: MultiVectors | None = None
     codes: CodedVectors | None = None
 
+    def is_current(self, index: VectorIndex | None, row_count: int) -> bool:
+        """Return whether the scorer was built for this index and this many rows."""
+        return self.vector_index is index and self.row_count == row_count
+
     def without_nulls(self, mask: RowMask | None) -> RowMask | None:
         """Return the rows in `mask` (None: all) that have a vector."""
         if self.non_null is None:
@@ -57,14 +61,14 @@ def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key:
         return SegmentScorer(index, reader.row_count, Scorer(index, index.unread_vectors))
     scorers: dict[str, SegmentScorer] = reader.prepared.get((_SCORERS, vector.field_id)) or {}
     scorer = scorers.get(key)
-    if scorer is not None and scorer.vector_index is index and scorer.row_count == reader.row_count:
+    if scorer is not None and scorer.is_current(index, reader.row_count):
         return scorer
     scorer = build_scorer(reader, index, vector, metric)
     if scorer is not None:
-        other = next(iter(scorers.values()), scorer)
-        if len(scorers) >= SCORERS_MAX or other.vector_index is not index or other.row_count != reader.row_count:
-            scorers = {}
-        reader.prepare((_SCORERS, vector.field_id), scorers | {key: scorer})
+        current = {name: other for name, other in scorers.items() if other.is_current(index, reader.row_count)}
+        if len(current) >= SCORERS_MAX:
+            current = {}
+        reader.prepare((_SCORERS, vector.field_id), current | {key: scorer})
     return scorer
 
 

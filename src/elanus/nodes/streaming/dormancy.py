@@ -162,9 +162,10 @@ class ShardCache:
         # DDL whose intent is stored after the fetch uses its shard after this line.
         use_count = self.use_count
         await self._storage.runtime.clock.sleep(UNUSED_S_MIN)
-        changing_ids = {stored.record.collection_id for stored in await fetch_all(self._storage.meta, Intent, INTENTS)}
-        if 0 in changing_ids:
-            return  # A restore concerns several collections.
+        intents = [stored.record for stored in await fetch_all(self._storage.meta, Intent, INTENTS)]
+        if any(intent.may_change_any_collection for intent in intents):
+            return
+        changing_ids = {intent.collection_id for intent in intents}
         unused = [
             shard
             for shard in self._list_closable()

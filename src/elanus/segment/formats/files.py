@@ -31,7 +31,7 @@ from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.model.columns import STRING, Batch, Column, Rows, Values, from_arrow, to_arrow
-from elanus.model.schema import CollectionSchema
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import RANGE_CHARACTERS_MAX, ROW_ADDRESSED_FORMAT, ValueRange
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import DataType
@@ -164,15 +164,24 @@ def choose_row_addressed(
 ) -> dict[int, Column]:
     """Return the large columns of JSON and of wide strings, by field id."""
     chosen = {}
-    for field in schema.fields:
-        if field.is_primary or field.data_type not in (DataType.VARCHAR, DataType.JSON):
-            continue
+    for field in filter(may_be_row_addressed, schema.fields):
         column = data.batch.columns[field.field_id]
-        text_bytes = column.values.nbytes - 8 * len(column)  # Without the offsets.
-        is_wide = column.nbytes > INCLUDED_ROW_BYTES_MAX * len(column)
-        if text_bytes >= thresholds.row_addressed_bytes_min and (is_wide or field.data_type is DataType.JSON):
+        if is_worth_addressing(field, column.nbytes, len(column), thresholds):
             chosen[field.field_id] = column
     return chosen
+
+
+def may_be_row_addressed(field: FieldSchema) -> bool:
+    """Return whether the field's type allows a row-addressed column."""
+    return not field.is_primary and field.data_type in (DataType.VARCHAR, DataType.JSON)
+
+
+def is_worth_addressing(field: FieldSchema, column_bytes: int, row_count: int, thresholds: Thresholds) -> bool:
+    """Return whether a column of this size, which `may_be_row_addressed`, is written so."""
+    overhead_bytes = 9 * row_count  # An offset has eight bytes, and a validity flag one.
+    if column_bytes - overhead_bytes < thresholds.row_addressed_bytes_min:
+        return False
+    return field.data_type is DataType.JSON or column_bytes > INCLUDED_ROW_BYTES_MAX * row_count
 
 
 def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]], version: str, thresholds: Thresholds) -> pa.Buffer:

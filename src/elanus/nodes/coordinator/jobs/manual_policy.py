@@ -6,17 +6,16 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from elanus.base.limits import GIB
-from elanus.base.thresholds import DEFAULT_THRESHOLDS
+from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.index.inverted_index.text_builds import has_full_text
 from elanus.index.registry import plugin_fault, resolve
 from elanus.meta.records import Collection
-from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.schema import CollectionSchema
 from elanus.model.segment import ROW_ADDRESSED_FORMAT, SegmentEntry
-from elanus.model.types import DataType
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.jobs.erasure_policy import ErasurePolicy
 from elanus.nodes.task_cost import index_build_bytes, merge_bytes
-from elanus.segment.formats.files import INCLUDED_ROW_BYTES_MAX
+from elanus.segment.formats.files import is_worth_addressing, may_be_row_addressed
 from elanus.segment.memory_estimate import footprint
 
 TARGET_BYTES_MAX: Final = 64 * GIB
@@ -26,7 +25,9 @@ NODE_SHARE: Final = 0.5
 data node must still index what is flushed."""
 
 
-def is_up_to_date(entry: SegmentEntry, erasure: ErasurePolicy, format_max: int) -> bool:
+def is_up_to_date(
+    entry: SegmentEntry, erasure: ErasurePolicy, format_max: int, thresholds: Thresholds = DEFAULT_THRESHOLDS
+) -> bool:
     """Return whether a rewrite would give the same segment, if no delete file hits it."""
     schema = erasure.collection.schema
     if entry.deletion_vectors or erasure.has_dead_data(entry):
@@ -35,23 +36,15 @@ def is_up_to_date(entry: SegmentEntry, erasure: ErasurePolicy, format_max: int) 
         return False
     if not entry.scalar_field_ids:  # A release before 0.3.0 wrote it.
         return False
-    return entry.format_version >= min(format_max, _best_format(entry, schema))
+    return entry.format_version >= min(format_max, _best_format(entry, schema, thresholds))
 
 
-def _best_format(entry: SegmentEntry, schema: CollectionSchema) -> int:
+def _best_format(entry: SegmentEntry, schema: CollectionSchema, thresholds: Thresholds) -> int:
     """Return the format that the segment's rows would be written in, if the cluster allowed all."""
-    has_wide_column = any(_is_wide(entry, field) for field in schema.fields)
-    return ROW_ADDRESSED_FORMAT if has_wide_column or has_full_text(schema) else 1
-
-
-def _is_wide(entry: SegmentEntry, field: FieldSchema) -> bool:
-    """Return whether `formats.files.choose_row_addressed` would choose the field's column."""
-    if field.is_primary or field.data_type not in (DataType.VARCHAR, DataType.JSON):
-        return False
-    column_bytes = entry.field_bytes.get(field.field_id, 0)
-    if column_bytes - 9 * entry.row_count < DEFAULT_THRESHOLDS.row_addressed_bytes_min:  # Without offsets and validity.
-        return False
-    return field.data_type is DataType.JSON or column_bytes > INCLUDED_ROW_BYTES_MAX * entry.row_count
+    for field in filter(may_be_row_addressed, schema.fields):
+        if is_worth_addressing(field, entry.field_bytes.get(field.field_id, 0), entry.row_count, thresholds):
+            return ROW_ADDRESSED_FORMAT
+    return ROW_ADDRESSED_FORMAT if has_full_text(schema) else 1
 
 
 def largest_segment_bytes(collection: Collection, entries: Sequence[SegmentEntry], peers: Peers) -> int:

@@ -250,7 +250,7 @@ class Merges:
         if not (merge.skips_unchanged and merge.keeps_layout):
             return False
         erasure, format_max = self.erasure_policy(collection), self._tasks.context.protocol.segment_format
-        return all(is_up_to_date(entry, erasure, format_max) for entry in merge.inputs)
+        return all(is_up_to_date(entry, erasure, format_max, self._runtime.thresholds) for entry in merge.inputs)
 
     async def _leave_alone(self, merge: Merge, inputs: tuple[SegmentEntry, ...]) -> tuple[SegmentEntry, ...]:
         """Give the inputs the size limit that outputs would have got, and return them."""

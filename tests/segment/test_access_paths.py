@@ -97,6 +97,14 @@ def test_paths_answer_each_kind_of_predicate() -> None:
     check_answered()
 
 
+def test_a_read_sees_no_row_by_which_a_later_one_extended_the_path() -> None:
+    source, leaf = SortedRows([_ROW | {"i64": 1}] * 5), parse_filter("i64 == 1", SCHEMA).root
+    source.lookup(leaf)
+    source.row_count = 3
+    lookup = access_paths.look_up(source, source.derived, leaf)
+    assert lookup.rows().tolist() == [0, 1, 2]
+
+
 @pytest.mark.parametrize(
     "mutant",
     [

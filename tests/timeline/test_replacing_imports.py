@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
+from elanus.model.segment import DeletionVector
 from elanus.nodes.coordinator.jobs import import_replacement
 from elanus.nodes.data import imported_keys
 from elanus.nodes.data.node import DataNode
@@ -178,6 +179,25 @@ def test_a_key_that_repeats_fails_the_job(is_one_task: bool) -> None:
         job = ImportJobsRequest(job_id=await world.proxy.begin_import(request))
         assert "key 'k4' is in more than one row" in await wait_for(world, job, ImportState.FAILED)
         assert await client.count() == 0
+
+    play(scenario)
+
+
+def test_the_commit_loses_no_deletion_vector_that_was_added_since_its_search() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=1)
+        await client.insert(rows(range(10)))
+        await client.flush()
+        (shard,) = world.process.leader.placement.shards.values()
+        manifest = shard.manifest
+        (entry,) = manifest.segments
+        vector = DeletionVector(entry.deletes_through, 1, entry.timestamp_max, entry.scalars)
+        vectors = {entry.segment_id: (vector,)}
+        replacement = import_replacement.plan_replacement(manifest, entry.timestamp_max, vectors, first_id=1)
+        assert replacement.apply(manifest).segments[0].deletion_vectors == (vector,)
+        newer = replace(manifest, segments=(replace(entry, deletion_vectors=(replace(vector, row_count=2),)),))
+        assert replacement.apply(newer) is import_replacement.SEGMENTS_CHANGED
 
     play(scenario)
 

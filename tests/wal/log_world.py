@@ -23,6 +23,9 @@ class World:
 
     runtime: Runtime
     connect: Connect
+    rounds: int = 12
+    """Each owner appends three batches in a round."""
+    truncates_every: int = 4
     term: int = 0
     replay_from: Position = ORIGIN
     acked: dict[Position, bytes] = field(default_factory=dict)
@@ -73,10 +76,10 @@ class World:
 
     async def _serve(self, log: SharedLog, writer: LogWriter, known: set[Position]) -> None:
         jobs: list[Job] = []
-        for round_number in range(12):
+        for round_number in range(self.rounds):
             jobs += [self.runtime.tasks.spawn(self._append(writer, known), name="append") for _ in range(3)]
             await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.1)
-            if round_number % 4 == 3 and known and self.term == writer.term:
+            if (round_number + 1) % self.truncates_every == 0 and known and self.term == writer.term:
                 position = max(known)
                 if position > self.replay_from:
                     self.covered |= known
@@ -126,9 +129,9 @@ class World:
                 await follower.close()
 
 
-async def live(runtime: Runtime, connect: Connect, every_s: float = 3.0) -> World:
+async def live(runtime: Runtime, connect: Connect, every_s: float = 3.0, **shape: int) -> World:
     """Run six owners, each starting up to `every_s` after the previous one, and two followers."""
-    world = World(runtime, connect)
+    world = World(runtime, connect, **shape)
     followers = [runtime.tasks.spawn(world.follow(30), name="follower") for _ in range(2)]
     owners = []
     for _ in range(6):
@@ -139,9 +142,9 @@ async def live(runtime: Runtime, connect: Connect, every_s: float = 3.0) -> Worl
     return world
 
 
-def play(seed: int, connect: Connect) -> World:
-    """Run the simulation in virtual time."""
-    return run(lambda runtime: live(runtime, connect), seed)
+def play(seed: int, connect: Connect, **shape: int) -> World:
+    """Run the simulation in virtual time. `shape` has fields of `World`."""
+    return run(lambda runtime: live(runtime, connect, **shape), seed)
 
 
 def violates_guarantee(connect: Callable[[], Connect], seeds: Iterable[int] = range(60)) -> bool:

@@ -1,4 +1,4 @@
-"""The sizes at which segments are stored and read in another way.
+"""The sizes at which data is stored and read in another way.
 
 No threshold changes a result, and processes with different ones can share a store. So the simulator and the model test
 draw them for each seed (`testing.thresholds`), and run on a few rows what a server runs only on many.
@@ -53,6 +53,8 @@ class Thresholds(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """A query with a limit tries the first rows of a segment of this size before it filters them all."""
     candidates_max: int = 1 << 18
     """A read holds this many candidates of its segments before it merges them."""
+    merged_batches: int = 256
+    """The owner of a WAL in an object store merges runs of this many batches, which each term's head records."""
 
 
 DEFAULT_THRESHOLDS: Final = Thresholds()

@@ -7,6 +7,7 @@
     file-resource/<hash of the name>.json                                     a registered file resource
     spill/<expiry: Unix ms>-<token>.result                                    a spilled result or listing; upload parts
     wal/<pchannel>/<term>/<sequence>                                          a slot of the object-store WAL
+    wal/<pchannel>/<term>/merged/<start sequence>-<end sequence>              the small slots of that range
     wal/<pchannel>/<term>/head                                                marks that the term was opened
     wal/<pchannel>/truncated/<term>-<sequence>                                earlier slots may be deleted
     wal/metadata/…                                                            the journal of a server on a bucket
@@ -60,6 +61,7 @@ _TOKEN_IN_NAME: Final = re.compile(r"-([A-Za-z0-9_]+)(?:\.[a-z0-9_]+)?$")
 _MANIFEST: Final = re.compile(r"collection/(\d+)/([^/]+)/manifests/(\d+)-([A-Za-z0-9_]+)\.manifest")
 _SHARD_FILE: Final = re.compile(r"collection/\d+/[^/]+/(?:segments|deletes|staged|manifests)/")
 _SLOT: Final = re.compile(r"wal/[^/]+/(\d+)/(\d+)")
+_MERGED_SLOTS: Final = re.compile(r"wal/[^/]+/(\d+)/merged/(\d+)-(\d+)")
 _LOG_TERM: Final = re.compile(r"wal/[^/]+/(\d+)/")
 _WRITER: Final = re.compile(r"([ol])(\d+)_[A-Za-z0-9]+")
 _SPILL: Final = re.compile(r"spill/(\d+)-[A-Za-z0-9_]+\.result")
@@ -275,8 +277,19 @@ def parse_log_slot(key: str) -> tuple[int, int] | None:
     return (int(match[1]), int(match[2])) if match else None
 
 
+def log_merged(pchannel: str, term: int, start: int, end: int) -> str:
+    """Return the key of the object that holds the small slots with `start` <= sequence < `end`."""
+    return f"{log_prefix(pchannel, term)}merged/{start:012d}-{end:012d}"
+
+
+def parse_log_merged(key: str) -> tuple[int, int, int] | None:
+    """Return (term, start, end) of a merged object's key, or None for any other key."""
+    match = _MERGED_SLOTS.fullmatch(key)
+    return (int(match[1]), int(match[2]), int(match[3])) if match else None
+
+
 def parse_log_term(key: str) -> int:
-    """Return the term of a WAL slot or head key, or 0 for any other key."""
+    """Return the term of a WAL slot, merged object or head, or 0 for any other key."""
     match = _LOG_TERM.match(key)
     return int(match[1]) if match else 0
 

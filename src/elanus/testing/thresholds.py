@@ -28,6 +28,7 @@ TINY: Final = Thresholds(
     sorted_rows_max=8,
     probed_rows_min=0,
     candidates_max=4,
+    merged_batches=5,
 )
 
 

@@ -59,6 +59,8 @@ class OpenReport:
     cut_bytes: int = 0
     abandoned: tuple[str, ...] = ()
     """Files of earlier opens that never served. Nothing in them is needed."""
+    earlier_terms: int = 0
+    """In an object store, the terms whose ends were looked up one by one. Only a truncation spares later opens that."""
 
 
 class LogWriter(Protocol):

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
 
 from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
-from elanus.base.errors import OutcomeUnknownError, ReplyLostError, UnavailableError
+from elanus.base.errors import ElanusError, OutcomeUnknownError, ReplyLostError, UnavailableError
 from elanus.meta.etcd import EtcdMetaStore
 from elanus.meta.etcd_client import CallRoute, Client
 from elanus.meta.etcd_wire import TXN, decode_transaction, transaction
@@ -40,6 +41,7 @@ from elanus.objects.store import ObjectExistsError
 from elanus.testing.sim.faults import Fault
 from elanus.testing.sim.plan import CLUSTER_MACHINES, LASTS_S, Plan, indexed, plan_of
 from elanus.testing.sim.run import MakeShape, make_cluster, make_standalone
+from elanus.wal.object_store.log import ObjectLog
 from tests.nodes import test_mutants as broken
 
 
@@ -233,6 +235,41 @@ class UnfencedRoles(Roles):
         super().__init__(context)
         log: Any = context.log
         log._log._store = Heedless(log._log._store)
+
+
+class Unmerged:
+    """A store in which a merged WAL object appears only after a while, so that its slots are deleted first."""
+
+    def __init__(self, store: Any, runtime: Any) -> None:
+        self._store = store
+        self._runtime = runtime
+
+    async def put(self, key: str, data: Any) -> None:
+        if paths.parse_log_merged(key) is None:
+            await self._store.put(key, data)
+        else:
+            self._runtime.tasks.spawn(self._put_later(key, data), name="late merge")
+
+    async def _put_later(self, key: str, data: Any) -> None:
+        await self._runtime.clock.sleep(1.0)
+        with suppress(ElanusError):
+            await self._store.put(key, data)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, name)
+
+
+class HastilyMergingRoles(Roles):
+    def __init__(self, context: ProcessContext) -> None:
+        super().__init__(context)
+        log: Any = context.log
+        if isinstance(log._log, ObjectLog):
+            log._log._store = Unmerged(log._log._store, context.runtime)
+
+
+def with_short_runs(plan: Plan) -> Plan:
+    """Have the plan's owners merge their WAL objects often."""
+    return msgspec.structs.replace(plan, thresholds=msgspec.structs.replace(plan.thresholds, merged_batches=5))
 
 
 class OwnWord(TermCheck):
@@ -547,6 +584,7 @@ MUTANTS: dict[str, Mutant] = {
     "collected-while-the-manifest-before-names-it": many(collectors(Hasty)),
     "stamps-below-the-floor": many(broken.nodes(SinkingNode)),
     "fence-that-does-not-fence": many(UnfencedRoles),
+    "wal-slots-deleted-before-their-merge": many(HastilyMergingRoles, with_short_runs),
     "strong-read-without-evidence": many(broken.nodes(Trusting), with_lagging_followers),
     "flush-without-its-precondition": many(
         broken.nodes(Unconditioned), with_more("flush", "meta_lost", roles=("streaming",))

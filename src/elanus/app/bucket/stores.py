@@ -81,7 +81,8 @@ async def take_over(
         raise
     schedule = LoopSchedule(every_s=CLAIM_CHECK_S, retry_s_max=CLAIM_CHECK_S)
     Loop(runtime, "ownership of the bucket", claim.confirm, schedule, events).start()
-    return BucketStores(claim, meta, FencedObjects(bucket, claim), ObjectLog(runtime, bucket))
+    log = ObjectLog(runtime, bucket, may_merge=lambda: True, events=events)
+    return BucketStores(claim, meta, FencedObjects(bucket, claim), log)
 
 
 async def raise_if_replaced(claim: TermClaim) -> None:

@@ -15,7 +15,7 @@ security.protocol (`wal.mq.kafka`). Pulsar: the properties of its `client.conf` 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from urllib.parse import SplitResult, unquote
 
 from elanus.app.config.object_store_urls import StoreUrlError, path_of, split_url
@@ -24,6 +24,7 @@ from elanus.app.config.object_store_urls import remote_location as remote_locati
 from elanus.app.config.object_store_urls import same_log as same_log
 from elanus.base.errors import StorageError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.meta.etcd import open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.sqlite import open_sqlite
@@ -60,15 +61,21 @@ async def _open_etcd(runtime: Runtime, options: Options) -> MetaStore:
 
 
 def open_log(
-    runtime: Runtime, url: str, objects: ObjectStore, environment: Mapping[str, str] = os.environ
+    runtime: Runtime,
+    url: str,
+    objects: ObjectStore,
+    environment: Mapping[str, str] = os.environ,
+    *,
+    may_merge: Callable[[], bool] = lambda: False,
+    events: Events = QUIET,
 ) -> SharedLog:
     """Create the WAL for a URL; `objects` must have been probed. Raises StoreUrlError or StoreRefusesError.
 
-    No broker is contacted until the first pchannel is opened.
+    No broker is contacted until the first pchannel is opened. `may_merge` and `events` are for `ObjectLog`.
     """
     parts = split_url(url)
     if parts.scheme == "store":
-        return ObjectLog(runtime, objects)
+        return ObjectLog(runtime, objects, may_merge=may_merge, events=events)
     if parts.scheme == "kafka":
         return BrokerLog(runtime, KafkaBroker(runtime, kafka_location(url, environment)))
     if parts.scheme in PULSAR_SCHEMES:

@@ -41,7 +41,7 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
-from elanus.nodes.cluster.protocol_version import PRUNES_DIRECTORIES, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import MERGES_WAL_OBJECTS, PRUNES_DIRECTORIES, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.store import ObjectStore
@@ -145,11 +145,18 @@ class Node:
     async def _join(self, objects: ObjectStore, cluster_id: str, protocol: ClusterProtocol) -> None:
         """Start the role, and register it with the cluster."""
         host, settings, cluster = self._host, self._settings, self._settings.cluster
+        log = open_log(
+            host.runtime,
+            cluster.wal,
+            objects,
+            may_merge=lambda: protocol.active >= MERGES_WAL_OBJECTS,
+            events=host.events,
+        )
         context = ProcessContext(
             host.runtime,
             self._meta,
             await self._add_cache(objects),
-            open_log(host.runtime, cluster.wal, objects),
+            log,
             host.events,
             settings,
             lambda: NO_LIMIT,

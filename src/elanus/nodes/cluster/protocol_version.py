@@ -103,6 +103,8 @@ KEEPS_SUPPLIED_VALUES: Final = 5
 """From this version, every proxy obeys a write's options to keep its automatic keys and function outputs."""
 LISTS_LAKES: Final = 5
 """From this version, an import reads Parquet without an extension, and may keep its listing in the object store."""
+MERGES_WAL_OBJECTS: Final = 5
+"""From this version, the owner of a WAL in an object store merges its small objects, in format version 6."""
 REPORTS_FITNESS: Final = 5
 """A node that supports this version publishes the results of its checks, whatever version is active."""
 

@@ -405,15 +405,20 @@ class Channel:
 
         It appends two no-op records, since a WAL in an object store or a broker retains the batch before the position.
         A file WAL starts a new file with the second: a term's first file may begin with copies of older batches.
+        Likewise, a WAL in an object store merges no earlier slot with the second or a later one.
         """
-        noop = DdlOperation(vchannel=control_channel(self.pchannel), number=0, after=0)
         writer = self._writer
-        await self.change(noop)
+        await self.append_noop()
         if isinstance(writer, RollingWriter):
             writer.roll()
-        reply = await self.change(noop)
+        position = await self.append_noop()
         if self._writer is not writer:
             raise UnavailableError(f"{self.pchannel} was reopened while it was rolled")
+        return position
+
+    async def append_noop(self) -> Position:
+        """Append a record that changes nothing, and return its position."""
+        reply = await self.change(DdlOperation(vchannel=control_channel(self.pchannel), number=0, after=0))
         return reply.position
 
     async def _submit(

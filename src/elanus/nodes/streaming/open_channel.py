@@ -38,6 +38,8 @@ class OpenChannel:
         """Serializes WAL truncation, which every shard of the channel requests after its flush."""
         self.truncated_before = ORIGIN
         """The position of this node's last complete truncation."""
+        self.earlier_terms = 0
+        """That of the last open's `OpenReport`."""
         self.rolling = asyncio.Lock()
         self.roll_timer: Job | None = None
         self.backup_timestamp = 0

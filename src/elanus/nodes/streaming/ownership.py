@@ -113,6 +113,8 @@ class ChannelOwnership:
             self._policy.written(owned, list(owned.channel.shards.values()), replayed=True)
             if owned.channel.deferred:
                 self._storage.runtime.tasks.spawn(self._recover_in_background(owned), name=f"recover {pchannel}")
+            else:
+                self._truncator.skip_earlier_terms(owned)
 
     async def recover(self, vchannel: str) -> None:
         """Recover the shard if it is deferred."""
@@ -136,6 +138,7 @@ class ChannelOwnership:
                     self._events.warning("shard.recovery_failed", shard=vchannel, error=error.message)
             if not channel.deferred:
                 self._truncator.start(owned)
+                self._truncator.skip_earlier_terms(owned)
                 return
             await runtime.clock.sleep(RECOVERY_RETRY_S)
 
@@ -289,7 +292,7 @@ class ChannelOwnership:
         channel.write_ages.restore(record.replay_from.record)
         for shard in channel.shards.values():
             channel.stamps.raise_floor(max(shard.last_timestamp, shard.manifest.timestamp_max))
-        owned.owner = record.owner
+        owned.owner, owned.earlier_terms = record.owner, writer.report.earlier_terms
         channel.own(term, writer)
 
     async def resign(self, pchannel: str, term: int) -> None:

@@ -10,6 +10,7 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import advance_replay, fetch, fetch_channel, replace, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
 from elanus.model.channel import ORIGIN, Position
+from elanus.nodes.cluster.protocol_version import ERASES_ROWS
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Storage, replay_position
 from elanus.nodes.streaming.open_channel import OpenChannel
@@ -76,9 +77,23 @@ class WalTruncator:
         if owned.channel.is_owned and not owned.truncating.locked():
             self._storage.runtime.tasks.spawn(self._try(owned), name=f"truncate {owned.channel.pchannel}")
 
-    async def _try(self, owned: OpenChannel) -> None:
+    def skip_earlier_terms(self, owned: OpenChannel) -> None:
+        """After an open, start to move the replay of an idle channel into the new term.
+
+        An open in an object store follows the fence of every term since the start of the replay, and only a record can
+        move that start. One no-op suffices, and leaves the last slot of the earlier terms for followers to resume at.
+        """
+        channel = owned.channel
+        is_needed = owned.earlier_terms > 0 and channel.applied.term < channel.term
+        is_idle = not any(shard.pins_log for shard in channel.shards.values())
+        if is_needed and is_idle and self._storage.protocol.active >= ERASES_ROWS:
+            self._storage.runtime.tasks.spawn(self._try(owned, after_noop=True), name=f"truncate {channel.pchannel}")
+
+    async def _try(self, owned: OpenChannel, *, after_noop: bool = False) -> None:
         try:
             with isolate_errors(self._storage.runtime.tasks, f"truncation of {owned.channel.pchannel}"):
+                if after_noop:
+                    await owned.channel.append_noop()
                 await self.truncate(owned)
         except ElanusError as error:
             self._events.info("log.not_released", pchannel=owned.channel.pchannel, error=error.message)

@@ -33,7 +33,12 @@ from elanus.meta.records import ELECTION, PCHANNELS, Pchannel, decode, node_key,
 from elanus.meta.store import WatchBatch
 from elanus.model.channel import Position, pchannel_name, pchannel_of
 from elanus.model.reads import QueryResult, ShardRead
-from elanus.nodes.cluster.protocol_version import NEWEST_VERSION, ClusterProtocol, IncompatibleReleaseError
+from elanus.nodes.cluster.protocol_version import (
+    MERGES_WAL_OBJECTS,
+    NEWEST_VERSION,
+    ClusterProtocol,
+    IncompatibleReleaseError,
+)
 from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
@@ -120,11 +125,11 @@ class Cluster:
     async def _run(self, host: Host) -> None:
         runtime = host.runtime(self._exit)
         meta, objects = MetaClient(self.meta_server, host, runtime), BucketClient(self.bucket, host)
-        shared = self.broker.log(host, runtime) if self.log_on_broker else ObjectLog(runtime, objects)
-        log = RecordingLog(shared, self.log_history)
         events = Events(runtime.clock.now_ms, level=Level.INFO, sink=self._noting(host))
         newest = NEWEST_VERSION + self._releases[host.name]
         protocol = ClusterProtocol(newest - 1, newest)
+        in_bucket = ObjectLog(runtime, objects, may_merge=lambda: protocol.active >= MERGES_WAL_OBJECTS, events=events)
+        log = RecordingLog(self.broker.log(host, runtime) if self.log_on_broker else in_bucket, self.log_history)
         wal = "kafka://simulated" if self.log_on_broker else "store://"
         settings = msgspec.structs.replace(
             self._settings, cluster=msgspec.structs.replace(self._settings.cluster, wal=wal)

@@ -9,6 +9,8 @@ change anything.
 T9: a committed manifest references only existing objects, and no object referenced by a shard's latest two manifests is
 deleted.
 
+T5: a slot of the WAL is deleted only below a truncation marker, or after its run was merged.
+
 U1: the cluster's protocol version is never above the newest that a registered node supports.
 
 Violations are reported through a callback instead of being raised, because the offending process may have moved on.
@@ -49,7 +51,7 @@ OPERATOR: Final = "operator"
 
 
 class OnlineChecker:
-    """Checks T8, T9 and U1 on every change, and calls `found` for each violation."""
+    """Checks T5, T8, T9 and U1 on every change, and calls `found` for each violation."""
 
     def __init__(self, items: Mapping[str, Item], bucket: Bucket, found: Callable[[GuaranteeViolation], None]) -> None:
         self._items = items
@@ -135,6 +137,18 @@ class OnlineChecker:
         vchannel = paths.shard_of(key)
         if vchannel is not None and key in self._named.get(vchannel, ()):
             self._found(GuaranteeViolation(f"T9: {by} deleted {key}, which a manifest names"))
+        slot = paths.parse_log_slot(key)
+        if slot is not None and not self._is_released(key.split("/")[1], *slot):
+            self._found(GuaranteeViolation(f"T5: {by} deleted {key}, which is neither truncated nor merged"))
+
+    def _is_released(self, pchannel: str, term: int, sequence: int) -> bool:
+        prefix, marker_prefix = paths.log_prefix(pchannel, term), paths.log_truncated_prefix(pchannel)
+        for key in self._bucket.stored_keys():
+            if key.startswith(marker_prefix) and (term, sequence) < paths.parse_log_truncated(key):
+                return True
+            if key.startswith(prefix) and (run := paths.parse_log_merged(key)) and run[1] <= sequence < run[2]:
+                return True
+        return False
 
 
 _REPLAY_ENDING: Final = replay_key("").rpartition("/")[2]

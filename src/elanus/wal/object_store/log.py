@@ -20,7 +20,7 @@ Opening term t:
 
 Truncation stores its marker first and then deletes the data slots before it. It never deletes a fence, because a
 stalled owner could then write that key and believe that it still owns the log. It also keeps the last data slot before
-the marker.
+the marker, and a merged run (see `merger`) that the marker lies in.
 
 Races that are handled:
 
@@ -34,8 +34,8 @@ Races that are handled:
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Sequence, Set
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -48,14 +48,25 @@ from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.retry import retry
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects import paths
 from elanus.objects.store import Content, ObjectExistsError, ObjectStore, delete_all
 from elanus.wal.append.admission import LogBatch
-from elanus.wal.append.pipelined import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX, AppendWindow
+from elanus.wal.append.pipelined import AppendWindow
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError, TruncationNote
-from elanus.wal.object_store.format import ROOT, Key, Slot, encode_data, encode_fence
-from elanus.wal.object_store.reader import SlotCursor, Slots
+from elanus.wal.object_store.format import (
+    FORMAT_VERSION,
+    MERGING_VERSION,
+    ROOT,
+    Key,
+    Slot,
+    encode_data,
+    encode_fence,
+    encode_head,
+)
+from elanus.wal.object_store.merger import SMALL_SLOT_BYTES_MAX, SlotMerger
+from elanus.wal.object_store.reader import SlotCursor, Slots, ahead_of
 from elanus.wal.object_store.survey import ChainSurvey
 
 if TYPE_CHECKING:
@@ -68,7 +79,7 @@ CHASE_CLAIMS: Final = 3
 REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
 """Limit on the slots that an open caches for the replay that follows."""
 REPLAY_SLOTS_MAX: Final = 2048
-"""A shard that pins more slots is flushed, which bounds the requests of a recovery."""
+"""A shard that pins more unmerged slots is flushed, which bounds the requests of a recovery."""
 HORIZON_STEP_SLOTS: Final = 256
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 0.5
@@ -80,24 +91,27 @@ _CALLS_AT_ONCE: Final = 32
 
 
 class _ReplayHorizon:
-    """Tracks the position that lies about `REPLAY_SLOTS_MAX` slots before the end of a chain."""
+    """Tracks the position that lies about `REPLAY_SLOTS_MAX` unmerged slots before the end of a chain."""
 
     def __init__(self) -> None:
         self.position = ORIGIN
-        self._slot_count = 0
-        self._steps: deque[Key] = deque()
+        self._keys: deque[Key] = deque()
 
     def add(self, key: Key) -> None:
         """Count the next data slot."""
-        self._slot_count += 1
-        if self._slot_count % HORIZON_STEP_SLOTS == 0:
-            self._steps.append(key)
-            if len(self._steps) * HORIZON_STEP_SLOTS >= REPLAY_SLOTS_MAX:
-                self.position = Position(*self._steps.popleft(), 0)
+        self._keys.append(key)
+        if len(self._keys) >= REPLAY_SLOTS_MAX:
+            passed = [self._keys.popleft() for _ in range(HORIZON_STEP_SLOTS)]
+            self.position = Position(*passed[-1], 0)
+
+    def discard(self, keys: Sequence[Key]) -> None:
+        """Stop counting slots that were merged."""
+        merged = set(keys)
+        self._keys = deque(key for key in self._keys if key not in merged)
 
 
 class ObjectWriter:
-    """A `LogWriter` for a chain of slots."""
+    """A `LogWriter` and `RollingWriter` for a chain of slots."""
 
     def __init__(self, slots: Slots, store: ObjectStore, opened: _OpenState, put_within_s: float | None = None) -> None:
         self._put_within_s = put_within_s
@@ -107,6 +121,7 @@ class ObjectWriter:
         self._opened = opened
         self._end = opened.end
         self.horizon = opened.horizon
+        self.merger = opened.merger
         self.bound = opened.bound
         """The first slot after the durable ones."""
         self._window = AppendWindow(self._runtime.tasks, f"log-append-{opened.term}", self._put, self._settled)
@@ -126,9 +141,13 @@ class ObjectWriter:
     async def append(self, records: Sequence[Payload]) -> Position:
         return Position(self.term, await self._window.put(records), 0)
 
+    def roll(self) -> None:
+        self.merger.discard()
+
     async def close(self) -> None:
         await self._window.wait_idle()
         self._window.end(StorageError(f"the log of term {self.term} is closed"))
+        self.merger.discard()
 
     async def is_unfenced(self) -> bool:
         key = self.bound
@@ -141,23 +160,30 @@ class ObjectWriter:
     def _settled(self, batch: LogBatch) -> None:
         self._end = Position(self.term, batch.sequence, len(batch.records) - 1)
         self.bound = Key(self.term, batch.sequence + 1)
+        self.merger.start_if_due(self.bound.sequence)
 
     async def _put(self, batches: Sequence[LogBatch]) -> None:
         """Store a slot with retries. Raises FencedError, DiskFullError or OutcomeUnknownError."""
         key = Key(self.term, batches[0].sequence)
         self.horizon.add(key)
         records = [batch.records for batch in batches]
-        arguments = (self._slots.pchannel, key, self._opened.writer, records)
-        if sum(batch.size for batch in batches) <= _INLINE_BYTES_MAX:
-            parts = encode_data(*arguments)
+        is_in_run = self.merger.begin_slot(key)
+        version = MERGING_VERSION if is_in_run else FORMAT_VERSION
+        encode = partial(encode_data, self._slots.pchannel, key, self._opened.writer, records, version)
+        if sum(batch.size for batch in batches) <= SMALL_SLOT_BYTES_MAX:
+            parts = encode()
+            if is_in_run:
+                self.merger.retain(b"".join(parts))
         else:
-            parts = await self._runtime.compute.run_io(encode_data, *arguments)
+            parts = await self._runtime.compute.run_io(encode)
         name = self._slots.name(key)
         try:
             await _put_with_retries(self._runtime, self._store, name, parts, self._put_within_s or PUT_WITHIN_S)
         except ObjectExistsError:
+            self.merger.discard()
             raise FencedError(f"{self._slots.pchannel}: term {self.term} was fenced at {name}") from None
         except StorageError as error:
+            self.merger.discard()
             raise OutcomeUnknownError(f"{name} may or may not be stored: {error.message}") from None
 
 
@@ -174,26 +200,30 @@ class _OpenState:
 
     term: int
     writer: str
+    horizon: _ReplayHorizon
+    merger: SlotMerger
     end: Position = ORIGIN
     bound: Key = ROOT
     slots_read: int = 0
     bytes_read: int = 0
+    earlier_terms: int = 0
     buffered: dict[Key, Slot] = field(default_factory=dict)
     buffered_bytes: int = 0
     buffered_bytes_max: int = REPLAY_CACHE_BYTES_MAX
-    horizon: _ReplayHorizon = field(default_factory=_ReplayHorizon)
 
     @property
     def report(self) -> OpenReport:
-        return OpenReport(files=self.slots_read, bytes_read=self.bytes_read)
+        return OpenReport(files=self.slots_read, bytes_read=self.bytes_read, earlier_terms=self.earlier_terms)
 
     def saw(self, slot: Slot, replay_from: Position) -> None:
         """Count a slot of the walk, and cache it if the replay needs it."""
         self.slots_read += 1
         self.bytes_read += len(slot.data)
         if slot.is_fence:
+            self.earlier_terms += slot.key != ROOT
             return
-        self.horizon.add(slot.key)
+        if paths.parse_log_merged(slot.name) is None:
+            self.horizon.add(slot.key)
         if self.buffered_bytes + len(slot.data) <= self.buffered_bytes_max and slot.next > Key(*replay_from[:2]):
             self.buffered[slot.key] = slot
             self.buffered_bytes += len(slot.data)
@@ -258,8 +288,18 @@ class ObjectFollower:
 class ObjectLog:
     """A `SharedLog` and `BucketLog` on an object store with put-if-absent (see `objects.conditional_put_check`)."""
 
-    def __init__(self, runtime: Runtime, store: ObjectStore, *, put_within_s: float | None = None) -> None:
-        """`put_within_s` replaces `PUT_WITHIN_S`."""
+    def __init__(
+        self,
+        runtime: Runtime,
+        store: ObjectStore,
+        *,
+        put_within_s: float | None = None,
+        may_merge: Callable[[], bool] = lambda: False,
+        events: Events = QUIET,
+    ) -> None:
+        """`put_within_s` replaces `PUT_WITHIN_S`. Slots are merged only while `may_merge`."""
+        self._may_merge = may_merge
+        self._events = events
         self._put_within_s = put_within_s
         self._runtime = runtime
         self._store = store
@@ -270,22 +310,30 @@ class ObjectLog:
 
     # --- opening ----------------------------------------------------------------------------------------------------
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> ObjectWriter:
-        slots = self._slots(pchannel)
+        slots, horizon = self._slots(pchannel), _ReplayHorizon()
+        merger = SlotMerger(
+            self._slots(pchannel),
+            self._store,
+            confirm=confirm,
+            may_merge=self._may_merge,
+            on_merged=horizon.discard,
+            events=self._events,
+        )
         try:
             start = await self._start(slots, replay_from)
-            opened = _OpenState(term, self._runtime.random.token(), replay_from, start)
+            opened = _OpenState(term, self._runtime.random.token(), horizon, merger, replay_from, start)
             opened.buffered_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
             await self._walk_and_claim(slots, SlotCursor(slots, start), opened, replay_from)
         except CorruptedError:
             await confirm()  # a newer owner may have truncated the log meanwhile
             raise
-        await self._store.put(paths.log_head(pchannel, term), opened.writer.encode())
+        await self._store.put(paths.log_head(pchannel, term), encode_head(opened.writer, merger.run_batches))
         await confirm()
         newer = self._writers.get(pchannel)
         if newer is not None and newer.term > term:
             raise FencedError(f"{pchannel}: term {term} was fenced by term {newer.term} while it was opening")
         self._opened[pchannel] = opened
-        writer = self._writers[pchannel] = ObjectWriter(slots, self._store, opened, self._put_within_s)
+        writer = self._writers[pchannel] = ObjectWriter(self._slots(pchannel), self._store, opened, self._put_within_s)
         return writer
 
     async def _start(self, slots: Slots, replay_from: Position) -> Key:
@@ -332,7 +380,7 @@ class ObjectLog:
                 is_racing = True
                 lost += not await self._claim(slots, walk.key, opened)
                 if lost == CHASE_CLAIMS:
-                    await self._claim(slots, _ahead_of(walk.key), opened)
+                    await self._claim(slots, ahead_of(walk.key), opened)
                     lost = 0
                 continue
             opened.saw(slot, replay_from)
@@ -409,9 +457,16 @@ class ObjectLog:
             await self._store.put(paths.log_truncated(pchannel, *mark), note)
         if old != ROOT:
             await self._store.delete(paths.log_truncated(pchannel, *old))
-        below = [key for key in await slots.all_keys() if key < mark]
+        await self._writers[pchannel].merger.release(mark)
+        listing = await slots.list_objects()
+        retained_from = min([mark, *(run.start for run in listing.merged if run.end > mark)])
+        below = [key for key in listing.keys if key < retained_from]
+        # Every earlier term keeps a fence, so the only slot that a truncation has left of one need not be read.
+        slot_counts = Counter(key.term for key in listing.keys)
+        below = [key for key in below if key.term >= old.term or slot_counts[key.term] > 1]
         fences = await self._fences_among(slots, below)
-        await delete_all(self._store, [slots.name(key) for key in deletable(below, fences)])
+        names = [slots.merged_name(run) for run in listing.merged if run.end <= mark]
+        await delete_all(self._store, names + [slots.name(key) for key in deletable(below, fences)])
 
     async def _fences_among(self, slots: Slots, keys: Sequence[Key]) -> set[Key]:
         """Return the known fences, including those in `keys`. The owner's own term has none before its marker."""
@@ -439,12 +494,6 @@ def deletable(below: Sequence[Key], fences: Set[Key]) -> list[Key]:
 
 def _superseded(slots: Slots, term: int, opened_term: int) -> FencedError:
     return FencedError(f"{slots.pchannel}: cannot open term {term}: term {opened_term} was opened already")
-
-
-def _ahead_of(key: Key) -> Key:
-    """Return a key beyond a busy owner's slots in flight, at which one of its slots must start."""
-    steps = key.sequence // SLOT_STRIDE + SLOTS_IN_FLIGHT_MAX + 2
-    return Key(key.term, steps * SLOT_STRIDE)
 
 
 async def _records_of(runtime: Runtime, slot: Slot) -> list[tuple[Position, memoryview]]:

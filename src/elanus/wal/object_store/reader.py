@@ -1,9 +1,9 @@
 """Reads the slot chain of the object-store WAL in order, with read-ahead.
 
 The chain starts at the root, and each slot determines the next: a data slot leads to the next sequence number of its
-term, and a fence to the term that it names. An absent slot is the end of the chain unless it was truncated. A
-truncation marker is stored before any slot is deleted, so finding a slot absent and then no marker beyond it proves the
-end.
+term, and a fence to the term that it names. An absent slot is the end of the chain unless it was merged or
+truncated. The merged object or the truncation marker is stored before anything is deleted. So finding a slot absent,
+then no merged object with it, and then no marker beyond it proves the end.
 
 Only a `get` determines the chain. A listing is merely a hint for prefetching.
 """
@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Final
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
 
 from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError
 from elanus.base.limits import MIB
@@ -23,7 +25,7 @@ from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.wal.append.pipelined import SLOT_BYTES, SLOT_STRIDE, SLOTS_EAGER, SLOTS_IN_FLIGHT_MAX
 from elanus.wal.log import TruncatedError
-from elanus.wal.object_store.format import HEADER_BYTES, ROOT, Key, Slot, decode_slot
+from elanus.wal.object_store.format import HEADER_BYTES, ROOT, Key, Run, Slot, decode_head, decode_merged, decode_slot
 
 READ_AHEAD_SLOTS: Final = 64
 READ_AHEAD_BYTES: Final = 64 * MIB
@@ -34,6 +36,20 @@ LISTED_PER_GET: Final = 128
 """Listing this many keys takes as long as one get, so a cursor far into a term reads a few more slots without it."""
 
 
+class Listing(NamedTuple):
+    """The objects of a pchannel or of one term, in order. They include invalid slots after a fence."""
+
+    keys: list[Key]
+    merged: list[Run]
+
+    @classmethod
+    def parse(cls, names: Sequence[str]) -> Listing:
+        """Parse a listing of object keys."""
+        keys = [Key(*parsed) for parsed in map(paths.parse_log_slot, names) if parsed is not None]
+        ranges = filter(None, map(paths.parse_log_merged, names))
+        return cls(keys, [Run(Key(term, start), Key(term, end)) for term, start, end in ranges])
+
+
 class Slots:
     """Access to the slots and markers of one pchannel."""
 
@@ -41,18 +57,51 @@ class Slots:
         self.runtime = runtime
         self.pchannel = pchannel
         self._store = store
+        self.unpacked: dict[Key, Slot] = {}
+        """The slots of the merged object that was used last."""
+        self._run_batches: dict[int, int] = {}
+        """By term, from its head."""
 
     def name(self, key: Key) -> str:
         """Return the object key of a slot."""
         return paths.log_slot(self.pchannel, *key)
 
+    def merged_name(self, run: Run) -> str:
+        """Return the object key of a run's merged object."""
+        return paths.log_merged(self.pchannel, *run.start, run.end.sequence)
+
     async def get(self, key: Key) -> Slot | None:
-        """Return the slot, or None if it is absent. Raises CorruptedError or StorageError."""
-        name = self.name(key)
+        """Return the slot, merged or not, or None if it is absent. Raises CorruptedError or StorageError."""
+        slot = self.unpacked.get(key) or (await self.read_object(key)).get(key)
+        return slot or (await self._unpack_run_of(key)).get(key)
+
+    async def read_object(self, source: Key | Run) -> dict[Key, Slot]:
+        """Return the slots in one object, or none if it is absent. Raises CorruptedError or StorageError."""
+        name = self.name(source) if isinstance(source, Key) else self.merged_name(source)
         try:
-            return decode_slot(self.pchannel, key, name, await self._store.get(name))
+            data = await self._store.get(name)
         except ObjectNotFoundError:
-            return None
+            return {}
+        if isinstance(source, Key):
+            return {source: decode_slot(self.pchannel, source, name, data)}
+        return decode_merged(self.pchannel, source, name, data)
+
+    async def _unpack_run_of(self, key: Key) -> dict[Key, Slot]:
+        """Return the merged slots of the run around `key`."""
+        if key.sequence and key.term not in self._run_batches:
+            with suppress(ObjectNotFoundError):
+                head = await self._store.get(paths.log_head(self.pchannel, key.term))
+                self._run_batches[key.term] = decode_head(head)
+        run_batches = self._run_batches.get(key.term, 0)
+        if not 0 < run_batches <= key.sequence:
+            return {}
+        if key not in self.unpacked:
+            self.unpacked = await self.read_object(Run.around(key, run_batches))
+        return self.unpacked
+
+    async def list_objects(self, term: int | None = None) -> Listing:
+        """List the objects of a term, or of all terms."""
+        return Listing.parse(await self._store.list(paths.log_prefix(self.pchannel, term)))
 
     async def is_fence(self, key: Key) -> bool:
         """Return whether the slot exists and is a fence. Reads only the header."""
@@ -63,20 +112,19 @@ class Slots:
             return False
 
     async def keys(self, term: int) -> list[Key]:
-        """Return the keys of a term's slots in order, including invalid ones after its fence."""
-        found = await self._store.list(paths.log_prefix(self.pchannel, term))
-        return [Key(*parsed) for parsed in map(paths.parse_log_slot, found) if parsed is not None]
+        """Return the keys of a term's unmerged slots in order, including invalid ones after its fence."""
+        return (await self.list_objects(term)).keys
 
     async def last_through(self, key: Key) -> Key | None:
         """Return the last slot of `key`'s term that is not after it. Lists the term only if `key` itself is absent."""
         if await self._store.stat(self.name(key)) is not None:
             return key
-        return max((one for one in await self.keys(key.term) if one <= key), default=None)
+        keys = (*await self.keys(key.term), *await self._unpack_run_of(key))
+        return max((stored for stored in keys if stored <= key), default=None)
 
     async def all_keys(self) -> list[Key]:
-        """Return the keys of all slots in order."""
-        found = await self._store.list(paths.log_prefix(self.pchannel))
-        return [Key(*parsed) for parsed in map(paths.parse_log_slot, found) if parsed is not None]
+        """Return the keys of all unmerged slots in order."""
+        return (await self.list_objects()).keys
 
     async def truncated(self) -> Key:
         """Return the highest truncation marker, before which slots may be deleted, or ROOT if there is none."""
@@ -112,9 +160,14 @@ class Slots:
         `SLOTS_EAGER`, each of those is full or ends at a stride. A new owner fences ahead only at a stride.
         """
         names = await self._store.list(paths.log_prefix(self.pchannel))
-        keys = (Key(*parsed) for parsed in map(paths.parse_log_slot, names) if parsed is not None)
+        listing = Listing.parse(names)
         has_later_term = any(paths.parse_log_term(name) > absent.term for name in names)
-        if has_later_term or await self._exceed_flight([key for key in keys if key > absent]):
+        was_acknowledged = any(run.end > absent for run in listing.merged)
+        if (
+            has_later_term
+            or was_acknowledged
+            or await self._exceed_flight([key for key in listing.keys if key > absent])
+        ):
             return await self.get(absent) is None  # A live writer may have stored it meanwhile.
         return False
 
@@ -157,6 +210,12 @@ class Slots:
         return slot is not None and (slot.is_fence or slot.next >= target)
 
 
+def ahead_of(key: Key) -> Key:
+    """Return a key beyond a busy owner's slots in flight, at which one of its slots must start."""
+    steps = key.sequence // SLOT_STRIDE + SLOTS_IN_FLIGHT_MAX + 2
+    return Key(key.term, steps * SLOT_STRIDE)
+
+
 class SlotCursor:
     """A cursor over the slot chain. `key` is always the next slot to read."""
 
@@ -166,8 +225,9 @@ class SlotCursor:
         self._in_a_row = 0
         self._listed = -1
         """The term whose keys were listed last."""
-        self._hints: deque[Key] = deque()
-        self._ahead: dict[Key, tuple[Job, asyncio.Future[Slot | None]]] = {}
+        self._hints: deque[tuple[Key, Key | Run]] = deque()
+        """The objects to prefetch, each with the key at which it is needed."""
+        self._ahead: dict[Key, tuple[Job, asyncio.Future[dict[Key, Slot]]]] = {}
         self._bytes_mean = 1.0
 
     async def next(self) -> Slot | None:
@@ -175,18 +235,24 @@ class SlotCursor:
         key = self.key
         list_after = min(LIST_AFTER_SLOTS_MAX, LIST_AFTER_SLOTS + key.sequence // LISTED_PER_GET)
         if self._in_a_row >= list_after and self._listed != key.term:
-            self._hints = deque(one for one in await self._slots.keys(key.term) if one >= key)
+            listing = await self._slots.list_objects(key.term)
+            sources: dict[Key, Key | Run] = {listed: listed for listed in listing.keys}
+            sources.update((run.start, run) for run in listing.merged)
+            self._hints = deque(sorted(sources.items()))
             self._listed = key.term
         self._read_ahead()
         ahead = self._ahead.pop(key, None)
-        slot = await ahead[1] if ahead is not None else None
-        if slot is None:  # not prefetched, or prefetched too early
-            slot = await self._slots.get(key)
+        prefetched = await ahead[1] if ahead is not None else {}
+        if len(prefetched) > 1:
+            self._slots.unpacked = prefetched
+        slot = prefetched.get(key) or await self._slots.get(key)  # It may have been prefetched too early.
         if slot is None:
             self._in_a_row = 0
             return None
         self._in_a_row += 1
-        self._bytes_mean += (len(slot.data) - self._bytes_mean) / 8
+        if prefetched or key not in self._slots.unpacked:  # a new object
+            object_bytes = sum(len(member.data) for member in prefetched.values()) or len(slot.data)
+            self._bytes_mean += (object_bytes - self._bytes_mean) / 8
         self.key = slot.next
         return slot
 
@@ -200,19 +266,19 @@ class SlotCursor:
         """Keep as many prefetches in flight as memory allows, and drop those that are not on the chain."""
         for key in [key for key in self._ahead if key < self.key]:
             self._ahead.pop(key)[0].cancel()
-        while self._hints and self._hints[0] < self.key:
+        while self._hints and self._hints[0][0] < self.key:
             self._hints.popleft()
         allowed = max(2, min(READ_AHEAD_SLOTS, int(READ_AHEAD_BYTES / self._bytes_mean)))
         while self._hints and len(self._ahead) < allowed:
-            key = self._hints.popleft()
-            found: asyncio.Future[Slot | None] = create_detached_future()
-            job = self._slots.runtime.tasks.spawn(self._fetch(key, found), name=f"log read {self._slots.pchannel}")
+            key, source = self._hints.popleft()
+            found: asyncio.Future[dict[Key, Slot]] = create_detached_future()
+            job = self._slots.runtime.tasks.spawn(self._fetch(source, found), name=f"log read {self._slots.pchannel}")
             self._ahead[key] = (job, found)
 
-    async def _fetch(self, key: Key, found: asyncio.Future[Slot | None]) -> None:
-        outcome: Slot | ElanusError | None = OutcomeUnknownError(f"{self._slots.name(key)}: reading was interrupted")
+    async def _fetch(self, source: Key | Run, found: asyncio.Future[dict[Key, Slot]]) -> None:
+        outcome: dict[Key, Slot] | ElanusError = OutcomeUnknownError(f"{self._slots.pchannel}: reading was interrupted")
         try:
-            outcome = await self._slots.get(key)
+            outcome = await self._slots.read_object(source)
         except ElanusError as error:
             outcome = error
         finally:

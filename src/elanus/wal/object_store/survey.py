@@ -14,7 +14,7 @@ from elanus.objects import paths
 from elanus.objects.store import ObjectStore, delete_all
 from elanus.wal.log import TruncationNote
 from elanus.wal.object_store.format import ROOT, Key, encode_fence
-from elanus.wal.object_store.reader import SlotCursor, Slots
+from elanus.wal.object_store.reader import SlotCursor, Slots, ahead_of
 
 
 @dataclass
@@ -82,6 +82,12 @@ class ChainSurvey:
         writer = self._runtime.random.token()
         if end is not None:
             await self._store.put(self._slots.name(end), encode_fence(self._pchannel, end, writer, term))
+        # Truncation relies on a fence in every earlier term, also in those that the chain no longer reaches.
+        last_keys = {key.term: key for key in await self._slots.all_keys() if end is None or key.term > end.term}
+        for key in last_keys.values():
+            if not await self._slots.is_fence(key):
+                fence = ahead_of(key)
+                await self._store.put(self._slots.name(fence), encode_fence(self._pchannel, fence, writer, term))
         await self._store.put(paths.log_head(self._pchannel, term), writer.encode())
 
     async def move_start(self, start: Position) -> None:

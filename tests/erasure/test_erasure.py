@@ -12,6 +12,7 @@ import pyarrow as pa
 import pytest
 
 from elanus.app.server.roles import ProcessContext, Roles
+from elanus.base.thresholds import Thresholds
 from elanus.model.columns import Column
 from elanus.model.erasure import ErasureStage, ErasureState
 from elanus.model.errors import BadParameterError, CollectionNotFoundError, ReadTimeoutError
@@ -24,6 +25,7 @@ from elanus.model.types import DataType
 from elanus.nodes.coordinator.jobs.reader_leases import LEASE_SLACK_MS
 from elanus.nodes.proxy.reads.pinned import LEASE_MS_MIN
 from elanus.nodes.streaming.retention import DELETE_PERIODS_MAX, Periods, add_delete_periods
+from elanus.objects import paths
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.files import encode_vectors
@@ -201,6 +203,31 @@ def test_a_cluster_erases_its_wal_objects_and_caches(victim: str) -> None:
         await check_erased(client)
 
     play_cluster(scenario, ClusterOptions(coordinators=2, **({} if victim else SHORT)), make=with_cache_and_object_wal)
+
+
+@pytest.mark.extended
+def test_merged_wal_objects_are_erased_beside_further_writes() -> None:
+    def with_merged_wal(context: ProcessContext) -> Roles:
+        runtime = replace(context.runtime, thresholds=Thresholds(merged_batches=8))
+        return Roles(replace(context, log=ObjectLog(runtime, context.objects, may_merge=lambda: True)))
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = await with_dead_row(world)
+        for _ in range(30):
+            await client.insert([MARKED])
+        await client.delete_ids([MARKER])
+        assert any(map(paths.parse_log_merged, await marked_objects(world)))
+        erasing = asyncio.ensure_future(erase(client))
+        while not erasing.done():
+            await client.upsert(LIVE[:1])
+            await world.sleep(0.01)
+        await erasing
+        assert not await marked_objects(world)
+
+    async def marked_objects(world: ClusterWorld) -> list[str]:
+        return [key for key in await world.objects.list("") if holds_marker(await world.objects.get(key))]
+
+    play_cluster(scenario, ClusterOptions(), make=with_merged_wal)
 
 
 @pytest.mark.extended

@@ -192,7 +192,7 @@ def test_truncation_after_a_roll_leaves_no_earlier_record(count: int) -> None:
     scenario(story)
 
 
-def test_stale_listing_hides_no_merged_slot() -> None:
+def test_stale_listing_or_lost_head_hides_no_merged_slot() -> None:
     class UnlistedStore(FaultyObjectStore):
         async def list(self, prefix: str) -> Any:
             return []
@@ -201,6 +201,8 @@ def test_stale_listing_hides_no_merged_slot() -> None:
         await append(runtime, await merging(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed), range(40))
         assert await merged_names(store)
         assert await replay(ObjectLog(runtime, UnlistedStore(runtime, store, 0.0)), 2) == list(map(record, range(40)))
+        await store.delete(paths.log_head(PCHANNEL, 1))
+        assert await replay(ObjectLog(runtime, store), 3) == list(map(record, range(40)))
 
     scenario(story)
 

@@ -13,10 +13,13 @@ from elanus.app.admin.rebuild import DataLossError, RebuildReport, rebuild_meta
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import MetaStore
 from elanus.model.channel import hash_keys
+from elanus.objects import paths
 from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client, row
+from elanus.testing.sim.cluster import Cluster
 from elanus.testing.sim.scenario import VirtualCluster, simulate, simulate_unchecked
 from elanus.wal.object_store.log import ObjectLog
+from tests.testing.sim.mutants import with_short_runs
 
 SHARD_COUNTS = {"a": 2, "b": 1}
 
@@ -74,7 +77,9 @@ def run_primary(seed: int) -> Primary:
                 await cluster.start()
         primary.live_keys, primary.ended_s = bucket.stored_keys(), cluster.now_s()
 
-    simulate(scenario, seed=seed)
+    merges = seed >= 2
+    simulate(scenario, seed=seed, make=(lambda plan, *rest: Cluster(with_short_runs(plan), *rest)) if merges else None)
+    assert any(map(paths.parse_log_merged, primary.ever_stored)) == merges
     return primary
 
 
@@ -128,7 +133,7 @@ def test_rows_are_those_of_the_recovery_point(seed: int) -> None:
     rng, primary = random.Random(seed), run_primary(seed % 4)
     undeleted_share = rng.choice((0, 0.5, 1))
     keys = {*primary.live_keys, *(key for key in primary.ever_stored if rng.random() < undeleted_share)}
-    kind = rng.choice(("", "wal/", "/truncated/", "/manifests/", "/segments/", "catalog/"))
+    kind = rng.choice(("", "wal/", "/merged/", "/truncated/", "/manifests/", "/segments/", "catalog/"))
     first_checkpoint = min(key for key in keys if key.startswith("catalog/"))
     candidates = [key for key in primary.live_keys if kind in key and key != first_checkpoint]
     check_replica(primary, keys - set(rng.sample(candidates, min(len(candidates), rng.choice((1, 1, 2, 5))))))

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError
@@ -89,9 +88,12 @@ class Slots:
     async def _unpack_run_of(self, key: Key) -> dict[Key, Slot]:
         """Return the merged slots of the run around `key`."""
         if key.sequence and key.term not in self._run_batches:
-            with suppress(ObjectNotFoundError):
+            try:
                 head = await self._store.get(paths.log_head(self.pchannel, key.term))
                 self._run_batches[key.term] = decode_head(head)
+            except ObjectNotFoundError:  # A replica of the bucket may lack it, and still have every record.
+                for run in (await self.list_objects(key.term)).merged[:1]:
+                    self._run_batches[key.term] = run.end.sequence - run.start.sequence
         run_batches = self._run_batches.get(key.term, 0)
         if not 0 < run_batches <= key.sequence:
             return {}

@@ -229,7 +229,7 @@ def test_new_follower_catches_up_with_one_request_for_each_object(
     monkeypatch: pytest.MonkeyPatch, is_overtaken: bool
 ) -> None:
     """A follower that reads slowly enough is overtaken by the idle shard's flush, and starts over at once."""
-    count, requests, get, read = 150, list[str](), Slots.get, WalTail.read
+    count, requests, get, read = 150, list[str](), Slots.read_object, WalTail.read
 
     async def get_slowly(self: Slots, key: Any) -> Any:
         requests.append("store")
@@ -243,7 +243,7 @@ def test_new_follower_catches_up_with_one_request_for_each_object(
         for key in range(count):
             await client.insert(rows([key]))
         monkeypatch.setattr("elanus.wal.object_store.reader.READ_AHEAD_SLOTS", 2)
-        monkeypatch.setattr(Slots, "get", get_slowly)
+        monkeypatch.setattr(Slots, "read_object", get_slowly)
         monkeypatch.setattr(WalTail, "read", lambda *arguments: requests.append("owner") or read(*arguments))
         active = cluster.shape.processes[leader(cluster)].coordinator.leader
         ((pchannel,),) = active._shard_channels()

@@ -27,6 +27,7 @@ PYTEST = ("-m", "pytest", "--tb=short", "--durations=8", "--disable-plugin-autol
 """If pytest found our plugin by itself, it would rewrite the assertions of the whole package, which takes seconds."""
 END_TO_END = "tests/portability/test_end_to_end.py"
 GRAPH_KERNEL = "tests/index/native/test_graph_kernel.py"
+TEXT_KERNEL = "tests/text/test_text_kernel.py"
 GROUPS = {
     "platform and storage": [
         "tests/portability/test_system.py",
@@ -39,7 +40,7 @@ GROUPS = {
         "tests/app/test_stored.py::test_a_store_opens_with_all_acknowledged_rows[2]",
     ],
     "commands and console": [END_TO_END, "-k", "import_export or console"],
-    "indexes": [END_TO_END, GRAPH_KERNEL, "-k", "every_index or well_formed or misrank"],
+    "indexes": [END_TO_END, GRAPH_KERNEL, TEXT_KERNEL, "-k", "every_index or well_formed or misrank or same_tokens"],
     "servers": [END_TO_END, "-k", "not (import_export or console or every_index)"],
 }
 """Pytest's arguments for each group. Two groups run at a time."""

@@ -18,9 +18,10 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from elanus.base.array_types import Ints64, Uints32
 from elanus.functions.contract import FieldFunction, Services
 from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, pack_sparse_queries
-from elanus.model.channel import HASHED_BYTES_MAX, hash_keys
+from elanus.model.channel import HASHED_BYTES_MAX
 from elanus.model.columns import BINARY, Column, FewStrings
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
@@ -28,7 +29,9 @@ from elanus.model.types import DataType
 from elanus.text.analyzer import SHORT_CHARACTERS, Analyzer, as_texts
 from elanus.text.fields import analysis_blocks, blank_nulls, field_analyzer, is_analyzed, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
+from elanus.text.hashing import hash_terms
 from elanus.text.multi_analyzer import MultiAnalyzer
+from elanus.text.native import KERNEL
 from elanus.text.tokens import Tokens
 
 FEW_CHARACTERS: Final = 2048
@@ -167,16 +170,33 @@ def few_counts(terms: Sequence[str]) -> bytes:
 def term_counts(tokens: Tokens) -> pa.Array:
     """Return each text's sparse vector as large_binary, in the format of `index.columns.sparse`."""
     # The dimension with all bits set is reserved for padding queries.
-    dimensions = hash_keys(tokens.terms).astype(np.uint64) % PADDING
-    positions = (tokens.text_numbers.astype(np.uint64) << np.uint64(32)) | dimensions[tokens.term_numbers]
-    positions.sort()
-    is_first = np.ones(len(positions), np.bool_)
-    np.not_equal(positions[1:], positions[:-1], out=is_first[1:])
+    dimensions = hash_terms(tokens.terms) % np.uint32(PADDING)
+    count = _count_by_kernel if KERNEL.entries else _count_by_numpy
+    entries, bounds = count(tokens, dimensions)
+    offsets = pa.py_buffer((bounds * ENTRY_BYTES).astype("<i8", copy=False))
+    return pa.LargeBinaryArray.from_buffers(BINARY, tokens.text_count, [None, offsets, pa.py_buffer(entries)])
+
+
+def _count_by_kernel(tokens: Tokens, dimensions: Uints32) -> tuple[np.ndarray, Ints64]:
+    """Return the entries of all texts, and their bounds by text."""
+    numbers, offsets = (
+        np.ascontiguousarray(tokens.term_numbers, np.int32),
+        np.ascontiguousarray(tokens.offsets, np.int64),
+    )
+    keys, bounds = np.empty(len(numbers), np.uint64), np.empty(len(offsets), np.int64)
+    KERNEL.entries["list_keys"](numbers, offsets, len(offsets) - 1, dimensions, keys)
+    keys.sort()
+    entry_count = KERNEL.entries["count_keys"](keys, offsets, len(offsets) - 1, bounds)
+    return keys[:entry_count].copy(), bounds
+
+
+def _count_by_numpy(tokens: Tokens, dimensions: Uints32) -> tuple[np.ndarray, Ints64]:
+    keys = (tokens.text_numbers.astype(np.uint64) << np.uint64(32)) | dimensions.take(tokens.term_numbers)
+    keys.sort()
+    is_first = np.ones(len(keys), np.bool_)
+    np.not_equal(keys[1:], keys[:-1], out=is_first[1:])
     firsts = np.flatnonzero(is_first)
     entries = np.empty((len(firsts), 2), "<u4")
-    entries[:, 0] = positions[firsts]
-    entries[:, 1] = np.diff(firsts, append=len(positions)).astype("<f4").view("<u4")
-    text_count = len(tokens.offsets) - 1
-    bounds = np.searchsorted(positions[firsts] >> np.uint64(32), np.arange(text_count + 1, dtype=np.uint64))
-    offsets = pa.py_buffer((bounds * ENTRY_BYTES).astype("<i8"))
-    return pa.LargeBinaryArray.from_buffers(pa.large_binary(), text_count, [None, offsets, pa.py_buffer(entries)])
+    entries[:, 0] = keys[firsts]
+    entries[:, 1] = np.diff(firsts, append=len(keys)).astype("<f4").view("<u4")
+    return entries, np.searchsorted(keys[firsts] >> np.uint64(32), np.arange(len(tokens.offsets), dtype=np.uint64))

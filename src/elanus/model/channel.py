@@ -90,7 +90,7 @@ def _crc_table() -> npt.NDArray[np.uint32]:
     return table
 
 
-_CRC_TABLE: Final = _crc_table()
+CRC_TABLE: Final = _crc_table()
 
 
 def _crc32(keys: pa.Array) -> npt.NDArray[np.uint32]:
@@ -105,5 +105,5 @@ def _crc32(keys: pa.Array) -> npt.NDArray[np.uint32]:
     for column in range(int(lengths.max(initial=0))):
         rows = np.flatnonzero(lengths > column)
         byte = data[offsets[rows] + column]
-        state[rows] = _CRC_TABLE[(state[rows] ^ byte) & 0xFF] ^ (state[rows] >> np.uint32(8))
+        state[rows] = CRC_TABLE[(state[rows] ^ byte) & 0xFF] ^ (state[rows] >> np.uint32(8))
     return state ^ np.uint32(0xFFFFFFFF)

@@ -22,6 +22,7 @@ from elanus.text.errors import AnalyzerError
 from elanus.text.optional_imports import import_optional
 from elanus.text.parameters import Parameters, words
 from elanus.text.patterns import compiled_pattern
+from elanus.text.splitting import Utf8
 from elanus.text.synonyms import synonym_table
 from elanus.text.tokens import FilteredTerms, check_expansion
 
@@ -113,6 +114,8 @@ def by_tantivy(make: Callable[[Any], Any]) -> TokenFilter:
 # --- filters that are named by a string -----------------------------------------------------------------------------
 def _lowercase(terms: pa.Array) -> pa.Array:
     """Lowercase each character independently. U+0130 is the only one whose lower case has two characters."""
+    if Utf8.of(terms).data.max(initial=0) < 0x80:
+        return pc.ascii_lower(terms)
     return pc.utf8_lower(pc.replace_substring(terms, "\u0130", "i\u0307"))
 
 

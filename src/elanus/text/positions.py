@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -17,7 +17,37 @@ import pyarrow.compute as pc
 from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
 from elanus.base.sorted_search import search_sorted
 from elanus.model.columns import Mask, Rows
+from elanus.text.native import KERNEL, request_kernel
 from elanus.text.tokens import Tokens, dictionary_encode_terms
+
+
+class _Matrix(NamedTuple):
+    """A sparse matrix: row i has the `columns` and `values` from starts[i] to stops[i]. Both are below 2**31."""
+
+    starts: npt.NDArray[Any]
+    stops: npt.NDArray[Any]
+    columns: npt.NDArray[Any]
+    values: npt.NDArray[Any]
+
+    def transpose(self, column_count: int) -> _Matrix:
+        """Return the matrix by column, with uint32 entries. Those of a column keep their order."""
+        starts, stops = np.ascontiguousarray(self.starts, np.int64), np.ascontiguousarray(self.stops, np.int64)
+        columns, values = np.ascontiguousarray(self.columns, np.uint32), np.ascontiguousarray(self.values, np.uint32)
+        sizes = stops - starts
+        size = int(sizes.sum())
+        if request_kernel(columns.nbytes):
+            bounds = np.zeros(column_count + 2, np.int64)
+            rows, sorted_values = np.empty(size, np.uint32), np.empty(size, np.uint32)
+            outputs = bounds, rows, sorted_values
+            KERNEL.entries["transpose"](columns, values, starts, stops, len(starts), column_count, *outputs)
+            return _Matrix(bounds[:-2], bounds[1:-1], rows, sorted_values)
+        chosen = np.arange(size) + repeat_in_chunks(stops - np.cumsum(sizes), sizes)
+        columns, values = columns[chosen], values[chosen]
+        del chosen
+        order = stable_order(columns)
+        bounds = np.searchsorted(columns[order], np.arange(column_count + 1))
+        rows = repeat_in_chunks(np.arange(len(starts), dtype=np.uint32), sizes)
+        return _Matrix(bounds[:-1], bounds[1:], rows[order], values[order])
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,18 +70,24 @@ class Occurrences:
         order = np.asarray(pc.array_sort_indices(tokens.terms)).astype(np.int64)
         ranks = np.empty(len(order), np.uint32)
         ranks[order] = np.arange(len(order), dtype=np.uint32)
-        indices = ranks[tokens.term_numbers]
-        by_term = stable_order(indices)
-        starts = np.searchsorted(indices[by_term], np.arange(len(order) + 1))
-        positions = tokens.positions[by_term]
-        narrow = not len(positions) or int(positions.max()) <= np.iinfo(np.uint16).max
-        return cls(
-            tokens.terms.take(pa.array(order)),
-            starts.astype(np.uint32 if len(indices) <= np.iinfo(np.uint32).max else np.int64),
-            tokens.text_numbers[by_term].astype(np.uint32),
-            positions.astype(np.uint16 if narrow else np.uint32),
-            tokens.text_count,
-        )
+        by_text = _Matrix(tokens.offsets[:-1], tokens.offsets[1:], ranks.take(tokens.term_numbers), tokens.positions)
+        return cls._invert(tokens.terms.take(pa.array(order)), by_text)
+
+    @classmethod
+    def _invert(cls, terms: pa.Array, by_text: _Matrix) -> Occurrences:
+        by_term = by_text.transpose(len(terms))
+        starts = np.append(0, by_term.stops)
+        if starts[-1] <= np.iinfo(np.uint32).max:
+            starts = starts.astype(np.uint32)
+        positions = by_term.values
+        if positions.max(initial=0) <= np.iinfo(np.uint16).max:
+            positions = positions.astype(np.uint16)
+        return cls(terms, starts, by_term.columns, positions, len(by_text.starts))
+
+    def take(self, texts: Rows) -> Occurrences:
+        """Return the index of these texts, in this order. Some of its terms may be unused."""
+        by_text = _Matrix(self.starts[:-1], self.starts[1:], self.texts, self.positions).transpose(self.text_count)
+        return self._invert(self.terms, by_text._replace(starts=by_text.starts[texts], stops=by_text.stops[texts]))
 
     @classmethod
     def merged(cls, parts: Sequence[Occurrences]) -> Occurrences:

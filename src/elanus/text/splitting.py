@@ -1,6 +1,7 @@
 """Vectorized tokenization into maximal runs of characters from a set.
 
-The texts are concatenated in one UTF-8 buffer. Each character's membership in the set is marked on all of its bytes.
+The texts are concatenated in one UTF-8 buffer, which the text kernel splits in one pass. Its NumPy fallback marks each
+character's membership in the set on all of its bytes.
 """
 
 from __future__ import annotations
@@ -14,11 +15,16 @@ import pyarrow as pa
 
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.model.columns import Mask, Rows
+from elanus.text.native import KERNEL, request_kernel
+from elanus.text.native.entries import TABLE_FULL, UNSUPPORTED
 from elanus.text.tokens import Tokens, dictionary_encode_terms
 
 BLOCK_BYTES: Final = 1 << 18
 """Bytes of text processed per block, so that intermediate data stays in the CPU cache and the GIL is held briefly."""
 SHORT_BYTES: Final = 512
+TERMS_EXPECTED: Final = 1 << 14
+TOKENS_PER_TERM: Final = 16
+"""The kernel's first table has room for that many terms, or for one in this many tokens; its second for all tokens."""
 _MARKED: Final = re.compile(rb"\x01+")
 _CONTINUATION: Final = 0x80
 _LEADS: Final = np.array([0xC0, 0xE0, 0xF0], np.uint8)
@@ -55,9 +61,36 @@ def split(texts: pa.Array, inside: Mask) -> Tokens:
     if len(texts) == 1 and texts.nbytes <= SHORT_BYTES and (short := texts[0].as_py()).isascii():
         return _split_short(short, inside)
     text = Utf8.of(texts)
+    tokens = _split_by_kernel(text, inside) if request_kernel(len(text.data)) else None
+    return _split_by_numpy(text, inside) if tokens is None else tokens
+
+
+def _split_by_kernel(text: Utf8, inside: Mask) -> Tokens | None:
+    """Return the tokens, or None if the kernel leaves these texts to NumPy."""
+    text_count, size = len(text.offsets) - 1, len(text.data)
+    capacity = KERNEL.entries["bound_tokens"](text.data, size, inside) + text_count
+    columns, offsets = np.empty((4, capacity), np.int32), np.empty(text_count + 1, np.int64)
+    term_data = np.empty(size, np.uint8)
+    for terms_max in (min(capacity, max(TERMS_EXPECTED, capacity // TOKENS_PER_TERM)), capacity):
+        table = np.zeros(2 << terms_max.bit_length(), np.int32)
+        term_offsets = np.empty(len(table) // 2 + 1, np.int64)
+        outputs = columns, capacity, offsets, term_data, term_offsets
+        term_count = KERNEL.entries["split"](text.data, text.offsets, text_count, inside, table, len(table), *outputs)
+        if term_count != TABLE_FULL:
+            break
+    if term_count == UNSUPPORTED:
+        return None
+    term_offsets = term_offsets[: term_count + 1].copy()
+    term_data = term_data[: term_offsets[-1]].copy()
+    terms = pa.LargeStringArray.from_buffers(term_count, pa.py_buffer(term_offsets), pa.py_buffer(term_data))
+    numbers, positions, starts, ends = columns[:, : offsets[-1]]
+    return Tokens(terms, numbers, positions, np.ones(len(numbers), np.int32), starts, ends, offsets)
+
+
+def _split_by_numpy(text: Utf8, inside: Mask) -> Tokens:
     runs = _runs(text, inside)
     offsets = np.searchsorted(runs.starts, text.offsets).astype(np.int64)
-    owners = repeat_in_chunks(np.arange(len(texts)), np.diff(offsets))
+    owners = repeat_in_chunks(np.arange(len(offsets) - 1), np.diff(offsets))
     lengths = runs.ends - runs.starts
     numbers, terms = dictionary_encode_terms(strings(runs.data, lengths))
     starts = (runs.starts - text.offsets[owners]).astype(np.int32)

@@ -84,7 +84,7 @@ class Tokens:
         numbers, terms = dictionary_encode_terms(new.terms)
         counts = np.bincount(new.sources, minlength=len(self.terms))
         if len(counts) and counts.min() == counts.max() == 1:
-            return replace(self, terms=terms, term_numbers=numbers[self.term_numbers])
+            return replace(self, terms=terms, term_numbers=numbers.take(self.term_numbers))
         token_counts = counts[self.term_numbers]
         ends = np.cumsum(token_counts)
         total = int(ends[-1]) if len(ends) else 0

@@ -33,9 +33,11 @@ from elanus.index.compiled.text_postings import TermEntries
 from elanus.index.file import MAGIC, Trailer, read_trailer, write_arrays
 from elanus.index.scalars.extract import pack_bits
 from elanus.index.scalars.file import VALID, value_arrays
-from elanus.model.channel import hash_keys
+from elanus.index.sections import SectionReader
 from elanus.model.columns import Mask
 from elanus.model.types import Metric
+from elanus.text.hashing import hash_terms
+from elanus.text.native import KERNEL, request_kernel
 from elanus.text.positions import Occurrences
 
 COMPRESSED_VERSION: Final = 4
@@ -112,7 +114,7 @@ def encode_occurrences(
     used = np.flatnonzero(np.diff(occurrences.starts))
     terms, row_count = occurrences.terms.take(used), occurrences.text_count
     starts = np.append(occurrences.starts[used], len(occurrences.texts)).astype(np.int64)
-    lists = _count_occurrences(hash_keys(terms) % np.uint32(PADDING), starts, occurrences.texts)
+    lists = _count_occurrences(hash_terms(terms) % np.uint32(PADDING), starts, occurrences.texts)
     lengths = np.zeros(row_count, np.uint32)
     np.add.at(lengths, lists.rows, lists.counts)
     lists = _prepend_collisions(lists)
@@ -135,6 +137,42 @@ def encode_occurrences(
     trailer = Trailer(index_type, Metric.BM25, row_count, 0, {ANALYZER: analyzer_version})
     entries = entries[np.argsort(entries["dimension"], kind="stable")]
     return _write(trailer, entries, lengths, {"words": words, "dense": dense, **arrays})
+
+
+def decode_occurrences(data: memoryview, analyzer_version: str) -> Occurrences | None:
+    """Return what `encode_occurrences` was given, or None unless the file has the positions of this analyzer."""
+    trailer = read_trailer(data)
+    if trailer.params.get(ANALYZER) != analyzer_version:
+        return None
+    file = SectionReader(data, trailer)
+    entries, words = file.view("entries").view(ENTRY), file.view("words")
+    entries = entries[entries["position_count"] > 0]
+    entries = entries[np.lexsort((entries["term_stop"], entries["term_start"]))]
+    starts = _accumulate(entries["position_count"].astype(np.int64))
+    positions = _unpack(words, starts, entries["position_bit"], entries["position_bits"])
+    texts = _decode_texts(entries, words, file.view("dense"))
+    return Occurrences(file.read_strings("terms"), starts, texts, positions, trailer.row_count)
+
+
+def _decode_texts(entries: TermEntries, words: Uints32, dense: Uints8) -> Uints32:
+    """Return the rows of all these lists, each as often as it has the term."""
+    sizes = entries["packed_count"].astype(np.int64)
+    bounds = _accumulate(sizes)
+    gaps = _unpack(words, bounds, entries["first_bit"], entries["gap_bits"])
+    counts = _unpack(words, bounds, entries["first_bit"] + sizes * entries["gap_bits"], entries["count_bits"]) + 1
+    totals = np.zeros(len(gaps) + 1, np.uint32)  # They may wrap around, which their differences undo.
+    np.cumsum(gaps, out=totals[1:])
+    rows = totals[1:] - repeat_in_chunks(totals[bounds[:-1]], sizes)
+    chunks, done = [], 0
+    for term in np.flatnonzero(entries["dense"] >= 0).tolist():
+        start, stop = bounds[term : term + 2]
+        chunks.append(repeat_in_chunks(rows[done:start], counts[done:start]))
+        by_row = dense[entries["dense"][term]].astype(np.uint32)
+        by_row[rows[start:stop]] = counts[start:stop]
+        present = np.flatnonzero(by_row != 0)
+        chunks.append(repeat_in_chunks(present.astype(np.uint32), by_row[present]))
+        done = stop
+    return np.concatenate([*chunks, repeat_in_chunks(rows[done:], counts[done:])])
 
 
 def _count_occurrences(dimensions: Dimensions, starts: Ints64, texts: Uints32) -> _Lists:
@@ -229,8 +267,32 @@ def _measure_widths(values: npt.NDArray[Any], bounds: Ints64) -> Ints64:
     return widths
 
 
+def _as_contiguous(*arrays: npt.NDArray[Any]) -> list[Ints64]:
+    return [np.ascontiguousarray(array, np.int64) for array in arrays]
+
+
+def _unpack(words: Uints32, bounds: Ints64, first_bits: Ints64, widths: npt.NDArray[Any]) -> Uints32:
+    """Return the values that `_pack` has written."""
+    bounds, first_bits, widths = _as_contiguous(bounds, first_bits, widths)
+    values = np.empty(bounds[-1], np.uint32)
+    if request_kernel(values.nbytes):
+        KERNEL.entries["unpack"](words, values, bounds, first_bits, widths, len(widths))
+        return values
+    for start in range(0, len(values), PACKED_AT_ONCE):
+        ordinals = np.arange(start, min(start + PACKED_AT_ONCE, len(values)))
+        sequences = bounds.searchsorted(ordinals, "right") - 1
+        bits = first_bits[sequences] + (ordinals - bounds[sequences]) * widths[sequences]
+        pairs = words[bits >> 5] | words[(bits >> 5) + 1].astype(np.int64) << 32
+        values[ordinals] = pairs >> (bits & 31) & (1 << widths[sequences]) - 1
+    return values
+
+
 def _pack(words: Uints32, values: npt.NDArray[Any], bounds: Ints64, first_bits: Ints64, widths: Ints64) -> None:
     """Write sequence i, values[bounds[i]:bounds[i + 1]], at first_bits[i]. These ascend, and the values are < 2**31."""
+    if request_kernel(values.nbytes):
+        numbers = np.ascontiguousarray(values, np.uint32)
+        KERNEL.entries["pack"](words, numbers, *_as_contiguous(bounds, first_bits, widths), len(widths))
+        return
     origins = first_bits - bounds[:-1] * widths
     for start in range(0, len(values), PACKED_AT_ONCE):
         stop = min(start + PACKED_AT_ONCE, len(values))

@@ -1,7 +1,7 @@
-"""Compiles the graph kernel ahead of time: `python -m elanus.index.native [--in-package]`.
+"""Compiles the graph and text kernels ahead of time: `python -m elanus.index.native [--in-package]`.
 
 It compiles for all instruction sets of this processor architecture, so an image that is built on one machine has the
-kernel on any other.
+kernels on any other.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import sys
 from elanus.base.jit import CompileListener
 from elanus.base.native.targets import machine_targets
 from elanus.index.native.graph import KERNEL
+from elanus.text.native import KERNEL as TEXT_KERNEL
 
 
 def _exit(name: str, reason: str) -> None:
@@ -19,9 +20,11 @@ def _exit(name: str, reason: str) -> None:
 
 
 def main() -> None:
-    """Compile the kernel and print its files."""
+    """Compile the kernels and print their files."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--in-package", action="store_true", help="store it in the installation, not the user's cache")
+    parser.add_argument(
+        "--in-package", action="store_true", help="store them in the installation, not the user's cache"
+    )
     in_package = parser.parse_args().in_package
     targets = machine_targets()
     if not targets:
@@ -29,8 +32,9 @@ def main() -> None:
     if KERNEL.path(targets[0], in_package=in_package) is None:
         _exit(KERNEL.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
     CompileListener.fail = _exit  # type: ignore[method-assign, unused-ignore]
-    KERNEL.compile(targets, in_package=in_package)
-    sys.stdout.writelines(f"{KERNEL.path(target, in_package=in_package)}\n" for target in targets)
+    for kernel in (KERNEL, TEXT_KERNEL):
+        kernel.compile(targets, in_package=in_package)
+        sys.stdout.writelines(f"{kernel.path(target, in_package=in_package)}\n" for target in targets)
 
 
 if __name__ == "__main__":

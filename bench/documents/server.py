@@ -13,6 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
 
+import numpy as np
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 from pymilvus.client.embedding_list import EmbeddingList
 from tests.support.launcher import ELANUS, serve_words
@@ -22,6 +23,7 @@ from bench.documents.corpus import TOKEN_DIMENSIONS, Corpus, Row
 from bench.support.server_process import Server, free_ports
 from bench.systems.client import first_answer
 from bench.systems.milvus import Milvus
+from elanus.index.file import Trailer, read_trailer
 
 CHUNKS: Final = "chunks"
 _IDLE_CPU_MS: Final = 40
@@ -43,22 +45,22 @@ def serve(directory: Path, memory: str = "4G", program: Sequence[str] = ELANUS) 
 
 
 @contextmanager
-def watch_graph_files(store: Path) -> Iterator[dict[Path, int]]:
-    """Collect the size of every HNSW file that the store has during the block. It is proportional to the rows."""
-    sizes: dict[Path, int] = {}
+def watch_graph_files(store: Path) -> Iterator[dict[Path, Trailer]]:
+    """Collect the trailer of every HNSW file that the store has during the block."""
+    trailers: dict[Path, Trailer] = {}
     stopped = threading.Event()
 
     def watch() -> None:
         while not stopped.wait(1):  # A replaced file stays for half a minute.
             for directory, _, names in os.walk(store / "objects"):
-                for path in (Path(directory, name) for name in names if name.endswith(".hnsw")):
+                for path in {Path(directory, name) for name in names if name.endswith(".hnsw")} - trailers.keys():
                     with suppress(FileNotFoundError):
-                        sizes[path] = path.stat().st_size
+                        trailers[path] = read_trailer(np.memmap(path, mode="r").data)
 
     watcher = threading.Thread(target=watch)
     watcher.start()
     try:
-        yield sizes
+        yield trailers
     finally:
         stopped.set()
         watcher.join()

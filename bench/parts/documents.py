@@ -238,16 +238,16 @@ def fill_store(
     if not record.exists():
         if store.exists():
             raise SystemExit(f"{store} is incomplete: remove it")
-        with serve(store, size_memory(corpus)) as server, watch_graph_files(store) as graph_bytes:
+        with serve(store, size_memory(corpus)) as server, watch_graph_files(store) as graphs:
             server.fill_chunks(corpus, rows_per_s=rows_per_s)
             time.sleep(COLLECTION_WAIT_S)
             server.wait_until_idle()
-        live_bytes = sum(size_bytes for path, size_bytes in graph_bytes.items() if path.exists())
+        linked_rows = sum(trailer.row_count - trailer.reused_rows for trailer in graphs.values())
         figures = [
             Figure("Bytes on disk per byte of data", disk_mib(store / "objects") * MIB / corpus.size_bytes, 1.6),
             Figure(
                 f"Times that a row is indexed, at up to {rows_per_s:g} rows/s",
-                sum(graph_bytes.values()) / live_bytes,
+                linked_rows / corpus.row_count,
                 2,
             ),
         ]

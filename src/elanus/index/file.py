@@ -54,7 +54,8 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of an index file. `sections` locates the arrays of a non-faiss index by name.
 
     A graph that was started from another has the `removed_share` of its rows since its last full build, and the
-    `full_build_efforts` that are to be expected of a full build at its present size.
+    `full_build_efforts` that are to be expected of a full build at its present size. `reused_rows` came with their
+    links.
     """
 
     index_type: str
@@ -66,6 +67,7 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     sections: dict[str, Section] = {}
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
+    reused_rows: int = 0
 
 
 class Sectioned(Protocol):

@@ -72,7 +72,9 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
         for point in old.full_build_efforts or old.efforts
     )
     graph, alive = map_faiss(data)
-    trailer = msgspec.structs.replace(trailer, removed_share=removed_share, full_build_efforts=expected)
+    trailer = msgspec.structs.replace(
+        trailer, removed_share=removed_share, full_build_efforts=expected, reused_rows=len(rows)
+    )
     return ReusedGraph(BaseGraph(graph, new_rows), trailer, alive)
 
 

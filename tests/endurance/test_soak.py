@@ -18,10 +18,12 @@ from elanus.base.process.memory_budget import MemoryFullError
 from elanus.base.telemetry import events
 from elanus.nodes.coordinator import leader
 from elanus.nodes.coordinator.jobs import compaction_policy, garbage_collector, manual_compaction, scheduler
+from elanus.nodes.coordinator.jobs.garbage_collector import DROPPED_MAX
 from elanus.nodes.streaming.dropped_shards import DroppedShards
 from elanus.nodes.streaming.flush_policy import FlushPolicy
 from elanus.objects.posix import PosixObjectStore
 from elanus.testing.harness.standalone import World
+from tests.endurance.soak.bucket import soak_on_a_bucket
 from tests.endurance.soak.real import RealServer
 from tests.endurance.soak.virtual import VirtualServer, entries, play_for_days, roles_with
 from tests.endurance.soak.workload import ROW_BYTES, Soak, grown
@@ -72,6 +74,23 @@ def _faults(hours: int, **limits: Any) -> Mapping[str, object]:
 @pytest.mark.parametrize("hours", [30, pytest.param(30 * 24, marks=pytest.mark.soak)])
 def test_every_measure_is_flat_in_virtual_time(hours: int) -> None:
     assert _faults(hours) == {}
+
+
+def _grown_on_a_bucket(days: int, patch: pytest.MonkeyPatch) -> Mapping[str, object]:
+    patch.setattr(leader, "LISTED_COLLECTIONS_MAX", 0)  # The store counts as large.
+    patch.setattr(garbage_collector, "DROPPED_MAX", DROPPED_MAX)
+    return grown(soak_on_a_bucket(days))
+
+
+@pytest.mark.parametrize("days", [20, pytest.param(120, marks=pytest.mark.soak)])
+def test_requests_of_a_start_and_of_an_idle_hour_level_off(days: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert _grown_on_a_bucket(days, monkeypatch) == {}
+
+
+@pytest.mark.soak
+def test_listing_every_dropped_collection_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(garbage_collector, "RECENT_DROP_MS", NEVER)
+    assert _grown_on_a_bucket(60, monkeypatch).keys() >= {"requests of a start", "requests of an idle hour"}
 
 
 class Rule(NamedTuple):

@@ -496,6 +496,9 @@ class DroppedCollection(CatalogRecord, frozen=True, kw_only=True):
     origin_id: int = 0
     past_names: tuple[tuple[str, str], ...] = ()
     """The database and name before each rename."""
+    empty_since_ms: int = 0
+    listed_ms: int = 0
+    """Since when the directory has had no late file, and when it was last listed; 0 if it never was."""
 
     @property
     def key(self) -> str:
@@ -589,7 +592,7 @@ class IdleRecord(CatalogRecord, frozen=True, kw_only=True):
     """What the last check of a collection found. Only a cache: without it, a start reads the manifests.
 
     While `fingerprint` matches, the collection needs no background work before `due_ms`. `summary` is its status,
-    and `partition_bytes` what disk quotas count.
+    and `partition_bytes` what disk quotas count. A routine check is due at `recheck_ms`, but can wait.
     """
 
     collection_id: int
@@ -597,6 +600,7 @@ class IdleRecord(CatalogRecord, frozen=True, kw_only=True):
     due_ms: int
     summary: CollectionSummary
     partition_bytes: dict[int, int]
+    recheck_ms: int = 0
 
     @property
     def key(self) -> str:

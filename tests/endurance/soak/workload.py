@@ -139,7 +139,7 @@ def grown(samples: Sequence[Sample]) -> dict[str, tuple[float, float]]:
     of the first half too. A tenth may hold no peak.
     """
     found = {name: (early, late) for name, (early, late) in tenths(samples).items() if late > GROWTH_MAX * early}
-    tenth, wal = len(samples) // 10, [sample["WAL bytes"] for sample in samples]
+    tenth, wal = len(samples) // 10, [sample.get("WAL bytes", 0) for sample in samples]
     if max(wal[-tenth:]) <= GROWTH_MAX * max(wal[: len(wal) // 2]):
         found.pop("WAL bytes", None)
     return found

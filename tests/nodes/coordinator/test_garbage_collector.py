@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 
@@ -329,6 +330,40 @@ def test_dropped_collection_is_not_collected_if_meta_store_is_older(sign: str) -
         assert left <= set(await world.objects.list(paths.COLLECTIONS_PREFIX))
 
     play_cluster(scenario, ClusterOptions(coordinators=3, pchannel_count=1), make=SleepyRoles)
+
+
+@pytest.mark.slow
+def test_dropped_collections_are_listed_ever_more_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader, "LISTED_COLLECTIONS_MAX", -1)
+    monkeypatch.setattr(garbage_collector, "LISTINGS_MAX", 2)
+    monkeypatch.setattr(leader, "CLEANUP_S", 5)
+
+    async def scenario(world: World) -> None:
+        for name in "abc":
+            await Client(world, name).create(shard_count=1, load=False)
+            await Client(world, name).drop()
+        await world.sleep(1)
+        mark, *_ = await fetch_all(world.meta, DroppedCollection, DROPPED)
+        late = paths.deletes(mark.record.collection_id, SHARD, ORIGIN, paths.owner_of_term(0).token("ab"))
+        listings, late_days = [], []
+        for day in range(13):
+            if day == 6:
+                await world.process.objects.put(late, b"late")
+            await world.stop()
+            cast("Any", world.backend).clock.skew_ms += 86_400_000 + 1000_000 * day
+            list_directory.reset_mock()
+            await world.start()
+            await world.sleep(12)
+            listings.append(list_directory.call_count)
+            late_days += [day] * (late in await unnamed(world))
+        assert listings == [3, 3, 3, 0, 3, 0, 0, 0, 3, 1, 1, 0, 1]
+        assert late_days == [6, 7]
+
+    original = garbage_collector.Collector._collect_directory
+    with mock.patch.object(
+        garbage_collector.Collector, "_collect_directory", autospec=True, side_effect=original
+    ) as list_directory:
+        run(scenario, Options(pchannel_count=1))
 
 
 @pytest.mark.slow

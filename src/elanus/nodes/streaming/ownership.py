@@ -277,7 +277,8 @@ class ChannelOwnership:
         if owned.owner is None and not followed:
             channel.applied_writes.restore(record.replay_from.record.write_ids)
             await self._recovery.list_shards(channel)
-            if len(channel.deferred) <= self._limits.eager_shards_max:
+            has_few = 0 < len(channel.deferred) <= self._limits.eager_shards_max
+            if has_few and not await self._recovery.has_more_shards(self._limits.open_shards_max):
                 await self._recovery.load_shards(channel)
             await self._recovery.replay(channel, replay_from, lambda shard: self._flusher.flush(shard, guard, term))
             await self._recovery.leave_dormant(channel, self._limits.open_shards_max)

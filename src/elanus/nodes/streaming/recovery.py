@@ -6,8 +6,8 @@ committed.
 
 A channel with many shards opens before they are recovered. Its replay only sorts their records by shard, without
 decoding the rows, and each shard is recovered when it is first needed. A shard whose records are too large to be kept
-for later is recovered during the replay. If the store has more shards than may be open, those without records stay
-dormant.
+for later is recovered during the replay. If the store has more shards than may be open, those that need none of their
+records stay dormant.
 """
 
 from __future__ import annotations
@@ -127,16 +127,22 @@ class ChannelRecovery:
                 )
         return shard
 
+    async def has_more_shards(self, shards_max: int) -> bool:
+        """Return whether the whole store has over `shards_max` shards."""
+        return len(await self._storage.meta.range(SHARDS)) > shards_max
+
     async def leave_dormant(self, channel: Channel, shards_max: int) -> None:
-        """After the replay, make the deferred shards without records dormant if the store has over `shards_max`."""
+        """After the replay, make the deferred shards that pin no WAL dormant if the store has over `shards_max`."""
         items = await self._storage.meta.range(SHARDS) if channel.deferred else []
         if len(items) <= shards_max:
             return
         items_by_key = {item.key: item for item in items if channel.pchannel in item.key}
         for vchannel, deferred in list(channel.deferred.items()):
             item = items_by_key.get(shard_key(vchannel))
-            if item is not None and not deferred.records:
-                pointer = stored(ShardPointer, item).record
+            if item is None:
+                continue
+            pointer = stored(ShardPointer, item).record
+            if all(position <= _replay_after(pointer) for _, position, _ in deferred.records):
                 channel.dormant[vchannel] = DormantShard(pointer.version, pointer.flushed_through)
         channel.deferred = {name: shard for name, shard in channel.deferred.items() if name not in channel.dormant}
 

@@ -11,17 +11,13 @@ backups and statistics work from the manifests, and need no view.
 from __future__ import annotations
 
 import asyncio
-import heapq
 from collections.abc import Callable
 from contextlib import suppress
-from operator import attrgetter
 from typing import Final
 
 from elanus.base.errors import suppress_transient
 from elanus.base.process.memory_budget import RECLAIM_SHARE
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.meta.catalog import stored
-from elanus.meta.records import SHARDS, ShardPointer
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.cluster.protocol_version import DORMANT_SHARDS
 from elanus.nodes.coordinator.balance.placement import Placement
@@ -30,7 +26,7 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.protocols.contracts import Streaming
 
 WARM_SHARDS_MAX: Final = 64
-"""A start above the limit opens this many shards, and a lack of memory leaves as many open."""
+"""A lack of memory leaves this many shards open."""
 PRESSURE_SHARE: Final = 0.9
 """The share of the open shards that stays open in each round while memory is short."""
 OPEN_S_MIN: Final = 0.25
@@ -63,16 +59,12 @@ class Dormancy:
         return self._shards_max * max(1, len(self._peers.streaming))
 
     async def prepare(self) -> None:
-        """If more shards are loaded than may be open, leave all dormant but those that were last written."""
+        """If more shards are loaded than may be open, leave all collections dormant until they are read."""
         catalog = self._catalog
         loaded_ids = catalog.loads.keys() & catalog.collections.keys()
         shard_count = sum(len(catalog.collections[collection_id].record.vchannels) for collection_id in loaded_ids)
-        if shard_count <= self._limit or self._context.protocol.active < DORMANT_SHARDS:
-            return
-        items = await self._context.meta.range(SHARDS)
-        newest = heapq.nlargest(min(WARM_SHARDS_MAX, self._limit), items, key=attrgetter("mod_revision"))
-        warm_ids = {stored(ShardPointer, item).record.collection_id for item in newest}
-        self._placement.dormant.update(loaded_ids - warm_ids)
+        if shard_count > self._limit and self._context.protocol.active >= DORMANT_SHARDS:
+            self._placement.dormant.update(loaded_ids)
 
     async def adopt(self) -> None:
         """Keep open what the delegators serve from an earlier leader. Placement closes what is missed here."""

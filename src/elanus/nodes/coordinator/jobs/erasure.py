@@ -160,7 +160,7 @@ class DropErasureJob(ErasureJob):
             pinned = set() if stored is None else leader.collector.pinned_files(stored.record)
             if not pinned.issuperset(keys):
                 if stored is None:
-                    await leader.collector.collect_dropped()
+                    await leader.collector.collect_dropped_now(collection_id)
                 _check_failure(leader.load_failure(collection_id))
                 return "garbage collection"
         return ""

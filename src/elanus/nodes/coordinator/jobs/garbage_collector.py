@@ -22,7 +22,8 @@ channel gets a new term, when a task is abandoned, and periodically, to catch ve
 Dropping a collection invalidates all tokens for its files: no manifest pointer remains to commit to, and ids are never
 reused. The transaction that removes its last record stores a `DroppedCollection` tombstone, which identifies files
 written later as garbage. A directory without a tombstone is left alone, even if the catalog does not know its
-collection. Only the newest tombstones are retained.
+collection. Only the newest tombstones are retained. The longer a directory has stayed empty, the less often it is
+listed; its tombstone keeps the times, so a restart does not begin again.
 
 A backup point pins the files it references (`backup.file_pins`), even if their collection is dropped. During its
 capture, no formerly referenced file is deleted; files classified as garbage earlier appear in no manifest that it can
@@ -40,7 +41,7 @@ first request by seconds, so the server then works as a cluster does.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -48,7 +49,19 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.lru import LruCache
-from elanus.meta.catalog import StoredRecord, combine, create, fetch, fetch_all, remove, remove_all, run, stored
+from elanus.meta.catalog import (
+    ConflictError,
+    StoredRecord,
+    combine,
+    create,
+    fetch,
+    fetch_all,
+    remove,
+    remove_all,
+    replace,
+    run,
+    stored,
+)
 from elanus.meta.manifests import ShardEdit
 from elanus.meta.records import (
     DROPPED,
@@ -64,7 +77,7 @@ from elanus.meta.records import (
     schemas_prefix,
     shard_key,
 )
-from elanus.meta.store import Compare
+from elanus.meta.store import Compare, Transaction
 from elanus.model.channel import pchannel_of
 from elanus.model.erasure import CLEANUP_SHARE, DEADLINE_S
 from elanus.model.segment import Manifest
@@ -80,6 +93,10 @@ DROPPED_MAX: Final = 1024
 """Tombstones to retain; late files of a collection without one are never deleted."""
 TRIM_EVERY: Final = 64
 """Drops between two removals of the oldest tombstones."""
+LISTINGS_MAX: Final = 48
+"""The directories of dropped collections that one round lists. Their tombstones are updated in one transaction."""
+RECENT_DROP_MS: Final = 3_600_000
+"""Until a directory has been seen empty for this long, every pass lists it."""
 SUPERSEDED_S: Final = 30.0
 """How long files stay that only the previous manifest references."""
 ANY_VERSION: Final = 1 << 62
@@ -99,6 +116,12 @@ def tombstone_of(collection: Collection) -> DroppedCollection:
         origin_id=collection.origin_id,
         past_names=tuple(dict.fromkeys((past.database, past.name) for past in collection.past_names)),
     )
+
+
+def _is_listing_due(tombstone: DroppedCollection, now_ms: int) -> bool:
+    """Return whether the time for which the directory was last seen empty has doubled, or the clock was set back."""
+    empty_ms, pause_ms = tombstone.listed_ms - tombstone.empty_since_ms, now_ms - tombstone.listed_ms
+    return empty_ms < RECENT_DROP_MS or not 0 <= pause_ms < empty_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +187,8 @@ class Collector:
         self._removed: dict[str, list[tuple[int, set[str]]]] = {}
         """Each shard's files that a commit removed, with the version that it made."""
         self._drop_count = 0
+        self._listed_ids: set[int] = set()
+        """The dropped collections that the current pass has listed."""
         self._events = context.events
         self._leadership = context.fencing_token.number
         self._open_term = open_term
@@ -415,27 +440,47 @@ class Collector:
         return marks[-DROPPED_MAX:]
 
     async def collect_dropped(self) -> bool:
-        """Delete late files of dropped collections. Return False if a channel must open first."""
-        settled = True
-        for mark in await self._trim_tombstones():
-            settled &= await self._collect_directory(mark.record.collection_id)
-        return settled
+        """Delete late files of the dropped collections that are due. Return False if the pass must be continued."""
+        now_ms = self._runtime.clock.now_ms()
+        marks = [mark for mark in await self._trim_tombstones() if mark.record.collection_id not in self._listed_ids]
+        due = [mark for mark in reversed(marks) if _is_listing_due(mark.record, now_ms)]
+        listed = {mark.record.collection_id: await self._collect_directory(mark, now_ms) for mark in due[:LISTINGS_MAX]}
+        updates = [update for update in listed.values() if update is not None]
+        if updates:
+            with suppress(ConflictError):  # A tombstone was trimmed meanwhile, so the others are listed once more.
+                await run(self._meta, combine(updates), (self._guard,))
+        self._listed_ids.update(collection_id for collection_id, update in listed.items() if update is not None)
+        if len(updates) < len(due):
+            return False
+        self._listed_ids.clear()
+        return True
 
-    async def _collect_directory(self, collection_id: int) -> bool:
-        """Delete a dropped collection's files, unless one of them shows that the meta store is stale."""
+    async def collect_dropped_now(self, collection_id: int) -> None:
+        """Delete one dropped collection's late files, whether it is due or not."""
+        mark = await fetch(self._meta, DroppedCollection, DroppedCollection(collection_id=collection_id).key)
+        if mark is not None:
+            await self._collect_directory(mark, self._runtime.clock.now_ms())
+
+    async def _collect_directory(self, mark: StoredRecord[DroppedCollection], now_ms: int) -> Transaction | None:
+        """Delete a dropped collection's files, unless one of them shows that the meta store is stale.
+
+        Return the update of its tombstone, or None if a channel must open first.
+        """
+        collection_id = mark.record.collection_id
         keys = await self._objects.list(paths.collection_prefix(collection_id))
         vchannels = {vchannel for key in keys if (vchannel := paths.shard_of(key)) is not None}
         terms = {vchannel: self._open_term(pchannel_of(vchannel)) for vchannel in vchannels}
         if not all(terms.values()):
-            return False
+            return None
         is_known = keys and await self._meta.get(collection_key(collection_id)) is not None
         newer = self._newer(keys, terms) or (keys[0] if is_known else None)
         if newer:
             self._events.error("collector.refused", collection=collection_id, newer_than_the_meta_store=newer)
-            return True
-        for key in keys:
-            await self._objects.delete(key)
-        return True
+        else:
+            for key in keys:
+                await self._objects.delete(key)
+        empty_since_ms = now_ms if keys else min(now_ms, mark.record.empty_since_ms or now_ms)
+        return replace(mark, msgspec.structs.replace(mark.record, empty_since_ms=empty_since_ms, listed_ms=now_ms))
 
     def _newer(self, keys: Iterable[str], terms: Mapping[str, int]) -> str | None:
         for key in keys:

@@ -20,6 +20,7 @@ PARTITIONS_MAX: Final = 128
 """A collection with more gets no record, which keeps transactions small."""
 RECHECK_MS: Final = 7 * 86_400_000
 """Every collection is checked after one to two such periods, for what no fingerprint covers, such as orphaned files."""
+NEVER_MS: Final = 1 << 52
 
 
 class IdleRecorder:
@@ -106,16 +107,16 @@ class IdleRecorder:
         if any(manifest.imports or manifest.deletes for manifest in manifests):
             return None
         now_ms = self._runtime.clock.now_ms()
-        recheck_ms = now_ms + RECHECK_MS + self._runtime.random.below(RECHECK_MS)
         timer_ms = now_ms + 1000 * leader.background.next_check_in_s(collection_id)
         record = IdleRecord(
             collection_id=collection_id,
             fingerprint=self._idle.fingerprint(collection, (manifest.token for manifest in manifests)),
-            due_ms=int(min(recheck_ms, timer_ms)),
+            due_ms=int(min(timer_ms, NEVER_MS)),
             summary=summary,
             partition_bytes=dict(leader.disk_quotas.measure(collection)),
+            recheck_ms=now_ms + RECHECK_MS + self._runtime.random.below(RECHECK_MS),
         )
         known = self._idle.latest.get(collection_id)
-        if known is not None and known.fingerprint == record.fingerprint and now_ms < known.due_ms <= timer_ms + 1000:
-            return known  # It was only read since.
-        return record
+        if known is None or known.fingerprint != record.fingerprint or min(known.due_ms, known.recheck_ms) <= now_ms:
+            return record
+        return known if known.due_ms <= timer_ms + 1000 else record  # If so, it was only read since.

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Iterable, Set
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -27,6 +28,8 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.status.plugins import plugin_warnings
 
 FINGERPRINT_BYTES: Final = 16
+RECHECK_PAUSE_MS: Final = 10_000
+"""The pause between the routine checks that became due while no server ran."""
 
 
 class IdleCollections:
@@ -75,7 +78,9 @@ class IdleCollections:
             self.latest = {record.collection_id: record for record in records}
         items = {item.key: item for item in await meta.range(SHARDS)} if self.latest else {}
         revisions: dict[str, int] = {}
-        for collection_id, record in self.latest.items():
+        next_recheck_ms = now_ms
+        for record in sorted(self.latest.values(), key=attrgetter("recheck_ms")):
+            collection_id = record.collection_id
             if not self._catalog.database_of(collection_id):
                 self.note_change(collection_id)
             elif self.is_closed(collection_id) and record.due_ms > now_ms:
@@ -84,7 +89,9 @@ class IdleCollections:
                 tokens = [stored(ShardPointer, item).record.token for item in own_items]
                 is_current = record.fingerprint == self.fingerprint(collection, tokens)
                 if is_current and not any(plugin_warnings(collection, record.summary.database)):
-                    self.add(record)
+                    self.add(record, next_recheck_ms)
+                    if record.recheck_ms < now_ms:
+                        next_recheck_ms += RECHECK_PAUSE_MS
                     revisions |= {item.key: item.mod_revision for item in own_items}
         return revisions
 
@@ -112,12 +119,12 @@ class IdleCollections:
         inputs = collection, database, collection.collection_id in catalog.loads, list(manifest_tokens)
         return hashlib.blake2b(self._settings + msgspec.msgpack.encode(inputs), digest_size=FINGERPRINT_BYTES).digest()
 
-    def add(self, record: IdleRecord) -> None:
-        """Make a collection idle, whose latest record matches."""
+    def add(self, record: IdleRecord, recheck_ms: int = 0) -> None:
+        """Make a collection idle, whose latest record matches. `recheck_ms` postpones its routine check."""
         self.records[record.collection_id] = record
         self.sums.add(record.summary)
         self.active_ids.remove(record.collection_id)
-        self.queue.add_at(record.collection_id, record.due_ms / 1000)
+        self.queue.add_at(record.collection_id, min(record.due_ms, max(record.recheck_ms, recheck_ms)) / 1000)
         self.is_used.set()
 
     def note_change(self, collection_id: int) -> None:

@@ -7,6 +7,7 @@ import random
 from collections.abc import Awaitable, Callable
 from itertools import product
 from typing import Any, Final, cast
+from unittest import mock
 
 import msgspec
 import pytest
@@ -26,6 +27,7 @@ from elanus.nodes.coordinator.balance import dormancy
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import DORMANT_EVERY, Scrubber, ScrubLimits
+from elanus.nodes.coordinator.metadata.idle_collections import RECHECK_PAUSE_MS
 from elanus.nodes.protocols.contracts import ShardTarget
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
@@ -38,6 +40,7 @@ from tests.nodes.node_calls import Client, refused, rows, run
 
 TWO_OPEN: Final = Options(pchannel_count=2, open_shards_max=2, eager_shards_max=0)
 CLOSED_S: Final = 12.0
+DAY_MS: Final = 86_400_000
 
 
 async def create_flushed(world: World | ClusterWorld, count: int, replicas: int = 0) -> list[Client]:
@@ -82,18 +85,27 @@ def test_least_recently_used_collections_become_dormant_and_stay_loaded() -> Non
     run(scenario, TWO_OPEN)
 
 
-def test_start_opens_unflushed_and_last_written_shards_only() -> None:
+@pytest.mark.parametrize("eager_shards_max", [0, 32])
+def test_start_opens_only_the_shards_with_unflushed_records(eager_shards_max: int) -> None:
     async def scenario(world: World) -> None:
         clients = await create_flushed(world, 6)
         await clients[0].insert(rows([9]))
-        await world.crash()
+        for client in clients[1:]:  # Their records stay in the WAL, which the first shard pins.
+            await client.insert(rows([8]))
+            await client.flush()
         await world.sleep(CLOSED_S)
-        assert open_names(world) == {"c0", "c4", "c5"}
-        assert held_segment_count(world) == 2
+        with mock.patch.object(ChannelRecovery, "_read_shard", autospec=True, side_effect=original) as read_shard:
+            await world.crash()
+            await world.sleep(CLOSED_S)
+        assert [call.args[1].name for call in read_shard.call_args_list] == ["c0"]
+        assert (open_names(world), held_segment_count(world)) == ({"c0"}, 0)
         assert await clients[0].ids() == [0, 1, 9]
-        assert await clients[1].ids() == [1, 2]
+        for number, client in enumerate(clients[1:], 1):
+            await client.delete_ids([number])
+            assert await client.ids() == [number + 1, 8]
 
-    run(scenario, TWO_OPEN)
+    original = ChannelRecovery._read_shard
+    run(scenario, msgspec.structs.replace(TWO_OPEN, eager_shards_max=eager_shards_max))
 
 
 def test_released_dormant_collection_is_not_woken() -> None:
@@ -197,7 +209,7 @@ def _play_on_dormant(job: Callable[[World, Client], Awaitable[None]]) -> None:
         await world.restart()
         await world.sleep(CLOSED_S)
         dormant_ids = set(world.process.leader.placement.dormant)
-        assert open_names(world) == {"c2", "c3"}
+        assert not open_names(world)
         await job(world, client)
         assert len(world.process.leader.placement.open_shard_counts.keys() & dormant_ids) == 0
         assert "c1" not in open_names(world)
@@ -296,7 +308,7 @@ def test_start_reads_no_manifest_of_an_idle_collection_and_reports_the_same() ->
         await world.restart()
         await world.sleep(CLOSED_S)
         assert ((await world.proxy.status_report()).collections, await world.proxy.stored_sizes()) == before
-        assert seen_names(world) == {"c3", "c4"}
+        assert not seen_names(world)
         assert len((await world.proxy.segment_list(CollectionRequest(collection="c2"))).segments) == 1
 
         await clients[0].insert(rows([7]))
@@ -321,6 +333,50 @@ def test_a_deleted_row_makes_a_collection_due_only_for_its_erasure() -> None:
         await world.sleep(CLOSED_S)
         (record,) = (record for record in world.process.leader.idle.records.values() if record.summary.name == "c0")
         assert record.due_ms > world.process.runtime.clock.now_ms() + 86_400_000
+
+    run(scenario, TWO_OPEN)
+
+
+async def _start_later(world: World, days: float) -> None:
+    await world.stop()
+    cast("Any", world.backend).clock.skew_ms += int(days * DAY_MS)
+    await world.start()
+
+
+@pytest.mark.slow
+def test_start_on_a_later_day_skips_collections_until_their_rows_expire() -> None:
+    async def scenario(world: World) -> None:
+        clients = await create_flushed(world, 4)
+        ttl = {"collection.ttl.seconds": str(3 * DAY_MS // 1000)}
+        await world.proxy.alter_collection(AlterPropertiesRequest(collection="c0", properties=ttl))
+        await clients[1].insert(rows(range(10, 30)))
+        await clients[1].flush()
+        await clients[1].delete_ids([10])
+        await clients[1].flush()
+        await world.sleep(400)
+        await _start_later(world, 2)
+        await world.sleep(CLOSED_S)
+        assert not seen_names(world)
+        await _start_later(world, 2)
+        await world.sleep(CLOSED_S)
+        assert seen_names(world) == {"c0"}
+        assert not (await world.proxy.segment_list(CollectionRequest(collection="c0"))).segments
+        await clients[0].drop()  # The invariants do not know this kind of TTL.
+
+    run(scenario, TWO_OPEN)
+
+
+def test_overdue_routine_checks_are_spread_after_a_start() -> None:
+    async def scenario(world: World) -> None:
+        await create_flushed(world, 6)
+        await _start_later(world, 15)
+        await world.sleep(CLOSED_S)
+        assert 1 <= len(seen_names(world)) <= 2
+        await world.sleep(6 * RECHECK_PAUSE_MS / 1000)
+        assert len(seen_names(world)) == 6
+        await _start_later(world, 1)
+        await world.sleep(6 * RECHECK_PAUSE_MS / 1000)
+        assert not seen_names(world)
 
     run(scenario, TWO_OPEN)
 
@@ -387,18 +443,17 @@ def test_dormant_collection_keeps_its_warning(monkeypatch: pytest.MonkeyPatch) -
     run(scenario, TWO_OPEN)
 
 
-def test_start_skips_the_collections_that_were_open_unless_it_opens_them(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_skips_the_collections_that_were_open() -> None:
     async def scenario(world: World) -> None:
         clients = await create_flushed(world, 6)
         assert open_names(world) == {"c3", "c4", "c5"}
         await clients[4].insert(rows([7]))
         await world.crash()
         await world.sleep(1)
-        assert "c5" in seen_names(world) and seen_names(world) <= {"c4", "c5"}
+        assert seen_names(world) <= {"c4"}
         assert (await world.proxy.status_report(NO_COLLECTIONS)).totals.rows == 13
         assert await clients[4].ids() == [4, 5, 7]
 
-    monkeypatch.setattr(dormancy, "WARM_SHARDS_MAX", 1)
     run(scenario, msgspec.structs.replace(TWO_OPEN, open_shards_max=3))
 
 

@@ -13,7 +13,7 @@ from elanus.functions.registry import KINDS
 from elanus.functions.text_embedding import EmbeddedText
 from elanus.model.columns import Batch, Column, Rows, put_rows
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.text.fields import check_analyzable, is_matched_by_plugin
+from elanus.text.fields import analyzer_fingerprints, check_analyzable, is_matched_by_plugin
 
 
 class SchemaFunctions:
@@ -32,6 +32,17 @@ class SchemaFunctions:
     @cached_property
     def _plugin_matched_fields(self) -> tuple[FieldSchema, ...]:
         return tuple(filter(is_matched_by_plugin, self._schema.fields))
+
+    @cached_property
+    def _fingerprints(self) -> dict[int, str]:
+        return analyzer_fingerprints(self._schema)
+
+    def fingerprint_outputs(self, batch: Batch) -> dict[int, str]:
+        """Return, by output field id, the fingerprints of the analyzers whose terms `completed` adds to these rows."""
+        fingerprints = self._fingerprints
+        if batch.columns.keys().isdisjoint(fingerprints):
+            return fingerprints
+        return {field_id: version for field_id, version in fingerprints.items() if field_id not in batch.columns}
 
     def filling(self, field_id: int) -> FieldFunction | None:
         """Return the function that outputs this field, if any."""

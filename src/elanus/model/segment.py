@@ -10,6 +10,7 @@ and deletes in all partitions.
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -139,6 +140,15 @@ class SkippedRows(msgspec.Struct, frozen=True):
     keys: tuple[str, ...]
 
 
+def common_fingerprints(parts: Sequence[Mapping[int, str]]) -> dict[int, str]:
+    """Return the fingerprints of analyzers, by output field id, that one or more sets of rows all have."""
+    return {
+        field_id: version
+        for field_id, version in parts[0].items()
+        if all(part.get(field_id) == version for part in parts)
+    }
+
+
 class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """One immutable sealed segment: rows of one partition, sorted by primary key.
 
@@ -158,8 +168,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `scalar_field_ids`: the fields whose values are in the scalar file; empty if not recorded.
     - `large_field_ids`: the scalar fields whose space is worth a rewrite if they are dropped.
     - `field_bytes`: the decoded size of each scalar field whose values vary in size; empty if not recorded.
-    - `analyzers`: by function output field, the fingerprint of the analyzer with whose terms it was last compared.
-      If they differed, the field is `unfilled` too.
+    - `analyzers`: by function output field, the fingerprint of the analyzer that made its terms, or with whose terms it
+      was last compared. If they differed, the field is `unfilled` too.
     - `timestamp_min`, `timestamp_max`: if they are equal, that is each row's timestamp, whatever the scalar file says.
       So the commit of an import dates its rows without rewriting them.
     - `staged_at`: the start of that import, from which deletes by key apply to the rows; 0 for other segments.
@@ -201,6 +211,11 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     def deletable_after(self) -> int:
         """The timestamp up to which no delete applies to any row."""
         return self.staged_at or self.timestamp_min
+
+    def with_fingerprints(self, analyzers: Mapping[int, str]) -> SegmentEntry:
+        """Return the entry of a new segment, all of whose terms these analyzers have made."""
+        filled = {field_id: version for field_id, version in analyzers.items() if not self.lacks_output(field_id)}
+        return msgspec.structs.replace(self, analyzers=filled)
 
     def has_stale_terms(self, field_id: int) -> bool:
         """Return whether a function output field is known to hold the terms of another version of its analyzer."""

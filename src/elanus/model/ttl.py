@@ -50,6 +50,11 @@ def has_ttl(properties: Mapping[str, str]) -> bool:
     return bool(ttl_ms(properties) or properties.get(TTL_FIELD_PROPERTY))
 
 
+def is_same_ttl(left: Mapping[str, str], right: Mapping[str, str]) -> bool:
+    """Return whether two versions of a collection's properties expire the same rows."""
+    return ttl_ms(left) == ttl_ms(right) and left.get(TTL_FIELD_PROPERTY, "") == right.get(TTL_FIELD_PROPERTY, "")
+
+
 def expire_before(ttl_ms: int, now_ms: int) -> int:
     """Return the timestamp below which rows have expired, or 0 if there is no TTL."""
     return compose(max(now_ms - ttl_ms, 0)) if ttl_ms else 0

@@ -67,7 +67,8 @@ class WriteRecord:
     of `batch`, whose partitions are `partition_ids`. If a filter chose those keys at `read_timestamp`, they spare newer
     rows. `awaited_version` announces the commit of an import: from this record on, only a manifest of at least that
     version tells which rows a timestamp has. With `precedes_swap`, that version has the import's rows, all shards have
-    loaded theirs, and Strong reads wait for it too. A release that ignores this field lets them go on.
+    loaded theirs, and Strong reads wait for it too. A release that ignores this field lets them go on. `analyzers`
+    has, by function output field, the fingerprint of the analyzer that made the terms of all these rows, if known.
     """
 
     vchannel: str
@@ -81,6 +82,7 @@ class WriteRecord:
     read_timestamp: int = 0
     awaited_version: int = 0
     precedes_swap: bool = False
+    analyzers: dict[int, str] | None = None
 
     @property
     def needs_format_5(self) -> bool:

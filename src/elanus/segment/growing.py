@@ -24,6 +24,7 @@ from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import FEW_ROWS, Batch, Column, FewStrings, Mask, Rows, Values
 from elanus.model.reads import PARTITION_IDS_ID
 from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.segment import common_fingerprints
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.access_paths import look_up
 from elanus.segment.deletes import Deletes, Timestamps, hide
@@ -60,6 +61,8 @@ class GrowingSegment:
         self.deleted_count = 0
         self.unfilled_rows: Counter[int] = Counter()
         """By the id of a function's output field, the rows that were written before the function was added."""
+        self.analyzers: dict[int, str] = {}
+        """The fingerprints that the writes of all rows have in common; see `SegmentEntry.analyzers`."""
         self._columns: dict[int, GrowingColumn] = {}
         self._fields: dict[int, FieldSchema] = {}
         """The field of every column, including dropped fields that a read in flight may still need."""
@@ -102,10 +105,20 @@ class GrowingSegment:
         """The fields whose columns are virtual and too large to be filled in."""
         return frozenset(field_id for field_id, column in self._virtual.items() if is_large_virtual(column))
 
-    def append(self, batch: Batch, partition_ids: Rows, timestamp: int, position: Position) -> None:
+    def append(
+        self,
+        batch: Batch,
+        partition_ids: Rows,
+        timestamp: int,
+        position: Position,
+        analyzers: dict[int, str] | None = None,
+    ) -> None:
         """Add the rows of one record. Fields the batch lacks (older schema) get their default or null."""
         if self.row_count == 0:
             self.first_position = position
+            self.analyzers = analyzers or {}
+        elif self.analyzers and analyzers != self.analyzers:
+            self.analyzers = common_fingerprints([self.analyzers, analyzers or {}])
         count = batch.row_count
         for field in self.schema.fields:
             column = batch.columns.get(field.field_id)
@@ -142,6 +155,7 @@ class GrowingSegment:
         part._partitions.extend(self.partition_ids(stop)[start:])
         part._keys.add(part.column(self.schema.primary.field_id, stop - start).values, 0)
         part.row_count = stop - start
+        part.analyzers = self.analyzers
         part.unfilled_rows = +Counter({one: min(rows, stop) - start for one, rows in self.unfilled_rows.items()})
         part.size_bytes = self.size_bytes * part.row_count // self.row_count
         part.timestamp_min, part.timestamp_max = int(timestamps[0]), int(timestamps[-1])

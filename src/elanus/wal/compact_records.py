@@ -67,6 +67,7 @@ class _Write(msgspec.Struct, array_like=True, gc=False):
     delete_keys: _Column | None
     delete_partition_id: int
     write_id: WriteId | None = None
+    analyzers: dict[int, str] | None = None
 
 
 class _Head(msgspec.Struct, array_like=True, gc=False):
@@ -115,6 +116,7 @@ def encode_compact(record: WriteRecord, *, with_arrays: bool = False) -> bytes |
             packed_keys,
             record.delete_partition_id,
             record.write_id,
+            record.analyzers,
         )
     )
 
@@ -169,6 +171,7 @@ def decode_compact(data: bytes | memoryview) -> WriteRecord:
         keys,
         write.delete_partition_id,
         write.write_id,
+        analyzers=write.analyzers,
     )
 
 

@@ -47,6 +47,7 @@ class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
     read_timestamp: int = 0
     awaited_version: int = 0
     precedes_swap: bool = False
+    analyzers: dict[int, str] | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -78,6 +79,7 @@ def encode_record(record: Record) -> pa.Buffer:
         read_timestamp=record.read_timestamp,
         awaited_version=record.awaited_version,
         precedes_swap=record.precedes_swap,
+        analyzers=record.analyzers,
     )
     return _stream(head, columns)
 
@@ -128,6 +130,7 @@ def _decode(data: bytes | memoryview) -> Record:
         head.read_timestamp,
         head.awaited_version,
         head.precedes_swap,
+        head.analyzers,
     )
 
 

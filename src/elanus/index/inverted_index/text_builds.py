@@ -2,13 +2,18 @@
 
 The BM25 index of a text with `enable_match` is built from the text, with positions, so the segment needs no file for
 its match index. If the BM25 index is dropped, fails, or has the terms of an earlier analyzer, that file is built.
+
+A merge takes the terms and positions of its rows from the postings of its inputs, if today's analyzer has made those.
+Rows are matched by their text, which needs no record of the merge. Terms that no remaining row has are left out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
 import numpy as np
+import pyarrow.compute as pc
 
 from elanus.base.array_types import Uints32
 from elanus.base.chunked_numpy import repeat_in_chunks
@@ -16,16 +21,31 @@ from elanus.index.autoindex import Auto
 from elanus.index.columns.sparse import PADDING, SparseVectors
 from elanus.index.errors import as_build_error
 from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
-from elanus.index.inverted_index.text_format import encode_occurrences, encode_term_vectors
+from elanus.index.inverted_index.text_format import (
+    COMPRESSED_VERSION,
+    decode_occurrences,
+    encode_occurrences,
+    encode_term_vectors,
+)
 from elanus.index.scalars.text_index import WORDS, invert_texts, word_indexes
-from elanus.model.channel import hash_keys
 from elanus.model.columns import Column
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.model.segment import ROW_ADDRESSED_FORMAT, SegmentEntry
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, IndexFile, SegmentEntry
 from elanus.model.types import Metric
-from elanus.text.fields import field_analyzer, is_matched
+from elanus.text.fields import blank_nulls, field_analyzer, is_matched
+from elanus.text.hashing import hash_terms
 from elanus.text.positions import Occurrences
+
+INPUT_RATIO_MAX: Final = 1.5
+"""With more input rows for each of its own, as after a split, a segment analyzes its texts: that takes less memory."""
+
+
+class InputPostings(NamedTuple):
+    """The postings of a merge's input, and a function that returns the texts from which they were built."""
+
+    data: memoryview
+    read_texts: Callable[[], Column]
 
 
 def has_full_text(schema: CollectionSchema) -> bool:
@@ -66,30 +86,70 @@ def without_shared(
     ]
 
 
-def build_compressed_postings(index_type: str, field: FieldSchema, column: Column) -> Sequence[memoryview]:
+def find_reusable_postings(
+    entry: SegmentEntry, inputs: Sequence[SegmentEntry], match_index_id: int
+) -> list[tuple[SegmentEntry, IndexFile]]:
+    """Return the files of this match index, whose id stands for its analyzer, in the inputs that `entry` replaces."""
+    if sum(source.row_count for source in inputs) > INPUT_RATIO_MAX * entry.row_count:
+        return []
+    return [
+        (source, file)
+        for source in inputs
+        for file in source.indexes
+        if match_index_id in (file.index_id, file.match_index_id) and file.version == COMPRESSED_VERSION
+    ]
+
+
+def build_compressed_postings(
+    index_type: str, field: FieldSchema, column: Column, inputs: Sequence[InputPostings] = ()
+) -> Sequence[memoryview]:
     """Build the file from term vectors or, with positions, from texts. Raises IndexBuildError."""
     with as_build_error(index_type):
         if field.data_type.is_vector:
             return encode_term_vectors(index_type, SparseVectors(column.values))
-        return encode_occurrences(index_type, invert_texts(field, column), column.valid, field_analyzer(field).version)
+        occurrences = _invert(field, column, inputs)
+        return encode_occurrences(index_type, occurrences, column.valid, field_analyzer(field).version)
 
 
-def build_shared_postings(index_type: str, field: FieldSchema, stored: Column, texts: Column) -> Sequence[memoryview]:
+def build_shared_postings(
+    index_type: str, field: FieldSchema, stored: Column, texts: Column, inputs: Sequence[InputPostings] = ()
+) -> Sequence[memoryview]:
     """Build the file from the texts, or return no buffers unless their terms are the `stored` term vectors.
 
     They differ if the writer had another version of the analyzer. A BM25 index must agree with the stored terms, since
     only those are checked after an upgrade. Raises IndexBuildError.
     """
     with as_build_error(index_type):
-        occurrences = invert_texts(field, texts)
+        occurrences = _invert(field, texts, inputs)
         if not np.array_equal(_sum_token_hashes(occurrences), _sum_stored_hashes(SparseVectors(stored.values))):
             return ()
         return encode_occurrences(index_type, occurrences, texts.valid, field_analyzer(field).version)
 
 
+def _invert(field: FieldSchema, column: Column, inputs: Sequence[InputPostings]) -> Occurrences:
+    """Return the occurrences of a column's terms. Only the texts that none of the `inputs` has are analyzed."""
+    if not inputs:
+        return invert_texts(field, column)
+    texts, parts, text_count = blank_nulls(column), [], 0
+    sources = np.full(len(texts), -1, np.int64)  # Each row's text among those of all parts.
+    for postings, read_texts in inputs:
+        if (occurrences := decode_occurrences(postings, field_analyzer(field).version)) is not None:
+            rows = np.asarray(pc.index_in(texts, value_set=blank_nulls(read_texts())).fill_null(-1))
+            sources[rows >= 0] = text_count + rows[rows >= 0]
+            parts.append(occurrences)
+            text_count += occurrences.text_count
+    new_rows = np.flatnonzero(sources < 0)
+    sources[new_rows] = text_count + np.arange(len(new_rows))
+    if len(new_rows):
+        parts.append(invert_texts(field, Column(texts.take(new_rows))))
+    occurrences = Occurrences.merged(parts)
+    del texts, parts
+    return occurrences.take(sources)
+
+
 def _sum_token_hashes(occurrences: Occurrences) -> Uints32:
     """Return each row's checksum: the sum of its tokens' dimensions, modulo 2**32."""
-    sums, dimensions = np.zeros(occurrences.text_count, np.uint32), hash_keys(occurrences.terms) % np.uint32(PADDING)
+    sums, dimensions = np.zeros(occurrences.text_count, np.uint32), hash_terms(occurrences.terms) % np.uint32(PADDING)
     np.add.at(sums, occurrences.texts, repeat_in_chunks(dimensions, np.diff(occurrences.starts).astype(np.int64)))
     return sums
 

@@ -30,7 +30,7 @@ from elanus.model.columns import Batch, Column, concatenate
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import SEGMENTS_MAX, ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.requests import InsertRequest
-from elanus.model.segment import SegmentEntry
+from elanus.model.segment import SegmentEntry, common_fingerprints
 from elanus.nodes.data.memory import TaskMemory
 from elanus.objects.checksums import map_verified
 from elanus.objects.import_sources import ImportSources
@@ -57,6 +57,7 @@ from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.segment.merge import OrderedRows
 from elanus.segment.pk_index import sort_order
+from elanus.text.fields import analyzer_fingerprints
 
 BUFFER_BYTES_MAX: Final = 512 * MIB
 """Limit on buffered rows; at most 1/`MEMORY_PARTS` of the process's memory."""
@@ -161,6 +162,8 @@ class _ImportRun:
         self._task = task
         self._rules = RowRules(task.schema, task.properties, services.limits)
         self._functions = SchemaFunctions(task.schema, services)
+        self._analyzers = analyzer_fingerprints(task.schema)
+        """Those that have made the terms of all rows so far. A file may supply a function's outputs."""
         self._waiting: defaultdict[ShardPartition, _RowBuffer] = defaultdict(_RowBuffer)
         self._filling = asyncio.Lock()
         self._has_failed = False
@@ -220,6 +223,7 @@ class _ImportRun:
             if batch is None:
                 return
             whole = await self._functions.completed(batch)
+            self._analyzers = common_fingerprints([self._analyzers, self._functions.fingerprint_outputs(batch)])
             await self._runtime.compute.run_background(self._distribute, whole)
 
     def _next_batch(self, chunks: Iterator[FileChunk]) -> Batch | None:
@@ -288,6 +292,7 @@ class _ImportRun:
         data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
         batches.clear()  # free the originals after copying
         entry = await write_segment(self._runtime, self._objects, data, self._task.schema, destination)
+        entry = entry.with_fingerprints(self._analyzers)
         if listed_kind(self._task.files) in ZERO_COPY_KINDS:
             await self._check_written(entry)
         self._segments.append(ImportedSegment(shard.vchannel, entry, self._highest_key))

@@ -28,8 +28,10 @@ from elanus.index.contract import BaseIndex, Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.graphs.cold_graph import append_codes, build_cold_codes, stored_code_bytes
 from elanus.index.inverted_index.text_builds import (
+    InputPostings,
     build_compressed_postings,
     build_shared_postings,
+    find_reusable_postings,
     find_shared_match_index,
     gets_compressed_postings,
 )
@@ -49,6 +51,7 @@ from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Values
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask, KeyCheckTask
+from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import DeletionVector, FileRef, IndexFile, Manifest, SegmentEntry, StagedOutputs
 from elanus.model.types import DataType
@@ -90,6 +93,7 @@ from elanus.segment.formats.text_files import TextLocatorColumn
 from elanus.segment.merge import OrderedRows, merged_rows
 from elanus.segment.reader import missing_column
 from elanus.segment.sealed import SealedSegment
+from elanus.text.fields import field_analyzer
 
 CALIBRATIONS_MAX: Final = 256
 
@@ -173,10 +177,12 @@ class DataNode:
         needed_bytes = build_bytes(entry, source, in_place=False)
         async with self._memory.reserve(Consumer.BUILDS, needed_bytes, is_urgent=not task.inputs):
             if field.data_type.is_vector:
-                parts, is_shared = await self._bm25_parts(task, index_type, field, source)
+                parts, is_shared = await self._bm25_parts(task, index_type, field, shared)
                 shared = shared if is_shared else None
             else:
-                parts = await self._scalar_parts(task, field, partial(build_compressed_postings, index_type, field))
+                inputs = await self._open_postings(task, field, definition.index_id)
+                encode = partial(build_compressed_postings, index_type, field, inputs=inputs)
+                parts = await self._scalar_parts(task, field, encode)
             key = paths.index(paths.directory_of(entry.scalars.key), definition.index_id, task.token, index_type)
             parts = list(parts)
             ref = await write_mappable(self._runtime, self._objects, key, list(parts))
@@ -190,16 +196,37 @@ class DataNode:
         )
 
     async def _bm25_parts(
-        self, task: BuildTask, index_type: str, field: FieldSchema, source: FieldSchema
+        self, task: BuildTask, index_type: str, field: FieldSchema, shared: IndexDefinition | None
     ) -> tuple[Sequence[memoryview], bool]:
-        """Return a BM25 index's file, and whether it also serves the text matches on `source`."""
-        file = task.entry.vectors[field.field_id]
-        stored = open_vectors(await map_verified(self._runtime, self._objects, file), file.key)
-        if source is not field:
-            parts = await self._scalar_parts(task, source, partial(build_shared_postings, index_type, source, stored))
-            if parts:
+        """Return a BM25 index's file, and whether it also serves the match index `shared`."""
+        if shared is not None:
+            source = task.schema.field_by_id(shared.field_id)
+            assert source is not None
+            inputs = await self._open_postings(task, source, shared.index_id)
+            if task.entry.analyzers.get(field.field_id) == field_analyzer(source).version:
+                encode = partial(build_compressed_postings, index_type, source, inputs=inputs)
+            else:
+                stored = await self._term_vectors(task.entry, field)
+                encode = partial(build_shared_postings, index_type, source, stored, inputs=inputs)
+            if parts := await self._scalar_parts(task, source, encode):
                 return parts, True
+        stored = await self._term_vectors(task.entry, field)
         return await self._runtime.compute.run_background(build_compressed_postings, index_type, field, stored), False
+
+    async def _term_vectors(self, entry: SegmentEntry, field: FieldSchema) -> Column:
+        file = entry.vectors[field.field_id]
+        return open_vectors(await map_verified(self._runtime, self._objects, file), file.key)
+
+    async def _open_postings(self, task: BuildTask, field: FieldSchema, match_index_id: int) -> list[InputPostings]:
+        """Map the postings and the texts of the inputs that have this match index."""
+        inputs = []
+        for entry, index in find_reusable_postings(task.entry, task.inputs, match_index_id):
+            try:
+                data = await map_verified(self._runtime, self._objects, index.file)
+                inputs.append(InputPostings(data, await self._open_column(entry, task.schema, field)))
+            except (CorruptedError, ObjectNotFoundError, DiskFullError):
+                continue  # As in `_open_base`.
+        return inputs
 
     async def _vector_parts(
         self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, progress: BuildProgress
@@ -276,24 +303,26 @@ class DataNode:
     async def _scalar_parts(
         self, task: BuildTask, field: FieldSchema, encode: Callable[[Column], Sequence[memoryview]]
     ) -> Sequence[memoryview]:
-        if counting_subfield(task.schema, field) is not None:  # its values may depend on other files
-            segment = await open_segment(self._runtime, self._objects, task.entry, task.schema)
-            return await self._runtime.compute.run_background(lambda: encode(segment.column(field.field_id)))
-        file = task.entry.scalars
-        data = await map_verified(self._runtime, self._objects, file)
-        texts = [
-            await read_texts(self._runtime, self._objects, one) for one in task.entry.texts.get(field.field_id, ())
-        ]
+        read = await self._open_column(task.entry, task.schema, field)
+        return await self._runtime.compute.run_background(lambda: encode(read()))
 
-        def made() -> Sequence[memoryview]:
-            scalars = ScalarFile(data, file.key)
-            known = scalars.has(field.field_id)
-            column = scalars.column(field.field_id) if known else missing_column(field, task.entry.row_count)
-            if field.field_id in task.entry.texts:
-                column = TextLocatorColumn(texts, column)
-            return encode(column)
+    async def _open_column(
+        self, entry: SegmentEntry, schema: CollectionSchema, field: FieldSchema
+    ) -> Callable[[], Column]:
+        """Map a scalar field's files. Return a function that decodes its column."""
+        if counting_subfield(schema, field) is not None:  # its values may depend on other files
+            segment = await open_segment(self._runtime, self._objects, entry, schema)
+            return partial(segment.column, field.field_id)
+        data = await map_verified(self._runtime, self._objects, entry.scalars)
+        texts = [await read_texts(self._runtime, self._objects, file) for file in entry.texts.get(field.field_id, ())]
 
-        return await self._runtime.compute.run_background(made)
+        def read() -> Column:
+            scalars = ScalarFile(data, entry.scalars.key)
+            is_stored = scalars.has(field.field_id)
+            column = scalars.column(field.field_id) if is_stored else missing_column(field, entry.row_count)
+            return TextLocatorColumn(texts, column) if field.field_id in entry.texts else column
+
+        return read
 
     async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey:
         return await self.importer.survey(files)

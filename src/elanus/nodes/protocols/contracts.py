@@ -455,6 +455,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a failed guard is reported by `WriteReply.conflicts` instead of an error."""
     edit_pause_s: float = 0.0
     """Gives a guarded delete priority: only edits conflict with it, and after one the shard pauses them this long."""
+    analyzers: dict[int, str] = {}
+    """See `WriteRecord`."""
 
     @property
     def is_edit(self) -> bool:
@@ -529,6 +531,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     `row_counts`: growing rows by partition, not counting deletes. `served_version`: the manifest version of the current
     view (-1: none). `pinned_version`: the oldest version that reads still use. `is_sealing`: a requested flush is
     unfinished. `unfilled_rows`: by field id, the growing rows that were written before a function was added.
+    `is_filling`: the last flush was for its size, so more rows are to be expected.
     """
 
     vchannel: str
@@ -543,6 +546,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_sealing: bool = False
     unfilled_rows: dict[int, int] = {}
     has_unflushed_deletes: bool = False
+    is_filling: bool = False
 
 
 class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, ShardUseSource, Protocol):

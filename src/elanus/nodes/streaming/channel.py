@@ -675,6 +675,7 @@ class Channel:
             write.read_timestamp,
             write.awaited_version,
             write.precedes_swap,
+            write.analyzers or None,
         )
 
     def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:

@@ -38,7 +38,7 @@ from elanus.model.channel import Position
 from elanus.model.health import Condition
 from elanus.model.history import history_ms
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import DeleteFile, Manifest, SegmentEntry
+from elanus.model.segment import DeleteFile, Manifest, SegmentEntry, common_fingerprints
 from elanus.model.timestamp import compose
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.crash_journal import CrashJournal
@@ -248,7 +248,8 @@ class Flusher:
                 fencing_token.token(runtime.random.token()),
                 self._storage.protocol.segment_format,
             )
-            return await write_segment(runtime, objects, data, work.schema, destination)
+            entry = await write_segment(runtime, objects, data, work.schema, destination)
+            return entry.with_fingerprints(common_fingerprints([reader.segment.analyzers for reader in readers]))
 
         window = TransferWindow(1) if is_local(objects) else self._uploads
         entries = await window.map(write, list(product(partition_ids, mergeable(work.readers))))

@@ -57,7 +57,7 @@ class FlushPolicy:
         self._scheduler = scheduler
         self._truncator = truncator
         self._timers: dict[Shard, Job] = {}
-        """One for every shard that pins the WAL, which includes all that have growing rows."""
+        """One for every shard that is filling or pins the WAL, which includes all that have growing rows."""
 
     def written(self, owned: OpenChannel, shards: Sequence[Shard], *, replayed: bool = False) -> None:
         """Apply the rules after these shards of a channel were written or `replayed`."""
@@ -65,6 +65,7 @@ class FlushPolicy:
             if not shard.pins_log or shard.quarantine:
                 continue
             if self._is_full(shard) or self._is_mostly_hidden(shard) or _awaits_backfill(shard):
+                shard.is_filling |= shard.active.size_bytes >= self._limits.growing_bytes_max
                 self._scheduler.flush(shard)
             if shard not in self._timers:
                 timer = self._flush_later(shard, *self._ages_s(shard) if replayed else ())
@@ -108,11 +109,12 @@ class FlushPolicy:
         """
         clock, seen = self._runtime.clock, None
         left_s = self._limits.log_age_s_max - pinned_s
-        while shard.pins_log and seen != shard.last_position and left_s > 0:
+        while (shard.pins_log or shard.is_filling) and seen != shard.last_position and left_s > 0:
             seen, pause_s = shard.last_position, min(max(0.0, self._limits.growing_idle_s - idle_s), left_s)
             await clock.sleep(pause_s)
             left_s, idle_s = left_s - pause_s, 0.0
         del self._timers[shard]
+        shard.is_filling = False
         if shard.pins_log:
             self._scheduler.unpin(shard, shard.last_position)
 
@@ -175,6 +177,7 @@ class FlushPolicy:
         chosen = largest_shards(self._timers, needed_bytes)
         size_bytes = sum(shard.usage.active_bytes for shard in chosen)
         for shard in chosen:
+            shard.is_filling = True
             shard.freeze()  # now, so that these rows are not chosen again while their flush is queued
             self._scheduler.flush(shard)
         return size_bytes

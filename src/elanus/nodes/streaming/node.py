@@ -428,6 +428,7 @@ class StreamingNode:
         if (status := self._cache.dormant_status(vchannel)) is not None:
             return FlushReply(status.last_timestamp, status.flushed_through, is_sealing=False)
         shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
+        shard.is_filling = False
         self._scheduler.flush(shard)
         return FlushReply(shard.last_timestamp, shard.last_position, is_sealing=shard.has_unflushed)
 

@@ -161,6 +161,8 @@ class Shard:
         self.last_target: ShardTarget | None = None
         """What the coordinator's next `TargetChange` builds on."""
         self.awaited = False
+        self.is_filling = False
+        """Whether its rows caused a flush by their size, and it has not been idle or flushed on request since."""
         self.last_use = 0
         """See `dormancy.ShardCache.use_count`."""
         self.quarantine = ""
@@ -200,7 +202,7 @@ class Shard:
             if rows.row_count:
                 if not self.active.can_take(rows):
                     self.freeze()
-                self.active.append(rows, partition_ids, record.timestamp, position)
+                self.active.append(rows, partition_ids, record.timestamp, position, record.analyzers)
         self._moved_to(position, record.timestamp)
         self._account()
 
@@ -587,4 +589,5 @@ class Shard:
             last_timestamp=self.last_timestamp,
             unfilled_rows=dict(sum((segment.unfilled_rows for segment in self.growing()), Counter[int]())),
             has_unflushed_deletes=(self.deletes.last or ORIGIN) > self.manifest.flushed_through,
+            is_filling=self.is_filling,
         )

@@ -5,8 +5,8 @@ work that can start becomes a separate task, which waits for a data node and is 
 delays only an automatic merge that would replace its segment. When a task ends, its collection is checked again.
 
 A timer also checks a collection when deleted or expired rows can be purged. Small merges wait until a shard has been
-idle for `IDLE_S`, as do builds on the segments that they would replace. A shard that still receives rows is not idle:
-its segments are indexed as they are, and merged once there are enough of them.
+idle for `IDLE_S`, as do builds on the segments that they would replace. A shard that expects more rows is not idle
+(`ingestion`): its segments are indexed as they are, and merged once there are enough of them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from elanus.model.requests import CompactionState, CompactRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.timestamp import compose, physical_ms
-from elanus.model.ttl import expiry_of_rows, ttl_ms
+from elanus.model.ttl import expiry_of_rows, is_same_ttl, ttl_ms
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -51,6 +51,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
 from elanus.nodes.coordinator.jobs.delete_files import merge_delete_files, plan_delete_merge
 from elanus.nodes.coordinator.jobs.delete_resolution import DeleteResolver
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
+from elanus.nodes.coordinator.jobs.ingestion import expects_more_rows
 from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.reader_leases import EXPIRY_CHECK_S
@@ -59,8 +60,6 @@ from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
 IDLE_S: Final = 1.0
-WRITE_PAUSE_MS_MAX: Final = 3000
-"""Ingestion that waits for an embedding service pauses for up to this long."""
 ROUNDING_S: Final = 1e-6
 """A timer may fire this much before the clock shows its time."""
 UPGRADE_CHECK_S: Final = 60.0
@@ -148,7 +147,10 @@ class BackgroundScheduler:
     def next_check_in_s(self, collection_id: int) -> float:
         """Return the time until the collection is checked even if it does not change; infinite if never."""
         work = self._queue.states.get(collection_id)
-        return math.inf if work is None else work.replan_s - self._runtime.clock.monotonic_s()
+        if work is None:
+            return math.inf
+        clock = self._runtime.clock
+        return min(work.replan_s - clock.monotonic_s(), (work.replan_ms - clock.now_ms()) / 1000)
 
     def merge_failure(self, collection_id: int) -> str:
         """Return why the collection's last merge failed; empty if it did not."""
@@ -257,7 +259,7 @@ class BackgroundScheduler:
         return merges_wait or builds_wait
 
     async def _is_ingesting(self, vchannel: str) -> bool:
-        """Return whether the shard has several segments, and growing rows that have just been written to."""
+        """Return whether the shard has several segments, and is likely to get more rows soon."""
         state = await self._tasks.placement.shard_as_seen(vchannel)
         if state is None or len(state.manifest.segments) < 2:
             return False
@@ -265,9 +267,8 @@ class BackgroundScheduler:
             status = await self._tasks.placement.owner_status(vchannel)
         except ElanusError:
             return False  # The channel has no owner, so it receives no writes.
-        pause_ms = self._runtime.clock.now_ms() - physical_ms(status.last_timestamp)
-        # Timestamps can be far ahead of a clock that was set back.
-        return bool(status.row_counts) and abs(pause_ms) < WRITE_PAUSE_MS_MAX
+        now_ms = self._runtime.clock.now_ms()
+        return expects_more_rows(state.manifest, status, now_ms, self._tasks.limits.index_rows_min)
 
     async def _merge_delete_files(self, collection: Collection, manifest: Manifest) -> None:
         """Keep the delete files few until they can be resolved."""
@@ -290,9 +291,9 @@ class BackgroundScheduler:
         segments = manifest.segments
         deleted = (reclaimable_from(one, manifest, policy) for one in segments)
         times_ms: list[float] = [physical_ms(int(one)) for one in deleted if math.isfinite(one)]
-        # When a definition leaves the retention period, a shorter TTL may take effect.
-        times_ms += (physical_ms(past.replaced_at) for past in self._tasks.recent_definitions(collection))
         ttl = self._tasks.purge_ttl(collection)
+        if not is_same_ttl(ttl, collection.properties):  # It takes effect once older definitions are not retained.
+            times_ms += (physical_ms(past.replaced_at) for past in self._tasks.recent_definitions(collection))
         if lifetime_ms := ttl_ms(ttl):
             times_ms += (physical_ms(expiry_of(one)) + lifetime_ms for one in segments)
         elif (expiry := expiry_of_rows(ttl, collection.schema, 0)) is not None:

@@ -1,8 +1,8 @@
 """Finds the segments whose stored terms another version of an analyzer has made, so that `backfills` rewrites them.
 
 A data node analyzes a segment's texts again unless its entry has the analyzer's current fingerprint. A new segment has
-none, since its rows may come from a WAL that is older than the analyzer. Compactions keep fingerprints, so a row is
-verified about once per version.
+those that all its writes carried. A write lacks one if it kept stored or supplied terms, or came from an older release.
+Compactions keep fingerprints, so a row is verified at most about once per version.
 """
 
 from __future__ import annotations

@@ -126,12 +126,16 @@ class PartialUpserter:
         if not len(keys):
             return _Draft(None, patch.rows, keys, found.read_timestamp)
         functions = patch.entry.functions
-        batch = await functions.completed(patch.applied(keys, positions, found))
+        patched = patch.applied(keys, positions, found)
+        batch = await functions.completed(patched)
         batch = await functions.refilled(batch)  # or a row would move from under a backfill that is in progress
         # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
         record = msgspec.structs.replace(
-            record, guard_timestamp=found.read_timestamp, reports_conflicts=patch.is_divisible
+            record,
+            guard_timestamp=found.read_timestamp,
+            reports_conflicts=patch.is_divisible,
+            analyzers=functions.fingerprint_outputs(patched),
         )
         if is_unconfined:
             record = msgspec.structs.replace(record, delete_partition_id=0)

@@ -39,6 +39,7 @@ from elanus.nodes.proxy.writes.writer import (
     check_filled_size,
     check_schema_timestamp,
     checking_us,
+    fingerprint_writes,
     newest,
     partition_to_write,
     upsert_records,
@@ -118,11 +119,13 @@ class Upserter:
         batch = Batch(count, {**columns, entry.primary.field_id: keys})
         if entry.guard is not None:
             entry.guard.check_rows(batch, entry.schema)
-        batch = await entry.functions.completed(batch)
+        completed = await entry.functions.completed(batch)
         cost_us = checking_us(request)
         writes = await run_or_offload(
-            self._reader.compute, cost_us, upsert_records, entry, batch, victims, partition_id
+            self._reader.compute, cost_us, upsert_records, entry, completed, victims, partition_id
         )
+        if entry.schema.functions:
+            writes = fingerprint_writes(entry, batch, writes)
         if keeps_keys and not request.partition:
             writes = [msgspec.structs.replace(write, delete_partition_id=0) for write in writes]
         if entry.guard is None:

@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from elanus.base.limits import FILLED_BYTES_MAX
 from elanus.base.process.memory_budget import MemoryBudget
@@ -84,10 +85,13 @@ class Writer:
         keys = columns[primary.field_id]
         if entry.guard is not None:
             entry.guard.check_rows(Batch(request.row_count, columns), entry.schema)
-        batch = await entry.functions.completed(Batch(request.row_count, columns))
+        sent = Batch(request.row_count, columns)
+        batch = await entry.functions.completed(sent)
         is_free = len(entry.shards) == 1 and entry.partition_key is None and route is _route
         cost_us = 0.0 if is_free else BYTE_US * batch.nbytes + HIT_US * batch.row_count
         writes = await run_or_offload(self._runtime.compute, cost_us, route, entry, batch, partition_id)
+        if entry.schema.functions:
+            writes = fingerprint_writes(entry, sent, writes)
         if entry.guard is None:
             replies = await self._routes.write_all(request, entry, writes)
         else:
@@ -203,6 +207,12 @@ def upsert_records(entry: CollectionEntry, batch: Batch, victims: Column, partit
         upsert_record(entry, entry.shards[shard], batch.take(rows), victims.take(rows), partition_id)
         for shard, rows in rows_by_shard(shards_of(victims, len(entry.shards)), len(entry.shards))
     ]
+
+
+def fingerprint_writes(entry: CollectionEntry, sent: Batch, writes: list[ShardWrite]) -> list[ShardWrite]:
+    """Return the records with the fingerprints of the analyzers that have completed the `sent` rows."""
+    analyzers = entry.functions.fingerprint_outputs(sent)
+    return [replace(write, analyzers=analyzers) for write in writes]
 
 
 def newest(replies: Sequence[WriteReply]) -> int:

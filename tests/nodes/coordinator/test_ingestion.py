@@ -1,0 +1,53 @@
+"""A row is indexed twice, after its flush and after one merge, whatever the pause between the batches."""
+
+from __future__ import annotations
+
+from typing import Final
+from unittest import mock
+
+import numpy as np
+import pytest
+
+from elanus.model.requests import AlterPropertiesRequest
+from elanus.nodes.data.node import DataNode
+from elanus.testing.harness.standalone import Options, World
+from tests.nodes.node_calls import Client, row, run
+
+pytestmark = pytest.mark.slow
+
+BATCH_ROWS: Final = 550
+VECTORS: Final = np.random.default_rng(1).random((6 * BATCH_ROWS, len(row(0)["vector"]))).tolist()
+IDLE_S: Final = 100
+
+
+@pytest.mark.parametrize(
+    ("pause_s", "flushed_by", "ended_by"),
+    [(1.2, "size", "client"), (40, "size", "idleness"), (5, "client", "client")],
+)
+def test_three_flushes_are_merged_once(pause_s: float, flushed_by: str, ended_by: str) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT")
+        properties = {"default_indexes.enabled": "false"}
+        await world.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties=properties))
+        for number, start in enumerate(range(0, len(VECTORS), BATCH_ROWS)):
+            await client.insert([row(key, vector=VECTORS[key]) for key in range(start, start + BATCH_ROWS)])
+            if flushed_by == "client" and number % 2:
+                await client.flush()
+            await world.sleep(pause_s)
+        if ended_by == "client":
+            await client.flush()
+        await world.sleep(15 if ended_by == "client" else 2 * IDLE_S)
+
+    async def measure_batch(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT")
+        await client.insert([row(key, vector=VECTORS[key]) for key in range(BATCH_ROWS)])
+        batch_bytes.extend(shard.growing_bytes for shard in world.process.streaming.shards())
+
+    batch_bytes: list[int] = []
+    run(measure_batch)
+    growing_bytes_max = int((1.5 if flushed_by == "size" else 3) * sum(batch_bytes))
+    with mock.patch.object(DataNode, "build", autospec=True, side_effect=DataNode.build) as build:
+        run(scenario, Options(growing_bytes_max=growing_bytes_max, growing_idle_s=IDLE_S, segment_bytes_max=130_000))
+    assert [call.args[1].entry.row_count // BATCH_ROWS for call in build.call_args_list] == [2, 2, 2, 6]

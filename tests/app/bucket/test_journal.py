@@ -97,6 +97,24 @@ def test_replaced_server_commits_proves_and_deletes_nothing() -> None:
     run(scenario)
 
 
+def test_large_catalog_is_checkpointed_once_its_journal_is_quiet(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal, "CHECKPOINT_RECORDS", 4)
+    monkeypatch.setattr(journal, "CHECKPOINT_ITEMS_PER_RECORD", 1)
+
+    async def scenario(runtime: Runtime) -> None:
+        bucket = MemoryObjectStore()
+        meta = (await take_over(runtime, bucket)).meta
+        for number in range(50):
+            await put(meta, f"key{number}", b"")
+            await asyncio.sleep(journal.QUIET_S / 4)
+        assert len(await bucket.list("")) > 20
+        await asyncio.sleep(2 * journal.QUIET_S)
+        assert len(await bucket.list("")) < 10
+        assert await (await take_over(runtime, bucket)).meta.range("") == await meta.range("")
+
+    run(scenario)
+
+
 def test_journal_stays_short() -> None:
     async def scenario(runtime: Runtime) -> None:
         bucket = MemoryObjectStore()

@@ -44,6 +44,8 @@ CHECKPOINT_RECORDS: Final = 128
 """Journal records between two checkpoints. A start reads each with one request."""
 CHECKPOINT_ITEMS_PER_RECORD: Final = 32
 """A large catalog is checkpointed less often, so that a record causes at most this many items to be rewritten."""
+QUIET_S: Final = 10.0
+"""But after this long without a record, `CHECKPOINT_RECORDS` suffice, so that the next start need not read more."""
 READ_ATTEMPTS_MAX: Final = 5
 _CHECKSUM_BYTES: Final = 4
 
@@ -103,6 +105,10 @@ class _BucketJournal:
         """The revision at which the next checkpoint is due."""
         self._checkpoints = Loop(runtime, "metadata checkpoints", self._checkpoint, LoopSchedule(), events)
         self._checkpoints.start()
+        self._record_count = 0
+        """The records since a checkpoint was last requested."""
+        self._quiet_checks = Loop(runtime, "quiet metadata journal", self._await_quiet, LoopSchedule(), events)
+        self._quiet_checks.start()
 
     async def write(self, change: WatchBatch) -> None:
         try:
@@ -110,12 +116,26 @@ class _BucketJournal:
         except FencedError:
             self._claim.mark_replaced()
             raise
+        self._record_count += 1
         if change.revision >= self._checkpoint_revision:
-            record_count = max(CHECKPOINT_RECORDS, len(self._state.items) // CHECKPOINT_ITEMS_PER_RECORD)
-            self._checkpoint_revision = change.revision + record_count
-            self._checkpoints.wake()
+            self._request_checkpoint(change.revision)
+        elif self._record_count >= CHECKPOINT_RECORDS:
+            self._quiet_checks.wake()
+
+    def _request_checkpoint(self, revision: int) -> None:
+        interval = max(CHECKPOINT_RECORDS, len(self._state.items) // CHECKPOINT_ITEMS_PER_RECORD)
+        self._checkpoint_revision, self._record_count = revision + interval, 0
+        self._checkpoints.wake()
+
+    async def _await_quiet(self) -> None:
+        """Request a checkpoint unless a record follows, which starts this again."""
+        revision = self._state.revision
+        await self._runtime.clock.sleep(QUIET_S)
+        if self._state.revision == revision and self._record_count >= CHECKPOINT_RECORDS:
+            self._request_checkpoint(revision)
 
     async def close(self) -> None:
+        await self._quiet_checks.stop()
         await self._checkpoints.stop()
         await self._writer.close()
 

@@ -21,6 +21,7 @@ PARTITIONS_MAX: Final = 128
 RECHECK_MS: Final = 7 * 86_400_000
 """Every collection is checked after one to two such periods, for what no fingerprint covers, such as orphaned files."""
 NEVER_MS: Final = 1 << 52
+"""The due time of a collection in which time alone causes no work."""
 
 
 class IdleRecorder:
@@ -119,4 +120,5 @@ class IdleRecorder:
         known = self._idle.latest.get(collection_id)
         if known is None or known.fingerprint != record.fingerprint or min(known.due_ms, known.recheck_ms) <= now_ms:
             return record
-        return known if known.due_ms <= timer_ms + 1000 else record  # If so, it was only read since.
+        was_only_read = known.due_ms <= timer_ms + 1000
+        return known if was_only_read else record

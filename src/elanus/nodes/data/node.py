@@ -93,7 +93,6 @@ from elanus.segment.formats.text_files import TextLocatorColumn
 from elanus.segment.merge import OrderedRows, merged_rows
 from elanus.segment.reader import missing_column
 from elanus.segment.sealed import SealedSegment
-from elanus.text.fields import field_analyzer
 
 CALIBRATIONS_MAX: Final = 256
 
@@ -199,23 +198,16 @@ class DataNode:
         self, task: BuildTask, index_type: str, field: FieldSchema, shared: IndexDefinition | None
     ) -> tuple[Sequence[memoryview], bool]:
         """Return a BM25 index's file, and whether it also serves the match index `shared`."""
+        file = task.entry.vectors[field.field_id]
+        stored = open_vectors(await map_verified(self._runtime, self._objects, file), file.key)
         if shared is not None:
             source = task.schema.field_by_id(shared.field_id)
             assert source is not None
             inputs = await self._open_postings(task, source, shared.index_id)
-            if task.entry.analyzers.get(field.field_id) == field_analyzer(source).version:
-                encode = partial(build_compressed_postings, index_type, source, inputs=inputs)
-            else:
-                stored = await self._term_vectors(task.entry, field)
-                encode = partial(build_shared_postings, index_type, source, stored, inputs=inputs)
+            encode = partial(build_shared_postings, index_type, source, stored, inputs=inputs)
             if parts := await self._scalar_parts(task, source, encode):
                 return parts, True
-        stored = await self._term_vectors(task.entry, field)
         return await self._runtime.compute.run_background(build_compressed_postings, index_type, field, stored), False
-
-    async def _term_vectors(self, entry: SegmentEntry, field: FieldSchema) -> Column:
-        file = entry.vectors[field.field_id]
-        return open_vectors(await map_verified(self._runtime, self._objects, file), file.key)
 
     async def _open_postings(self, task: BuildTask, field: FieldSchema, match_index_id: int) -> list[InputPostings]:
         """Map the postings and the texts of the inputs that have this match index."""

@@ -10,11 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from elanus.index.inverted_index.text_builds import build_compressed_postings
+from elanus.model.imports import ImportRequest
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import DataType
 from elanus.nodes.data.node import DataNode
 from elanus.testing.client import python_values
-from elanus.testing.harness.standalone import Options, World
+from elanus.testing.harness.standalone import Options, World, play
 from elanus.text import fields
 from elanus.text.analyzer import Analyzer, make_analyzer
 from tests.nodes.node_calls import run
@@ -54,6 +55,19 @@ def test_terms_are_not_verified_if_their_writes_have_todays_fingerprint(row_coun
         assert not verify.called
 
     run(scenario)
+
+
+def test_imported_terms_are_not_verified() -> None:
+    async def scenario(world: World) -> None:
+        await TextClient(world).create_texts()
+        await world.process.objects.put("import/a.json", b'{"rows": [{"id": 1, "text": "owl"}]}')
+        with spy_on(DataNode, "verify_terms") as verify:
+            await world.proxy.begin_import(ImportRequest(collection="c", groups=(("import/a.json",),)))
+            await world.sleep(10)
+        assert [len(entry.analyzers) for entry in list_entries(world)] == [1]
+        assert not verify.called
+
+    play(scenario)  # The invariants know only the rows in the WAL.
 
 
 @pytest.mark.parametrize("keeps_terms", [False, True])

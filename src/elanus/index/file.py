@@ -54,8 +54,7 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of an index file. `sections` locates the arrays of a non-faiss index by name.
 
     A graph that was started from another has the `removed_share` of its rows since its last full build, and the
-    `full_build_efforts` that are to be expected of a full build at its present size. `reused_rows` came with their
-    links.
+    `full_build_efforts` that are to be expected of a full build at its present size.
     """
 
     index_type: str
@@ -65,9 +64,10 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     params: dict[str, Setting] = {}
     efforts: tuple[Effort, ...] = ()
     sections: dict[str, Section] = {}
+    reused_rows: int = 0
+    """The rows that a graph took over with their links."""
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
-    reused_rows: int = 0
 
 
 class Sectioned(Protocol):

@@ -64,6 +64,7 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
     removed_share = old.removed_share + 1 - len(rows) / len(np.unique(old_hashes))
     if removed_share >= REMOVED_SHARE_MAX:
         return None
+    trailer = msgspec.structs.replace(trailer, reused_rows=len(rows))
     new_rows = np.full(old.row_count, -1, np.int64)
     new_rows[old_rows] = rows
     growth = (trailer.row_count / old.row_count) ** EFFORT_GROWTH
@@ -72,9 +73,7 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
         for point in old.full_build_efforts or old.efforts
     )
     graph, alive = map_faiss(data)
-    trailer = msgspec.structs.replace(
-        trailer, removed_share=removed_share, full_build_efforts=expected, reused_rows=len(rows)
-    )
+    trailer = msgspec.structs.replace(trailer, removed_share=removed_share, full_build_efforts=expected)
     return ReusedGraph(BaseGraph(graph, new_rows), trailer, alive)
 
 

@@ -204,8 +204,10 @@ class DataNode:
             source = task.schema.field_by_id(shared.field_id)
             assert source is not None
             inputs = await self._open_postings(task, source, shared.index_id)
-            encode = partial(build_shared_postings, index_type, source, stored, inputs=inputs)
-            if parts := await self._scalar_parts(task, source, encode):
+            parts = await self._scalar_parts(
+                task, source, lambda texts: build_shared_postings(index_type, source, stored, texts, inputs)
+            )
+            if parts:
                 return parts, True
         return await self._runtime.compute.run_background(build_compressed_postings, index_type, field, stored), False
 

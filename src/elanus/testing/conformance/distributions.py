@@ -1,4 +1,8 @@
-"""The recall corpus: seeded vector distributions that are known to defeat approximate indexes."""
+"""The recall corpus: seeded vector distributions that are known to defeat approximate indexes.
+
+`CORPUS` is synthetic. `EMBEDDING_CORPUS` is for real embeddings, which the caller supplies: synthetic ones lie near a
+small subspace, where a graph finds its way despite near-copies, a second model or queries from another modality.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from elanus.testing.conformance.datasets import Data
 
 TOPICS: Final = 30
 COPIES: Final = 20
+NEAR_COPY_SHARE, ZERO_SHARE, SECOND_MODEL_SHARE = 0.15, 0.1, 0.2
 
 _Pair: TypeAlias = tuple[np.ndarray, np.ndarray]
 """Rows (n, dim) and queries (q, dim)."""
@@ -35,6 +40,28 @@ class Source:
         """Draw unit vectors in clusters near a subspace."""
         topics = self._topics[self.rng.integers(0, TOPICS, count)]
         return _unit((topics + self.rng.normal(size=topics.shape)) @ self._lift + 0.4 * self.noise(count))
+
+
+class RealSource(Source):
+    """Draws real embeddings (n, any dim), each at most once, reduced to their `dimension` main directions."""
+
+    def __init__(self, row_count: int, query_count: int, dimension: int, seed: int, real: np.ndarray) -> None:
+        super().__init__(row_count, query_count, dimension, seed)
+        self._unused = real[self.rng.permutation(len(real))]
+        if dimension < real.shape[1]:
+            axes = np.linalg.eigh(real.T @ real)[1][:, -dimension:]
+            self._unused = self._unused @ (axes @ _rotation(self)).astype(np.float32)
+
+    def embeddings(self, count: int) -> np.ndarray:
+        """Draw unit vectors. Raises ValueError if too few are left."""
+        if count > len(self._unused):
+            raise ValueError(f"{count} embeddings are needed, but only {len(self._unused)} are left")
+        drawn, self._unused = self._unused[:count], self._unused[count:]
+        return _unit(drawn)
+
+
+def _rotation(source: Source) -> np.ndarray:
+    return np.asarray(np.linalg.qr(source.noise(source.dimension))[0])
 
 
 def _unit(vectors: np.ndarray) -> np.ndarray:
@@ -113,6 +140,44 @@ def _foreign_queries(source: Source) -> _Pair:
     return source.embeddings(source.row_count), _unit(source.noise(source.query_count))
 
 
+def _near_copies(source: Source) -> _Pair:
+    """One passage of boilerplate, with small differences, is in many documents."""
+    rows, queries = _embeddings(source)
+    is_copy = source.rng.random(len(rows)) < NEAR_COPY_SHARE
+    rows[is_copy] = _unit(rows[0] + 0.01 * _unit(source.noise(int(is_copy.sum()))))
+    return rows, queries
+
+
+def _zero_vectors(source: Source) -> _Pair:
+    rows, queries = _embeddings(source)
+    rows[source.rng.random(len(rows)) < ZERO_SHARE] = 0
+    return rows, queries
+
+
+def _two_models(source: Source) -> _Pair:
+    """Some rows and queries come from a second model, whose vectors are rotated and lie in a narrow cone."""
+    rows, queries = _embeddings(source)
+    rotation, axis = _rotation(source), 2 * _unit(source.noise(1))
+    for vectors in (rows, queries):
+        is_second = source.rng.random(len(vectors)) < SECOND_MODEL_SHARE
+        vectors[is_second] = _unit(vectors[is_second] @ rotation + axis)
+    return rows, queries
+
+
+def _other_modality(source: Source) -> _Pair:
+    """Rows and queries lie around different centres, and a query has little in common even with its best row."""
+    rows, queries = _embeddings(source)
+    row_centre, query_centre = 0.8 * _unit(source.noise(2))
+    return _unit(rows + row_centre), _unit(0.5 * queries + 0.6 * _unit(source.noise(len(queries))) + query_centre)
+
+
+def _one_outlier(source: Source) -> _Pair:
+    """One row holds a placeholder for missing values."""
+    rows, queries = _embeddings(source)
+    rows[0] = -999
+    return rows, queries
+
+
 class Distribution(NamedTuple):
     """Rows and queries for one metric.
 
@@ -129,9 +194,12 @@ class Distribution(NamedTuple):
         """The name and the metric."""
         return f"{self.name}, {self.metric.value}"
 
-    def draw(self, row_count: int, query_count: int, dimension: int, seed: int = 0) -> Data:
-        """Generate float32 rows and queries."""
-        pair = self.sampler(Source(row_count, query_count, dimension, seed))
+    def draw(
+        self, row_count: int, query_count: int, dimension: int, seed: int = 0, real: np.ndarray | None = None
+    ) -> Data:
+        """Generate float32 rows and queries, from the `real` embeddings if there are any."""
+        shape = row_count, query_count, dimension, seed
+        pair = self.sampler(Source(*shape) if real is None else RealSource(*shape, real))
         return Data(*(np.ascontiguousarray(one, np.float32) for one in pair))
 
 
@@ -154,4 +222,14 @@ CORPUS: Final = (
     Distribution("short queries", Metric.L2, _scaled_queries(0.01), is_foreseeable=False),
     Distribution("long queries", Metric.L2, _scaled_queries(100), is_foreseeable=False),
     Distribution("foreign queries", Metric.COSINE, _foreign_queries, is_foreseeable=False),
+)
+EMBEDDING_CORPUS: Final = (
+    Distribution("plain", Metric.COSINE, _embeddings),
+    Distribution("near-copies", Metric.COSINE, _near_copies),
+    Distribution("zero vectors", Metric.L2, _zero_vectors),
+    Distribution("two models", Metric.COSINE, _two_models),
+    Distribution("common mean", Metric.IP, _unit_offset),
+    Distribution("unequal norms", Metric.IP, _norm_spread),
+    Distribution("another modality", Metric.COSINE, _other_modality),
+    Distribution("one outlier", Metric.L2, _one_outlier),
 )

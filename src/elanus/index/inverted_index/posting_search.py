@@ -137,17 +137,19 @@ class InvertedIndex(ExactIndex, Generic[L]):
         """Return the exact top k. `queries` are packed as described in `columns.sparse`."""
         scoring = SparseScoringParams.of(params, self.metric)
         if len(queries) == 1:
-            return self._rank(*self.best(self._terms(queries[0]), k, mask, scoring), k)
-        by_query = list(map(self._terms, queries))
+            return self._rank(*self.best(self.find_lists(queries[0]), k, mask, scoring), k)
+        by_query = list(map(self.find_lists, queries))
         self._prepare(by_query)
         hits = [self._rank(*self.best(lists, k, mask, scoring), k) for lists in by_query]
         hits.append(empty_best_rows(0, k, self.metric))
         return BestRows(*(np.concatenate(column) for column in zip(*hits, strict=True)))
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        return sum([CALL_US + self.lists_cost_us(self._terms(queries[at]), mask) for at in range(len(queries))], 0.0)
+        return sum(
+            [CALL_US + self.lists_cost_us(self.find_lists(queries[at]), mask) for at in range(len(queries))], 0.0
+        )
 
-    def _terms(self, packed: np.ndarray) -> L:
+    def find_lists(self, packed: np.ndarray) -> L:
         """Look up a query's lists. The last result is cached, because a search is costed before it runs."""
         key = packed.tobytes()
         last = self._last

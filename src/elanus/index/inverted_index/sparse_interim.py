@@ -15,12 +15,14 @@ import numpy as np
 
 from elanus.base.errors import check
 from elanus.index.columns.sparse import SparseVectors
-from elanus.index.columns.whole_query_scan import scored_cost_us, search_scored
-from elanus.index.contract import BestRows, ExactIndex, ResolvedIndex, RowMask, SearchParams
-from elanus.index.inverted_index.posting_search import InvertedIndex
-from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted, as_scored
+from elanus.index.columns.whole_query_scan import scored_cost_us
+from elanus.index.contract import BestRows, ExactIndex, Floats, ResolvedIndex, RowMask, Rows, SearchParams
+from elanus.index.inverted_index.bm25 import Bm25Column
+from elanus.index.inverted_index.posting_search import InvertedIndex, SparseScoringParams
+from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted
 from elanus.index.inverted_index.text_format import encode_term_vectors
 from elanus.index.inverted_index.text_postings import TextPostings
+from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.model.types import Metric
 
 TAIL_SHARE_MIN: Final = 0.5
@@ -93,6 +95,16 @@ class SparsePart(NamedTuple):
     postings: InvertedIndex[Any] | None
 
 
+_MaskedParts: TypeAlias = list[tuple[SparsePart, RowMask | None]]
+
+
+def _slice_mask(mask: RowMask | None, part: SparsePart) -> RowMask | None:
+    if mask is None:
+        return None
+    own = RowMask.of(mask.keep[part.start : part.start + len(part.vectors)])
+    return None if own.count == own.row_count else own
+
+
 class SparseInterim(ExactIndex):
     """Postings for a column's first rows, plus a scan of the rest."""
 
@@ -107,6 +119,7 @@ class SparseInterim(ExactIndex):
         self.row_count = len(vectors)
         self.dimension = head.dimension
         self.size_bytes = head.size_bytes
+        self._last_split: tuple[RowMask | None, _MaskedParts] | None = None
 
     @cached_property
     def tail(self) -> SparseVectors:
@@ -129,28 +142,48 @@ class SparseInterim(ExactIndex):
             parts.append(SparsePart(self.head.row_count, self.tail, None))
         return parts
 
-    def split(self, mask: RowMask | None) -> list[tuple[SparsePart, RowMask | None]]:
-        """Return each chunk, and the tail unless it is empty, with its part of the mask."""
-        if mask is None or len(self._parts) == 1:
-            return [(part, mask) for part in self._parts]
-        return [(part, RowMask.of(mask.keep[part.start : part.start + len(part.vectors)])) for part in self._parts]
+    def split(self, mask: RowMask | None) -> _MaskedParts:
+        """Return each chunk, and the tail unless it is empty, with its part of the mask, or None if all its rows pass.
+
+        The last result is cached: a BM25 search needs it for its statistics and its scores, and so does the next.
+        """
+        last = self._last_split
+        if last is None or last[0] is not mask:
+            last = self._last_split = mask, [(part, _slice_mask(mask, part)) for part in self._parts]
+        return last[1]
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the chunks and the tail, and merge the results."""
-        hits = []
-        for part, part_mask in self.split(mask):
+        parts, scoring = self.split(mask), SparseScoringParams.of(params, self.metric)
+        if len(queries) == 1:
+            return self._search_one(queries[0], k, parts, scoring)
+        hits = [empty_best_rows(0, k, self.metric), *(self._search_one(query, k, parts, scoring) for query in queries)]
+        return BestRows(*map(np.concatenate, zip(*hits, strict=True)))
+
+    def _search_one(self, query: np.ndarray, k: int, parts: _MaskedParts, scoring: SparseScoringParams) -> BestRows:
+        """Search the parts in row order. A later row must beat the k-th best so far, since it loses a tie."""
+        all_scores, all_rows = [], []
+        for part, mask in parts:
             if part.postings is None:
-                scored = as_scored(part.vectors, self.metric, params)
-                best = search_scored(scored, queries, k, self.metric, part_mask, params)
+                scores, rows = self._scan(part.vectors, query, mask, scoring)
             else:
-                best = part.postings.search(queries, k, part_mask, params)
-            hits.append(BestRows(best.scores, np.where(best.rows < 0, -1, best.rows + part.start)))
-        if len(hits) == 1:
-            return hits[0]
-        scores = np.hstack([best.scores for best in hits])
-        rows = np.hstack([best.rows for best in hits])
-        order = np.lexsort((rows, -scores, rows < 0))[:, :k]
-        return BestRows(np.take_along_axis(scores, order, 1), np.take_along_axis(rows, order, 1))
+                scores, rows = part.postings.best(part.postings.find_lists(query), k, mask, scoring)
+            if len(rows) == k:
+                scoring = scoring._replace(floor=min(scores.tolist()))
+            all_scores.append(scores)
+            all_rows.append(rows + part.start)
+        return best_of(np.concatenate(all_scores), np.concatenate(all_rows), k, self.metric)
+
+    def _scan(
+        self, vectors: SparseVectors, query: np.ndarray, mask: RowMask | None, scoring: SparseScoringParams
+    ) -> tuple[Floats, Rows]:
+        """Return the scores and rows of all hits within the range."""
+        column = Bm25Column(vectors, scoring.saturation) if self.metric is Metric.BM25 else vectors
+        rows, scores = column.scored(query, self.metric, None if mask is None else mask.rows)
+        is_hit = scores <= scoring.ceiling
+        if scoring.floor > -np.inf:
+            is_hit &= scores > scoring.floor
+        return scores[is_hit], rows[is_hit]
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a typical query. `queries_cost_us` is more accurate."""

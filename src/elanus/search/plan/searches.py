@@ -21,6 +21,7 @@ from elanus.expr import Filter, parse_filter
 from elanus.index.contract import BestRows, RowMask
 from elanus.index.effort import BACKGROUND, EFFORT, plan_with_effort, scaled_params
 from elanus.index.inverted_index.posting_search import InvertedIndex
+from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.index.planner import EXACT, VectorSearch, plan_estimates
 from elanus.index.rescoring import READ_ROW_US
 from elanus.model.columns import Column, Rows
@@ -179,7 +180,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         """Return the source's `request.k` nearest rows, and one more if a tie would have to be broken by key."""
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         k = min(request.k + may_repeat_keys, source.passing)
-        is_sparse = isinstance(source.scorer.planner.index, InvertedIndex)
+        is_sparse = isinstance(source.scorer.planner.index, InvertedIndex | SparseInterim)
         if is_sparse and self._floor > self.params.get("radius", -np.inf):
             request = VectorSearch(request.queries, k, request.metric, {**request.params, "radius": self._floor})
         elif k != request.k:

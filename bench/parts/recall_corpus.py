@@ -3,6 +3,9 @@
 Both graphs have AUTOINDEX's parameters. Each query is one call from Python on one thread, and times are CPU time.
 Elanus's build includes its calibration, and its search is the planner's, with exact scores. It takes three minutes.
 An index cannot foresee the queries marked †. A server learns their parameters from its samples, which is left out here.
+
+The second table has the distributions of real embeddings, with the recall and the distances computed per query. Its
+last column gives all queries the calibrated `ef`, as faiss needs. `--embeddings --rows 100000` prints it alone.
 """
 
 from __future__ import annotations
@@ -10,9 +13,12 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import numpy as np
+import pyarrow.parquet as pq
 
+from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.support.results import print_row, print_table
 from elanus.index import registry
 from elanus.index.autoindex import HNSW_PARAMS
@@ -22,13 +28,16 @@ from elanus.index.native.graph import KERNEL
 from elanus.index.planner import VectorSearch, plan_vector_search
 from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
-from elanus.testing.conformance.distributions import CORPUS, Distribution
+from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
-from elanus.testing.conformance.recall import build_faiss_graph
+from elanus.testing.conformance.recall import build_faiss_graph, search_counting
 
 ROWS, QUERIES, DIMENSION = 20_000, 500, 64
 ROUNDS = 3
 HEADER = ["Distribution", "Default", "Filtered", f"`ef` {EF_MIN_DEFAULT}", f"faiss, `ef` {EF_MIN_DEFAULT}"]
+SHARES = (0.5, 0.1)
+EMBEDDING_QUERIES = 300
+BLENDED_WEIGHT = 0.7
 
 
 def measure(
@@ -75,16 +84,46 @@ def compare(one: Distribution, row_count: int) -> list[str]:
     ]
 
 
+def read_embeddings(path: Path, count: int) -> np.ndarray:
+    """Return the file's embeddings. If they are fewer than `count`, add blends of two."""
+    column = pq.read_table(path, columns=["embedding"])["embedding"]
+    real = np.asarray(column.combine_chunks().flatten(), np.float32).reshape(len(column), -1)
+    first, second = np.random.default_rng(0).integers(len(real), size=(2, max(0, count - len(real))))
+    return np.concatenate((real, real[first] + np.float32(BLENDED_WEIGHT) * real[second]))
+
+
+def count_distances(distribution: Distribution, real: np.ndarray, row_count: int, dimension: int) -> list[str]:
+    """Build a graph as a data node does, and return the distribution's row of the second table."""
+    data = distribution.draw(row_count, EMBEDDING_QUERIES, dimension, real=real)
+    resolved = ResolvedIndex("HNSW", distribution.metric, dict(HNSW_PARAMS), True, has_column=True)
+    index = registry.load(memoryview(b"".join(registry.build(resolved, data.stored, 1))))
+    masks = [None, *(RowMask.of(np.random.default_rng(1).random(row_count) < share) for share in SHARES)]
+    cells = [search_counting(index, data, {}, mask) for mask in masks]
+    calibrated_ef = index.params_for(K, K, {})["ef"]
+    assert isinstance(calibrated_ef, int)
+    cells.append(search_counting(index, data, {"ef": max(EF_MIN_DEFAULT, calibrated_ef)}))
+    return [distribution.label, *(f"{recall:.3f}, {distances:,.0f}" for recall, distances in cells)]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=ROWS)
+    parser.add_argument("--embeddings", nargs="*", metavar="NAME", help="only the second table, or these rows of it")
+    parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
+    parser.add_argument("--dimension", type=int, help="reduce the embeddings to so many")
     options = parser.parse_args()
     if not KERNEL.wait():
         raise SystemExit("the graph kernel cannot be compiled here")
     initialize_thread(1)
-    print_table([*HEADER, "Build, s (faiss)"])
-    for one in CORPUS:
-        print_row(*compare(one, options.rows))
+    if options.embeddings is None:
+        print_table([*HEADER, "Build, s (faiss)"])
+        for one in CORPUS:
+            print_row(*compare(one, options.rows))
+    real = read_embeddings(options.data, options.rows + EMBEDDING_QUERIES)
+    print_table(["Recall, distances", "Default", *(f"{share:.0%} pass" for share in SHARES), "One `ef` for all"])
+    for distribution in EMBEDDING_CORPUS:
+        if not options.embeddings or distribution.name in options.embeddings:
+            print_row(*count_distances(distribution, real, options.rows, options.dimension or real.shape[1]))
 
 
 if __name__ == "__main__":

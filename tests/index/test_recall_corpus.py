@@ -16,10 +16,11 @@ from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
 from elanus.index.native.graph import KERNEL
 from elanus.model.types import DataType
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
-from elanus.testing.conformance.distributions import CORPUS, Distribution
+from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
 from elanus.testing.conformance.index import file_of, index_cases
 from elanus.testing.conformance.recall import build_faiss_graph, check_recall, measure_recalls
+from tests.support.embeddings import read_demo_embeddings
 
 CASES = {case.index_type: case for case in index_cases() if case.data_type is DataType.FLOAT_VECTOR}
 SIZES = {"small": (2000, 100, 24), "large": (10_000, 200, 72)}
@@ -87,3 +88,22 @@ def test_a_graph_that_leaves_its_vectors_to_the_column(index_type: str, distribu
     resolved = ResolvedIndex(index_type, distribution.metric, dict(HNSW_PARAMS), True, has_column=True)
     index = registry.load(memoryview(b"".join(registry.build(resolved, data.stored, 1))))
     check_recall(index, distribution, data)
+
+
+def embedding_parameters() -> Iterator[Any]:
+    """Yield all combinations. CI runs those in which a type's fixed defaults would be poor."""
+    poor = {("IVF_SQ8", "one outlier"), ("SCANN", "plain"), ("HNSW_SQ", "one outlier"), ("HNSW_PQ", "plain")}
+    for distribution in EMBEDDING_CORPUS:
+        for index_type in CASES:
+            marks = [] if (index_type, distribution.name) in poor else [pytest.mark.soak]
+            yield pytest.param(index_type, distribution, marks=marks, id=f"{index_type}-{distribution.label}")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("index_type", "distribution"), list(embedding_parameters()))
+def test_recall_guarantees_hold_on_real_embeddings(index_type: str, distribution: Distribution) -> None:
+    data = distribution.draw(4000, 200, 72, real=read_demo_embeddings())
+    index = registry.load(memoryview(file_of(replace(CASES[index_type], metric=distribution.metric), data)))
+    # Only the kernel's walk adapts to each query.
+    is_foreseen = distribution.name != "another modality" or (index_type == "HNSW" and bool(KERNEL.entries))
+    check_recall(index, distribution._replace(is_foreseeable=is_foreseen), data)

@@ -15,7 +15,8 @@ Real queries are not available, so several synthetic kinds are used and the hard
 - *Centred* queries are perturbed ones without the rows' common offset (`offset_of`), as signed weights of positive
   features are. Only an inner product has them.
 
-Queries that are unlike all of these are left to `nodes.proxy.recall`, which measures real ones.
+Queries that are unlike all of these are left to a walk's slack (`graphs.slack`) and to `nodes.proxy.recall`, which
+measures real ones.
 
 A quantized index ranks rows only approximately. For it the build also measures how many top candidates by quantized
 score contain the true `rank` nearest rows. If even the largest of `WIDTH_FACTORS` is not enough, the point records that
@@ -102,13 +103,15 @@ class Sample:
         """Return the positions (q, rank) of the true rows within `found` (q, width); `width` for a missing row."""
         return _ranks_of_truth(found, self.truths[rank])
 
-    def bound_recall(self, is_found: Bools) -> float:
+    def bound_recall(self, is_found: Bools, ignored_share: float = 0.0) -> float:
         """Return the recall of the hardest kind of query, minus one standard error. `is_found` has shape (q, rank).
 
         If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
+        The `ignored_share` of each kind's queries with the lowest recall are left out.
         """
         kinds, recalls = self.own < 0 if self.kinds is None else self.kinds, is_found.mean(axis=1)
-        groups = (recalls[kinds == kind] for kind in np.unique(kinds))
+        groups = [np.sort(recalls[kinds == kind]) for kind in np.unique(kinds)]
+        groups = [group[int(ignored_share * len(group)) :] for group in groups]
         return min(float(group.mean() - group.std() / math.sqrt(len(group))) for group in groups)
 
 
@@ -295,7 +298,7 @@ def calibrate(
             continue
         if scan_effort:
             steps = [steps[0], *(step for step in steps[1:] if step <= SCAN_EFFORT_SHARE * scan_effort)]
-        effort = _lowest_sufficient_effort(steps, partial(recall_at, rank, width)) or max(steps[-1], scan_effort)
+        effort = lowest_sufficient_effort(steps, partial(recall_at, rank, width)) or max(steps[-1], scan_effort)
         points.append(Effort(rank, effort, width if coded_rows else 0))
     return tuple(reversed(points))
 
@@ -342,13 +345,15 @@ def _search_sample(search: Search, sample: Sample, k: int, effort: int) -> Rows:
         return search(sample.queries, k + 1, effort).rows
 
 
-def _lowest_sufficient_effort(steps: Sequence[int], measured: Callable[[int], float]) -> int | None:
-    """Return the lowest effort that reaches `RECALL`, interpolated between steps, or None if no step does."""
+def lowest_sufficient_effort(
+    steps: Sequence[int], measured: Callable[[int], float], required: float = RECALL
+) -> int | None:
+    """Return the lowest effort with the `required` recall, interpolated between steps, or None if no step does."""
     before, reached_before = steps[0], 0.0
     for step in steps:
         reached = measured(step)
-        if reached >= RECALL:
-            share = (RECALL - reached_before) / (reached - reached_before)
+        if reached >= required:
+            share = (required - reached_before) / (reached - reached_before)
             return math.ceil(before * math.pow(step / before, share))
         before, reached_before = step, reached
     return None
@@ -375,7 +380,7 @@ def _width(locate: Callable[[int, int], Rows], rank: int, efforts: Sequence[int]
 
 def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
     """Interpolate the effort for `rank` by a power law through the points; without points use `fallback * rank`."""
-    return _interpolate([(point.rank, point.value) for point in points], rank) if points else fallback * rank
+    return interpolate([(point.rank, point.value) for point in points], rank) if points else fallback * rank
 
 
 def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
@@ -388,11 +393,11 @@ def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
     around = next((point for point in points if rank <= point.rank), points[-1])
     if around.candidates > row_count:
         return row_count + 1
-    target = _interpolate([(point.rank, point.candidates) for point in points], rank)
+    target = interpolate([(point.rank, point.candidates) for point in points], rank)
     return min(row_count, max(rank, math.ceil(target)))
 
 
-def _interpolate(points: Sequence[tuple[int, int]], rank: int) -> float:
+def interpolate(points: Sequence[tuple[int, int]], rank: int) -> float:
     """Interpolate by a power law between the two points around `rank`, or extrapolate from the nearest two."""
     if len(points) == 1 or rank <= points[0][0]:
         return points[0][1] * max(1.0, rank / points[0][0])

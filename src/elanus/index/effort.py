@@ -6,18 +6,16 @@ from typing import Final
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import ExactIndex, IndexType, RowMask, SearchParams, VectorIndex
+from elanus.index.defaults import BACKGROUND as BACKGROUND
+from elanus.index.native.graph import WALK_EFFORT
 from elanus.index.planner import EXACT, Scorer, VectorSearch, VectorSearchPlan, plan_vector_search
 from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
 EFFORT: Final = "effort"
 """An internal search parameter: the multiple of each segment's calibrated parameters to search with."""
-BACKGROUND: Final = "background"
-"""An internal search parameter that marks a measurement, for which no client waits."""
 EXHAUSTIVE_TYPES: Final = ("FLAT", "BIN_FLAT")
 """The index types that compare a query with every row."""
-CALIBRATED_TYPES: Final = ("AUTOINDEX", "HNSW", "DISKANN")
-"""The index types whose default parameters reach `calibrate.RECALL`. The others default to Milvus's fixed values."""
 _WIDENING: Final = ("ef", "nprobe", "search_list")
 _RESCORING: Final = ("refine_k", "reorder_k")
 _APPROXIMATING: Final = frozenset((*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search"))
@@ -60,7 +58,11 @@ def scaled_params(index: VectorIndex, k: int, params: SearchParams) -> SearchPar
     factor = params[EFFORT]
     assert isinstance(factor, float)
     calibrated = index.params_for(k, k, {})
-    scaled = {name: max(1, round(factor * value)) for name, value in calibrated.items() if type(value) is int}
+    scaled: dict[str, float] = {
+        name: max(1, round(factor * value)) for name, value in calibrated.items() if type(value) is int
+    }
     if CANDIDATES in scaled:
         scaled["reorder_k"] = scaled[CANDIDATES]  # A filtered search sets its own candidates, but honours this one.
+    if WALK_EFFORT in calibrated:
+        scaled[WALK_EFFORT] = factor
     return {name: value for name, value in {**params, **calibrated, **scaled}.items() if name != EFFORT}

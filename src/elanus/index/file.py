@@ -50,11 +50,19 @@ class Section(msgspec.Struct, frozen=True):
     offset: int
 
 
+class SlackPoint(msgspec.Struct, frozen=True):
+    """A graph's `factor` on the least slack that finds the `rank` nearest rows, and the typical width of such walks."""
+
+    rank: int
+    factor: float
+    typical_ef: int
+
+
 class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of an index file. `sections` locates the arrays of a non-faiss index by name.
 
     A graph that was started from another has the `removed_share` of its rows since its last full build, and the
-    `full_build_efforts` that are to be expected of a full build at its present size.
+    `full_build_efforts` that this build measured.
     """
 
     index_type: str
@@ -66,6 +74,8 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     sections: dict[str, Section] = {}
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
+    slacks: tuple[SlackPoint, ...] = ()
+    """For the graph kernel's walks. faiss, and releases that do not know this field, search by `efforts`."""
 
 
 class Sectioned(Protocol):

@@ -3,7 +3,8 @@
 *The guarantee.* A search returns min(k, passing) rows, all of which pass the mask, at any selectivity and however the
 mask correlates with the query. If at most `NEARLY_ALL` of the rows pass, mean recall over queries that resemble the
 data is at least 0.95, however low the search parameters are, and no lower than with the same parameters and no mask. A
-mask that passes more rows, such as a few deletes, changes nothing: the parameters determine recall.
+mask that passes more rows, such as a few deletes, changes nothing: the user's parameters determine recall, and without
+any, the calibrated ones do (`defaults`). Only an IVF search that would wait for the object store keeps Milvus's.
 `testing.conformance.filtered_search` checks this for every index type, including plug-ins.
 
 An HNSW search that just drops failing rows breaks both parts: at 2 % selectivity half of the results are missing, and
@@ -26,7 +27,8 @@ Bytes that are only in the object store count too, and outweigh the rest. So a s
 fetches the blocks of its rows instead of much of the index.
 
 The graph kernel (`index.native`) has both strategies built in. Its walk widens itself until it is as wide as the rank
-of its k-th passing row requires, and its scan reads the index's codes.
+of its k-th passing row and its slack require, and its scan reads the index's codes. A walk that would cost more than
+the scan gives up, and its query is scanned.
 """
 
 from __future__ import annotations
@@ -42,9 +44,19 @@ import numpy as np
 from elanus.base.errors import InvariantError, check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
 from elanus.index.contract import BestRows, Bools, ExactIndex, Floats, RowMask, Rows, SearchParams, VectorIndex
-from elanus.index.inverted_file.ivf import NPROBE_DEFAULT, IvfIndex
+from elanus.index.defaults import EXACT as EXACT
+from elanus.index.defaults import NO_EFFORT, default_params
+from elanus.index.inverted_file.ivf import IvfIndex
 from elanus.index.inverted_index.sparse_index import as_scored
-from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
+from elanus.index.native.graph import (
+    KERNEL,
+    SLACK_EF_MAX,
+    WALK_EFFORT,
+    KernelGraph,
+    KernelSearch,
+    KernelSearchable,
+    Widths,
+)
 from elanus.index.nullable import NullableIndex
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
 from elanus.index.rescoring import CodedVectors
@@ -91,10 +103,6 @@ RANGE_FACTORS: Final = (4, 32)
 
 MEMO_ENTRIES_MAX: Final = 64
 """The plans, and the widths of walks, that one scorer retains."""
-EXACT: Final = "exact"
-"""The search parameter that requests exact results, bypassing any approximate index."""
-NO_EFFORT: Final = frozenset((EXACT, "radius", "range_filter"))
-"""Search parameters that do not tune the index's recall; all others do."""
 
 
 @dataclass(frozen=True)
@@ -260,7 +268,11 @@ def estimate_us(
 def plan_estimates(codes: CodedVectors, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
     """Plan a search for the candidates of the top k, which have estimated scores and are left to `rescoring`."""
     index, k = codes.index, request.k
-    params = request.params if _is_nearly_all(mask) else index.params_for(k, k, request.params)
+    if _is_nearly_all(mask):
+        params = _first_reach(index, codes, request, mask).params
+        request = replace(request, params=params)
+    else:
+        params = index.params_for(k, k, request.params)
     count = min(index.candidates(k, params), len(codes) if mask is None else mask.count)
     plan = _plan_top_k(index, codes, replace(request, k=count), mask)
     return VectorSearchPlan(plan.cost_us, lambda search: plan.run(replace(search, k=count)))
@@ -313,7 +325,7 @@ def _plan_index_search(
     passing = len(vectors) if mask is None else mask.count
     if index is None or passing <= request.k:
         return None
-    reach = _default_reach(index, vectors, request, mask) or _first_reach(index, request, mask)
+    reach = _first_reach(index, vectors, request, mask)
     count = len(request.queries)
     index_us = _index_us(index, vectors, request, reach)
     if count > 1 and _plans_per_query(index, request, mask):
@@ -494,16 +506,21 @@ class _KernelScorer:
         expected = int(ef + per_rank * (rank - k))
         first_ef = max(unfiltered_ef, (ef + 3 * expected) // 4)  # A filter never narrows the walk.
         expected = max(unfiltered_ef, expected)
+        slack = self._index.slack_for(k, None if is_nearly_all else math.ceil(rank), params)
+        expected = max(expected, slack.typical_ef)
         walk_us = graph.walk_us(k, expected)
         is_alone = count == 1 or _plans_per_query(self._index, request, mask)
         if walk_us >= alone_us or (not is_alone and count * walk_us >= exact_us):
             return self._plan_scan(request, mask, count * coded_us, exact_us)
-        if mask is None:
+        if mask is None and not slack.value:
             widths = Widths.fixed(ef)
         else:
-            ef_max = max(2 * expected, min(graph.ef_within(alone_us), KERNEL_WIDENING_MAX * expected))
-            widths = Widths(ef, per_rank, math.ceil(1.5 * rank), first_ef, ef_max)
-            params = {**params, "ef": expected}
+            widest = max(KERNEL_WIDENING_MAX * expected, SLACK_EF_MAX if slack.value else 0)
+            ef_max = max(2 * expected, min(graph.ef_within(alone_us), widest))
+            widths = Widths(ef, per_rank, math.ceil(1.5 * rank), first_ef, ef_max, slack.value)
+            params = {name: value for name, value in params.items() if name != WALK_EFFORT} | {"ef": expected}
+            if slack.value:
+                params["slack"] = round(slack.value, 3)
         return VectorSearchPlan(count * walk_us, partial(self._run, graph.walk(k, mask, widths), mask, params))
 
     def _ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
@@ -571,32 +588,22 @@ class _PostFilterAttempt(NamedTuple):
     is_calibrated: bool = True
 
 
-def _default_reach(
+def _first_reach(
     index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
-) -> _PostFilterAttempt | None:
-    """Return the calibrated attempt for a search of nearly all rows whose user has chosen no parameter.
-
-    Return None unless the index is an IVF one, whose defaults are fixed, and its lists are cached.
-    """
-    if not isinstance(index, IvfIndex) or not _is_nearly_all(mask) or not request.params.keys() <= NO_EFFORT:
-        return None
-    width = _first_reach(index, request, mask).width
-    params = dict(index.params_for(request.k, request.k, request.params))
-    if isinstance(nprobe := params.get("nprobe"), int):
-        params["nprobe"] = max(nprobe, NPROBE_DEFAULT)
-    reach = _PostFilterAttempt(width, params)
-    return None if _fetch_us(index, vectors, len(request.queries), reach) else reach
-
-
-def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> _PostFilterAttempt:
+) -> _PostFilterAttempt:
     """Choose the first attempt, assuming that the mask is independent of the query."""
     k, params = request.k, request.params
-    if mask is None:
-        return _PostFilterAttempt(k, params, is_calibrated=False)
-    share = max(mask.count, 1) / mask.row_count
-    if _is_nearly_all(mask):
-        return _PostFilterAttempt(_width(k, share), params, is_calibrated=False)
-    return _PostFilterAttempt(_width(k, share), index.params_for(k, math.ceil(k / share), params))
+    share = 1.0 if mask is None else max(mask.count, 1) / mask.row_count
+    width = k if mask is None else _width(k, share)
+    if not _is_nearly_all(mask):
+        return _PostFilterAttempt(width, index.params_for(k, math.ceil(k / share), params))
+    # A MAX_SIM index has no calibration of its own, and applies that of its elements' index.
+    if params.keys() <= NO_EFFORT and not request.metric.compares_lists:
+        calibrated = _PostFilterAttempt(width, default_params(index, k, params))
+        may_be_cold = isinstance(index, IvfIndex | NullableIndex)
+        if not (may_be_cold and _fetch_us(index, vectors, len(request.queries), calibrated)):
+            return calibrated
+    return _PostFilterAttempt(width, params, is_calibrated=False)
 
 
 def _is_nearly_all(mask: RowMask | None) -> bool:

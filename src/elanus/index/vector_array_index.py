@@ -37,6 +37,7 @@ from elanus.index.contract import (
     SearchParams,
     VectorIndex,
 )
+from elanus.index.defaults import NO_EFFORT, default_params
 from elanus.index.file import INNER_BYTES as INNER_BYTES
 from elanus.index.file import Trailer, read_array, read_trailer, split_nested, write_nested
 from elanus.index.scan.brute_force import empty_best_rows
@@ -104,6 +105,7 @@ class VectorArrayIndex:
     def _candidates(self, query: Floats, k: int, params: SearchParams) -> tuple[Rows, Floats]:
         """Return the rows with a retrieved element, and each row's sum of similarities."""
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
+        params = self._inner_params(width, params)
         found = self._inner.search(
             packed_bits(query) if self.metric in BINARY_LIST_METRICS else query, width, None, params
         )
@@ -119,6 +121,9 @@ class VectorArrayIndex:
         total = np.bincount(owner, gains) + worst[np.isfinite(worst)].sum()
         return chosen.astype(np.int64), total.astype(np.float32)
 
+    def _inner_params(self, width: int, params: SearchParams) -> SearchParams:
+        return default_params(self._inner, width, params) if width and params.keys() <= NO_EFFORT else params
+
     def candidates(self, k: int, params: SearchParams) -> int:
         planned = params.get(CANDIDATES, 0)
         return max(RETRIEVAL_RATIO * k, planned if isinstance(planned, int) else 0)
@@ -129,6 +134,7 @@ class VectorArrayIndex:
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a query of `QUERY_VECTORS` vectors, including the rescoring of the candidates."""
-        inner = self._inner.cost_us(min(self._inner.row_count, VECTORS_PER_CANDIDATE * k), params)
+        width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
+        inner = self._inner.cost_us(width, self._inner_params(width, params))
         scored = k * math.ceil(self._inner.row_count / max(self.row_count, 1))
         return QUERY_VECTORS * (inner + scored * self.dimension * PRODUCT_NS / 1000)

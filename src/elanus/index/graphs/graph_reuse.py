@@ -7,14 +7,13 @@ Only the links among the rows that remain are taken over. The quantizer, the cod
 the new vectors, so nothing of an erased row reaches the new file.
 
 Insertions build a graph as a full build does, but each repair of a removed row's neighbours lowers the recall a little.
-So a graph is built in full once `REMOVED_SHARE_MAX` of its rows were deleted or replaced, or if its calibration shows
-that it has become worse.
+So a graph is built in full once `REMOVED_SHARE_MAX` of its rows were deleted or replaced. Until then, each build's
+calibration makes up for what the graph has lost.
 """
 
 from __future__ import annotations
 
 import math
-from statistics import geometric_mean
 from typing import Final, NamedTuple
 
 import msgspec
@@ -30,12 +29,6 @@ from elanus.index.vectors import BLOCK_FLOATS, as_float32, prepare
 from elanus.model.types import Metric
 
 REMOVED_SHARE_MAX: Final = 0.5
-EFFORT_RATIO_MAX: Final = 1.3
-"""How much more `ef` than after its last full build a graph may need. Two full builds differ by up to a quarter."""
-EFFORT_MIN: Final = 24
-"""A smaller `ef` counts as this: there, one or two hard sample queries can double it."""
-EFFORT_GROWTH: Final = 0.25
-"""The `ef` of a given recall rises with about this power of the row count."""
 
 
 class ReusedGraph(NamedTuple):
@@ -66,23 +59,11 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
         return None
     new_rows = np.full(old.row_count, -1, np.int64)
     new_rows[old_rows] = rows
-    growth = (trailer.row_count / old.row_count) ** EFFORT_GROWTH
-    expected = tuple(
-        msgspec.structs.replace(point, value=round(growth * point.value))
-        for point in old.full_build_efforts or old.efforts
-    )
     graph, alive = map_faiss(data)
-    trailer = msgspec.structs.replace(trailer, removed_share=removed_share, full_build_efforts=expected)
+    trailer = msgspec.structs.replace(
+        trailer, removed_share=removed_share, full_build_efforts=old.full_build_efforts or old.efforts
+    )
     return ReusedGraph(BaseGraph(graph, new_rows), trailer, alive)
-
-
-def has_lost_recall(trailer: Trailer) -> bool:
-    """Return whether a graph that was started from another needs much more `ef` than a full build would."""
-    expected = {point.rank: max(point.value, EFFORT_MIN) for point in trailer.full_build_efforts}
-    ratios = [
-        max(point.value, EFFORT_MIN) / expected[point.rank] for point in trailer.efforts if point.rank in expected
-    ]
-    return bool(ratios) and geometric_mean(ratios) > EFFORT_RATIO_MAX
 
 
 def _shape(trailer: Trailer) -> tuple[object, ...]:

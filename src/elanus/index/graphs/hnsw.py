@@ -11,7 +11,8 @@ narrow types such as float16 the file has one copy of the vectors, as SQ8 codes 
 segment's column gives the scores.
 
 faiss serves binary graphs and those below `KERNEL_ROWS_MIN`, searches the quantized variants, and stands in until the
-kernel is compiled.
+kernel is compiled. It walks with the calibrated `ef`. The kernel ends each walk by distance (`slack`), unless the
+search sets `ef`. A graph without a calibrated slack gets the least one, on top of its calibrated `ef`.
 
 COSINE is inner product over normalized vectors. Search parameters are faiss objects, created once per `ef` and shared,
 since faiss only reads them.
@@ -21,7 +22,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -51,12 +51,22 @@ from elanus.index.file import (
     write_graph_with_vectors,
     write_with_refine_vectors,
 )
-from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph, has_lost_recall
+from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
+from elanus.index.graphs.slack import calibrate_slack, first_ef, slack_for
 from elanus.index.graphs.sq8_fitness import sq8_ranks_well
 from elanus.index.native.builder import build_graph
-from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN, KernelGraph, KernelSearchable, Widths
+from elanus.index.native.graph import (
+    KERNEL,
+    KERNEL_ROWS_MIN,
+    SLACK_EF_MAX,
+    WALK_EFFORT,
+    KernelGraph,
+    KernelSearchable,
+    Slack,
+    Widths,
+)
 from elanus.index.parameters import INT32_MAX, IntegerParameter, Parameter, Setting
 from elanus.index.scan.brute_force import best_among
 from elanus.index.scan.faiss_kernels import (
@@ -86,6 +96,7 @@ EF_WIDE_MAX: Final = 5120
 EF_MARGIN: Final = 1.1
 """Safety factor on the calibrated ef, since real queries may be harder than the samples."""
 EF_PER_RANK_FALLBACK: Final = 3.0
+USUAL_EF_MAX: Final = 256
 
 BYTES: Final = "BYTE"
 TRAVERSAL_CODES: Final = "walked"
@@ -143,6 +154,7 @@ class HnswIndex(KernelSearchable):
         self.scores_exactly = trailer.metric is not Metric.JACCARD and not kind.is_coded(trailer.params)
         self._parameters: dict[tuple[int, int], Any] = {}
         self._needed: dict[int, int] = {}
+        self._slacks: dict[int, Slack] = {}
         self.metric = trailer.metric
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
@@ -157,13 +169,27 @@ class HnswIndex(KernelSearchable):
         """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""
         width = self.dimension // 8 if self._is_binary else self.dimension
         check(queries.shape[1] == width, "queries and vectors differ in dimension")
-        ef = self._ef(k, params)
         if self.kernel_graph is not None and KERNEL.entries:
-            return self.kernel_graph.walk(k, mask, Widths.fixed(ef)).run(queries)[0]
+            return self._walk(self.kernel_graph, queries, k, mask, params)
+        ef = self._ef(k, params)
         search_params = (
             self._shared_parameters(ef, k) if mask is None else self._faiss_parameters(ef, k, selector(mask))
         )
         return self._graph.search(queries, k, search_params)
+
+    def _walk(
+        self, graph: KernelGraph, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams
+    ) -> BestRows:
+        """Search with the kernel. A walk by slack that would cost more than a scan of the index's rows becomes one."""
+        ef, slack = self.ef_for(k, None, params), self.slack_for(k, None, params)
+        if not slack.value:
+            return graph.walk(k, mask, Widths.fixed(ef)).run(queries)[0]
+        ef_max = max(2 * ef, min(SLACK_EF_MAX, graph.ef_within(graph.rows_us(self.row_count))))
+        nearest, short = graph.walk(k, mask, Widths.with_slack(ef, slack.value, ef_max)).run(queries)
+        if short:
+            positions = np.flatnonzero(nearest.rows[:, -1] < 0)
+            nearest.scores[positions], nearest.rows[positions] = graph.scan(k, mask).run(queries[positions])[0]
+        return nearest
 
     def candidates(self, k: int, params: SearchParams) -> int:
         """Return the candidate count. JACCARD uses the calibrated count, or the given ef if that is larger."""
@@ -176,7 +202,33 @@ class HnswIndex(KernelSearchable):
         return max(count, _rerank_count(k, self._ef(k, params))) if is_bytes else count
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        return self._ef(k, params if rank is None else self._calibrate_params(k, rank, params))
+        if rank is not None:
+            params = self._calibrate_params(k, rank, params)
+        effort = self._walk_effort(params)
+        if effort and self._trailer.slacks:
+            return max(rank or k, min(round(effort * first_ef(rank or k)), self.row_count))
+        return self._ef(k, params)
+
+    def slack_for(self, k: int, rank: int | None, params: SearchParams) -> Slack:
+        effort = self._walk_effort(params)
+        if not effort:
+            return Slack()
+        if rank is not None:
+            effort = max(1.0, effort)
+        slack = self._slacks.get(rank or k)
+        if slack is None:
+            slack = slack_for(self._trailer.slacks, rank or k)
+            if len(self._slacks) < EF_CACHE_MAX:
+                self._slacks[rank or k] = slack
+        return Slack(effort * slack.value, math.ceil(effort * slack.typical_ef))
+
+    def _walk_effort(self, params: SearchParams) -> float:
+        """Return the multiple of the calibration that a walk by slack uses, or 0 if walks have no slack."""
+        if self.kernel_graph is None:
+            return 0.0
+        effort = params.get(WALK_EFFORT, 0.0 if self._requested_ef(params) else 1.0)
+        assert isinstance(effort, float)
+        return effort
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Return the calibrated parameters. Those for a filter (`rank` above k) are no narrower than the default."""
@@ -189,6 +241,8 @@ class HnswIndex(KernelSearchable):
         """Choose ef and the candidate count from the calibration. A larger given ef is scaled up for `rank`."""
         needed = self._needed_ef(rank)
         requested = self._requested_ef(params)
+        if effort := self._walk_effort(params):
+            params = {**params, WALK_EFFORT: max(1.0, effort)}
         if requested:
             needed = max(needed, math.ceil(requested * max(1.0, needed / self._needed_ef(k))))
         if self.scores_exactly:
@@ -203,7 +257,10 @@ class HnswIndex(KernelSearchable):
         visit_us = EF_US + EF_DIMENSION_US * self.dimension * degree
         if self._is_binary:
             visit_us = VISIT_US + VISIT_BIT_US * self.dimension
-        return SEARCH_US + self._ef(k, params) * visit_us * self._factor
+        ef = self._ef(k, params)
+        if self.kernel_graph is not None and KERNEL.entries:
+            ef = max(self.ef_for(k, None, params), self.slack_for(k, None, params).typical_ef)
+        return SEARCH_US + ef * visit_us * self._factor
 
     def _ef(self, k: int, params: SearchParams) -> int:
         needed = self._requested_ef(params) or max(EF_MIN_DEFAULT, self._requested_ef(self.params_for(k, k, {})))
@@ -296,13 +353,10 @@ class HnswType(Declaration):
             if metric is Metric.IP:
                 params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
             trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
-            link = partial(self._link, values, trailer, sample, build_quantizer, uses_kernel=uses_kernel)
             reused = find_reusable_graph(resolved.base, values, trailer) if uses_kernel else None
-            linked = link(reused)
-            if has_lost_recall(linked.trailer):
-                del linked
-                linked = link(None)
-        graph, codes, copies, trailer = linked
+            graph, codes, copies, trailer = self._link(
+                values, trailer, sample, build_quantizer, reused, uses_kernel=uses_kernel
+            )
         if codes is not None:
             file = write(graph, trailer)
         elif resolved.has_column and TRAVERSAL_CODES in trailer.params:
@@ -341,15 +395,15 @@ class HnswType(Declaration):
             graph = _with_storage(graph, codes, trailer)
         elif build_quantizer == BYTES:
             trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
-        trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample, copies))
-        return _LinkedGraph(graph, codes, copies, trailer)
+        return _LinkedGraph(graph, codes, copies, self._calibrate(graph, values, trailer, sample, copies))
 
     def load(self, data: memoryview) -> VectorIndex:
         return HnswIndex(self, data)
 
-    def _efforts(
+    def _calibrate(
         self, graph: Any, values: Floats, trailer: Trailer, sample: Sample, copies: np.ndarray | None
-    ) -> tuple[Effort, ...]:
+    ) -> Trailer:
+        """Return the trailer with the graph's calibration."""
         plain = _plain(trailer.metric)
         is_coded, uses_traversal_codes = self.is_coded(trailer.params), TRAVERSAL_CODES in trailer.params
         column = Vectors(values)
@@ -365,14 +419,18 @@ class HnswType(Declaration):
         is_for_kernel = isinstance(self, Hnsw) and len(values) >= KERNEL_ROWS_MIN and KERNEL.entries
         described = KernelGraph.of(graph, graph.storage, plain, graph) if is_for_kernel else None
         if described is None:
-            return calibrate(search, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
+            efforts = calibrate(search, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
+            return msgspec.structs.replace(trailer, efforts=efforts)
         walked = (described if is_coded else described.scored_by(column)).skipping(copies)
 
         def walk(queries: np.ndarray, k: int, ef: int) -> BestRows:
             prepared = walked.walk(k, None, Widths.fixed(max(k, ef)))
             return in_threads(lambda some, *_: prepared.run(some)[0], thread_limit())(queries, k, ef)
 
-        return calibrate(walk, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
+        efforts = calibrate(walk, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
+        fixed_efs = {point.rank: _usual_ef(point) for point in efforts}
+        slacks = calibrate_slack(described.scored_by(column).skipping(copies), sample, len(values), fixed_efs)
+        return msgspec.structs.replace(trailer, efforts=efforts, slacks=slacks)
 
 
 class Hnsw(HnswType):
@@ -411,6 +469,12 @@ def _ladder(rank: int) -> Sequence[int]:
 def _wide_ladder(rank: int) -> Sequence[int]:
     """Extend `_ladder` for float vectors. Binary ones tie so often that no ef may reach the measured recall."""
     return [*_ladder(rank), *(rank * ratio for ratio in EF_WIDE_RATIOS if rank * ratio <= EF_WIDE_MAX)]
+
+
+def _usual_ef(point: Effort) -> int:
+    """Return the default ef of a walk without slack, unless it is so wide that a few hard samples may have set it."""
+    ef = math.ceil(EF_MARGIN * point.value)
+    return max(EF_MIN_DEFAULT, ef if ef <= USUAL_EF_MAX else 0)
 
 
 def _with_storage(graph: Any, codes: Any, trailer: Trailer) -> Any:

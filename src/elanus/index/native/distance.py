@@ -100,7 +100,7 @@ def _quantize(graph: Graph, walk: Walk) -> None:
         narrow[at], wide[at] = code, code
         total += code
         square += code * code
-    walk.bias = 128 * total
+    walk.bias, walk.unit = 128 * total, unit
     walk.scale, walk.constant = (-2 * unit, unit * unit * square) if is_distance else (-1.0, 0.0)
 
 
@@ -182,6 +182,38 @@ def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
     if graph.metric == COSINE:
         score = min(max(score, -1.0), 1.0)
     return score if graph.metric == L2 else -score
+
+
+def _square_of(graph: Graph, walk: Walk, row: int) -> float:
+    """Return the squared norm of a row as the walk reads it."""
+    address = graph.rows + row * graph.row_bytes
+    if graph.encoding != BYTES:
+        for at in range(graph.dimension):
+            float32s(walk.floats)[at] = 0
+        return float_score(address, graph.encoding, walk.floats, graph.dimension, 1)
+    codes, total = uint8s(address), 0
+    for at in range(graph.dimension):
+        total += int32(codes[at]) - 128
+    square = graph.step * graph.step * byte_square(address, graph.dimension)
+    return float(square + graph.middle * (2 * graph.step * total + graph.dimension * graph.middle))
+
+
+def gap_of(graph: Graph, walk: Walk, key: int) -> float:
+    """Return how far a key's row is from a perfect match, in the units of distances, and so as a square.
+
+    An inner product has no best value. Its gap is to a row of the same norm that points in the query's direction, so it
+    is that of COSINE for normalized rows, and no row's norm affects the gap of another.
+    """
+    distance = distance_of(key)
+    if graph.metric == L2:
+        return max(distance, 0.0)
+    best = 1.0
+    if graph.metric != COSINE:
+        query_square = float_score(walk.query, FLOAT32, walk.query, graph.dimension, 0)
+        best = square_root(query_square * max(_square_of(graph, walk, row_of(key)), 0.0))
+    if graph.encoding == BYTES:
+        best = (best / walk.unit - graph.middle * (walk.bias / 128)) / graph.step
+    return max(best + distance, 0.0)
 
 
 def score_batch(graph: Graph, walk: Walk, count: int) -> None:

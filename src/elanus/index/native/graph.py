@@ -19,7 +19,7 @@ from elanus.base.native.language import address_of
 from elanus.base.native.program import Program
 from elanus.index.contract import BestRows, RowMask, SearchParams
 from elanus.index.native import structs
-from elanus.index.native.structs import BFLOAT16, BYTES, FLOAT16, FLOAT32, INT8, Graph, Request
+from elanus.index.native.structs import BFLOAT16, BYTES, FLOAT16, FLOAT32, INT8, Graph, Request, Walk
 from elanus.index.scan.brute_force import SPARSE_SHARE
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.vectors import Vectors
@@ -36,6 +36,14 @@ SCRATCH_BYTES_MIN: Final = 1 << 16
 CACHED_SCRATCH_BYTES_MAX: Final = 4 * MIB
 """Larger scratch memory is freed after its search."""
 
+SLACK_EF_MAX: Final = 8192
+"""The widest pool of a walk by slack. Its scratch memory is still cached, and inserting into it is still cheap."""
+WALK_EFFORT: Final = "walk_effort"
+"""An internal search parameter: the multiple of the calibrated slack and pool to walk with.
+
+It marks an `ef` beside it as calibrated, and so as meant for faiss, whereas the user's own `ef` allows no slack.
+"""
+
 CALL_US: Final = 8.0
 EF_US, EF_BYTE_US = 0.15, 0.001
 SCANNED_ROW_NS, SCANNED_BYTE_NS = 6.0, 0.06
@@ -49,18 +57,31 @@ _idle_scratch: Final[list[np.ndarray]] = []
 
 
 class Widths(NamedTuple):
-    """The pool sizes of a walk; see `structs.Request`."""
+    """The pool sizes and the slack of a walk; see `structs.Request`."""
 
     ef: int
     ef_per_rank: float
     usual_rank: int
     first_ef: int
     ef_max: int
+    slack: float = 0.0
 
     @classmethod
     def fixed(cls, ef: int) -> Widths:
         """Return the widths of a walk that does not adapt to its filter."""
         return cls(ef, 0.0, 0, ef, ef)
+
+    @classmethod
+    def with_slack(cls, ef: int, slack: float, ef_max: int) -> Widths:
+        """Return the widths of a walk that adapts to its query, but not to its filter."""
+        return cls(ef, 0.0, 0, ef, max(ef, ef_max), slack)
+
+
+class Slack(NamedTuple):
+    """A walk's slack (0: none), and the width that it typically leads to (0: unknown)."""
+
+    value: float = 0.0
+    typical_ef: int = 0
 
 
 class KernelSearch:
@@ -88,6 +109,15 @@ class KernelSearch:
             _idle_scratch.append(scratch)
         return BestRows(scores, rows), short
 
+    def final_width(self, query: np.ndarray) -> int:
+        """Walk for one float32 query (dim,), and return the width of its last pool, or 0 if the walk gives up."""
+        query, scratch = np.ascontiguousarray(query, np.float32), new_scratch(SCRATCH_BYTES_MIN)
+        check(query.shape == (self._dimension,), "the query and the vectors differ in dimension")
+        scores, rows = np.empty(self._k, np.float32), np.empty(self._k, np.int64)
+        while (short := KERNEL.entries[self._entry](scratch, self._request, query, 1, scores, rows)) < 0:
+            scratch = new_scratch(-short)
+        return 0 if short else int(np.frombuffer(scratch, Walk.dtype(), 1)["size"][0])
+
 
 def new_scratch(size_bytes: int) -> np.ndarray:
     """Return scratch memory for one thread in the kernel."""
@@ -105,11 +135,14 @@ class KernelGraph:
         self._packed = Graph.packed(**fields)
         self._dimension = int(fields["dimension"])
         self._ef_us = EF_US + EF_BYTE_US * fields["row_bytes"] * math.sqrt(fields["degree"] / 16)
+        self._row_us = (SCANNED_ROW_NS + SCANNED_BYTE_NS * fields["row_bytes"]) / 1000
+        self._rescored_us = fields["exact_bytes"] * RESCORED_BYTE_NS / 1000
+        self._has_links = fields["degree"] > 0
         self.has_codes = fields["encoding"] == BYTES
         self._scored: KernelGraph | None = None
         """The last result of `scored_by`, without its column, whose file may be evicted."""
         self._packed_exact = None
-        if self.has_codes and fields["exact_encoding"] != BYTES:
+        if self._has_links and self.has_codes and fields["exact_encoding"] != BYTES:
             rows = {"rows": fields["exact"], "encoding": fields["exact_encoding"], "row_bytes": fields["exact_bytes"]}
             self._packed_exact = Graph.packed(**{**fields, **rows})
 
@@ -128,6 +161,26 @@ class KernelGraph:
         scores = {"exact": scored["rows"], "exact_encoding": scored["encoding"], "exact_bytes": scored["row_bytes"]}
         bound = {"norm_max": 1.0 if metric is Metric.COSINE else norm_max}
         return cls(link_fields(index, metric) | walked | scores | bound, alive)
+
+    @classmethod
+    def of_codes(
+        cls, codes: np.ndarray, middle: float, step: float, vectors: Vectors, metric: Metric, norm_max: float
+    ) -> KernelGraph:
+        """Describe the SQ8 codes (n, dim) of a column as a graph without links, which can only be scanned."""
+        check(codes.shape == vectors.values.shape, "the codes and the vectors differ in shape")
+        row_count, dimension = codes.shape
+        fields: dict[str, float] = {
+            "degree": 0,
+            "row_count": row_count,
+            "dimension": dimension,
+            "metric": _METRICS[metric],
+        }
+        fields |= {"rows": address_of(codes), "encoding": BYTES, "row_bytes": dimension, "middle": middle, "step": step}
+        fields |= _exact_fields(vectors.values) | {"norm_max": norm_max}
+        zeros = np.zeros(dimension, np.float32)
+        if metric is Metric.COSINE:
+            fields |= {"zeros": address_of(zeros), "norm_max": 1.0}
+        return cls(fields, (codes, vectors.values, zeros))
 
     def scored_by(self, vectors: Vectors) -> KernelGraph:
         """Return this graph with its scores taken from a column."""
@@ -150,28 +203,31 @@ class KernelGraph:
         return KernelGraph({**self._fields, "copies": address_of(copies)}, (self._alive, copies))
 
     def walk_us(self, k: int, ef: float) -> float:
-        """Estimate the microseconds of one walk."""
-        return CALL_US + ef * self._ef_us + k * self._fields["exact_bytes"] * RESCORED_BYTE_NS / 1000
+        """Estimate the microseconds of one walk; infinite without links."""
+        return CALL_US + ef * self._ef_us + k * self._rescored_us if self._has_links else math.inf
 
     def scan_us(self, k: int, passing: int) -> float:
         """Estimate the microseconds of one scan; infinite without codes."""
-        scanned_us = passing * (SCANNED_ROW_NS + SCANNED_BYTE_NS * self._dimension) / 1000
-        return self.walk_us(3 * k, 0) + scanned_us if self.has_codes else math.inf
+        return CALL_US + 3 * k * self._rescored_us + passing * self._row_us if self.has_codes else math.inf
+
+    def rows_us(self, row_count: int) -> float:
+        """Estimate the microseconds in which a scan reads this many rows."""
+        return row_count * self._row_us
 
     def ef_within(self, cost_us: float) -> int:
         """Return the width of a walk that takes about this long."""
         return int(cost_us / self._ef_us)
 
     def walk(self, k: int, mask: RowMask | None, widths: Widths) -> KernelSearch:
-        """Prepare a walk. A query gets no rows if its filter needs more than `widths.ef_max`."""
+        """Prepare a walk. A query gets no rows if it needs more than `widths.ef_max`."""
+        check(self._has_links, "only a graph with links can be walked")
         check(0 < k <= widths.first_ef <= widths.ef_max, "a walk's pool is smaller than its result")
         exact_graph = 0 if self._packed_exact is None else address_of(self._packed_exact)
         return self._search("search", k, mask, {**widths._asdict(), "exact_graph": exact_graph})
 
     def scan(self, k: int, mask: RowMask | None, norm_max: float | None = None) -> KernelSearch:
-        """Prepare an exact scan of the codes. `norm_max` replaces the graph's bound on the vectors' norms."""
-        if not self.has_codes or k <= 0:
-            raise InvariantError("only codes can be scanned")
+        """Prepare an exact scan of the rows that a walk reads. `norm_max` replaces the graph's bound on norms."""
+        check(k > 0, "a scan has no result")
         fields = {
             "scanned": self._fields["row_count"],
             "norm_max": self._fields["norm_max"] if norm_max is None else norm_max,
@@ -194,8 +250,12 @@ class KernelSearchable:
     kernel_graph: KernelGraph | None = None
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """Return the width of a top-k walk that finds the `rank` nearest rows; for None, what `params` ask for."""
+        """Return the first pool of a top-k walk for the `rank` nearest rows; for None, what `params` ask for."""
         raise NotImplementedError
+
+    def slack_for(self, k: int, rank: int | None, params: SearchParams) -> Slack:
+        """Return the slack of the same walk."""
+        return Slack()
 
 
 def link_fields(index: Any, metric: Metric) -> dict[str, float]:

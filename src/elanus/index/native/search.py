@@ -1,5 +1,9 @@
 """The graph kernel's searches: the walk with an optional filter, and the scan.
 
+A walk first exhausts a pool of the best rows. With a *slack* it then widens the pool for as long as an unexpanded row
+is nearly as close as the k-th best, so each query searches as far as it needs (Al-Jazzazi and others 2025, "Distance
+adaptive beam search for provably accurate graph-based nearest neighbor search").
+
 Both select candidates by their codes and then score them exactly. How many they rescore depends on the query: every row
 whose estimate is within the quantization error of the k-th best. That is little more than k rows where the codes
 separate neighbours well, and more where they do not. If the codes cannot even tell which rows belong in the walk's
@@ -13,8 +17,10 @@ from typing import Final
 
 from elanus.base.native.language import Array, data_of, entry, float32s, int16s, int32, int64s, uint8s
 from elanus.index.native.distance import (
+    EXPANDED,
     distance_of,
     exact_distance_to,
+    gap_of,
     key_of,
     prefetch_bytes,
     row_of,
@@ -42,6 +48,15 @@ ROUNDING: Final = 1.02
 """Widens the scan's error bound for the rounding of floats."""
 GROWTH_MIN, GROWTH_MAX = 1.1, 4.0
 """The bounds on the factor by which a filtered walk widens its pool at a time."""
+SLACK_GROWTH_MAX: Final = 1.5
+"""The same for the slack, within which fewer rows remain once the walk finds better ones."""
+SLACK_WIDTH: Final = 32
+"""The slack holds for a pool of this width, and falls with the root of the width.
+
+For a query that is far from all rows, a constant slack would take in most of them, long after the best are found.
+"""
+SLACK_RANK_MIN: Final = 10
+"""The slack is measured from no better row than this. The very best may be a copy of the query."""
 RIVALS_MIN: Final = 4
 """The codes fail a query if more than this and half of k rows outside the pool may be among the best k."""
 _ROW_BITS: Final = 0xFFFFFFFF
@@ -85,34 +100,58 @@ def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: in
         int64s(rows)[at] = row_of(pool[at]) if at < size else -1
 
 
-def _width_needed(graph: Graph, walk: Walk, request: Request, keep: int) -> int:
-    """Return the width that the rank of the k-th passing row calls for. If fewer pass, estimate that rank."""
+def _rank_of_kth(graph: Graph, walk: Walk, k: int, keep: int) -> int:
+    """Return the rank in the pool, from 1, of the k-th passing row. If fewer pass, return their negated number."""
     pool, passes, passing, rank = int64s(walk.pool), uint8s(keep), 0, 0
-    while rank < walk.size and passing < request.k:
+    while rank < walk.size and passing < k:
         row = row_of(pool[rank])
-        while row >= 0 and passing < request.k:
+        while row >= 0 and passing < k:
             passing += passes[row] != 0
             row = next_copy(graph, row)
         rank += 1
-    if passing == request.k:
+    return rank if passing == k else -passing
+
+
+def _width_for_filter(walk: Walk, request: Request, rank: int) -> int:
+    """Return the width that a result of `_rank_of_kth` calls for. If too few rows pass, estimate the rank."""
+    if rank > 0:
         return int(request.ef + request.ef_per_rank * (max(0, rank - request.k) + max(0, rank - request.usual_rank)))
-    return int(walk.size * min(GROWTH_MAX, (request.k + 1) / (passing + 0.5)))
+    return int(walk.size * min(GROWTH_MAX, (request.k + 1) / (0.5 - rank)))
+
+
+def _width_for_slack(graph: Graph, walk: Walk, slack: float, rank: int) -> int:
+    """Return the width that holds the rows within the slack of the pool's `rank`-th, or 0 if all are expanded."""
+    key = int64s(walk.pool)[min(max(rank, SLACK_RANK_MIN), walk.size) - 1]
+    limit = key_of(distance_of(key) + slack * (2 + slack) * gap_of(graph, walk, key), 0) | _ROW_BITS
+    if int64s(walk.pool)[walk.size - 1] > limit:
+        return 0
+    spill, near, unexpanded = int64s(walk.spill), 0, 0
+    for at in range(walk.spilled):
+        is_near = spill[at] <= limit
+        near += is_near
+        unexpanded += is_near & ((spill[at] & EXPANDED) == 0)
+    return min(walk.size + near, int(SLACK_GROWTH_MAX * walk.size) + 1) if unexpanded else 0
 
 
 def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
-    """Walk the graph for the current query, and return False if the filter needs a wider pool than is allowed."""
+    """Walk the graph for the current query, and return False if it needs a wider pool than is allowed."""
     width = request.first_ef
     begin(graph, walk, spill_for(graph, request.ef_max))
     descend(graph, walk, 0)
     step_down(graph, walk, width)
     while True:
         expand(graph, walk, 0, width)
-        if not keep or not request.ef_per_rank:
+        rank, needed = request.k, 0
+        if keep and request.ef_per_rank:
+            if walk.size < width:
+                return False
+            rank = _rank_of_kth(graph, walk, request.k, keep)
+            needed = _width_for_filter(walk, request, rank)
+        if needed <= width and request.slack:
+            needed = _width_for_slack(graph, walk, request.slack * square_root(SLACK_WIDTH / width), rank)
+        if needed <= width:
             return True
-        needed = _width_needed(graph, walk, request, keep)
-        if needed <= width and walk.size == width:
-            return True
-        if walk.size < width or needed > request.ef_max:
+        if needed > request.ef_max:
             return False
         width = min(request.ef_max, max(needed, int(width * GROWTH_MIN)))
         refill(graph, walk, width)
@@ -159,7 +198,7 @@ def _find(graph: Graph, walk: Walk, request: Request, query: int) -> int:
 def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Array, rows: Array) -> int:
     """Walk the graph for `count` queries, and fill `scores` and `rows` (count, k).
 
-    A query gets no rows if its filter needs too wide a pool. Returns the number of queries with fewer than k rows, or
+    A query gets no rows if it needs too wide a pool. Returns the number of queries with fewer than k rows, or
     what `lay_out` does if that fails.
     """
     request, walk = as_request(data_of(plan)), as_walk(data_of(scratch))
@@ -178,17 +217,19 @@ def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Arra
     return short
 
 
-def _scan_limit(graph: Graph, walk: Walk, key: int, slack: float) -> int:
+def _scan_limit(graph: Graph, walk: Walk, key: int, error: float) -> int:
     """Return the worst key whose row can be as good as the row of `key`."""
     distance = distance_of(key)
     if graph.metric == L2:
-        reach = square_root(max(distance, 0.0)) * (1 + 1e-3) + slack
+        reach = square_root(max(distance, 0.0)) * (1 + 1e-3) + error
         return key_of(reach * reach, 0) | _ROW_BITS
-    return key_of(distance + slack, 0) | _ROW_BITS
+    return key_of(distance + error, 0) | _ROW_BITS
 
 
-def _slack(graph: Graph, walk: Walk, request: Request) -> float:
+def _error_bound(graph: Graph, walk: Walk, request: Request) -> float:
     """Return a bound on the error in comparing two rows. Each code of a row or of the query is off by at most 1/2."""
+    if graph.encoding != BYTES:
+        return 0.0
     root = square_root(graph.dimension)
     if graph.metric == L2:
         return ROUNDING * root * (1 - walk.scale / 2)
@@ -201,7 +242,7 @@ def _slack(graph: Graph, walk: Walk, request: Request) -> float:
 def _scan(graph: Graph, walk: Walk, request: Request) -> int:
     """Put the keys of all passing rows that may be among the best k into the spill, and return their number."""
     batch, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
-    k, slack, limit = request.k, _slack(graph, walk, request), GREATEST_KEY
+    k, error, limit = request.k, _error_bound(graph, walk, request), GREATEST_KEY
     size, spilled, total = 0, 0, request.scanned
     for start in range(0, total, SCAN_BATCH):
         count = 0
@@ -217,7 +258,7 @@ def _scan(graph: Graph, walk: Walk, request: Request) -> int:
                 insert_key(walk.pool, size, key)
                 size = min(size + 1, k)
         if size == k:
-            limit = _scan_limit(graph, walk, pool[k - 1], slack)
+            limit = _scan_limit(graph, walk, pool[k - 1], error)
     passing = 0
     for at in range(spilled):
         key = spill[at]

@@ -71,6 +71,8 @@ class Request(Struct):
     """Beyond this rank the pool grows twice as fast: passing rows may all be at its far end, where recall is low."""
     first_ef: int
     ef_max: int
+    slack: float
+    """A walk goes on while an unexpanded row is within (1 + `slack`) times the k-th best distance. 0: it does not."""
 
     scanned: int
     listed: int
@@ -120,6 +122,8 @@ class Walk(Struct):
     scale: float
     constant: float
     """A row's distance is `constant` + `scale` (its signed codes · the query's) + its own term."""
+    unit: float
+    """The value of one step of the query's codes, for IP and COSINE."""
 
     pool: int
     """The address of the best keys so far, int64 (`size`,), ascending."""

@@ -7,18 +7,24 @@ it would on a large segment.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, Final
+from unittest.mock import patch
 
 import numpy as np
 
+from elanus.index import planner
 from elanus.index.autoindex import HNSW_PARAMS
-from elanus.index.contract import RowMask, SearchParams, VectorIndex
-from elanus.index.effort import CALIBRATED_TYPES, EFFORT, scaled_params
+from elanus.index.contract import BestRows, RowMask, SearchParams, VectorIndex
+from elanus.index.effort import EFFORT, scaled_params
+from elanus.index.native.graph import KERNEL
+from elanus.index.native.structs import Walk
 from elanus.index.planner import VectorSearch, search_planned
+from elanus.index.profiling import SCAN
 from elanus.index.scan.faiss_kernels import faiss_metric, library
 from elanus.index.vectors import normalize
 from elanus.model.types import Metric
-from elanus.testing.conformance.datasets import Data, recalls_by_score
+from elanus.testing.conformance.datasets import Data, recall_by_score, recalls_by_score
 from elanus.testing.conformance.distributions import Distribution
 from elanus.testing.conformance.filtered_search import RECALL_MIN, FreeIndex, K
 
@@ -38,6 +44,36 @@ def measure_recalls(index: VectorIndex, data: Data, params: SearchParams, mask: 
     return recalls_by_score(found, truth.scores, truth.best(K, np.tile(keep, (len(data.queries), 1))), index.metric)
 
 
+def search_counting(
+    index: VectorIndex, data: Data, params: SearchParams, mask: RowMask | None = None
+) -> tuple[float, float]:
+    """Search a graph one query at a time, as a server would, and return the recall@K and the distances per query.
+
+    The graph kernel must be ready, and no other thread may search.
+    """
+    distance_count, entries = 0, KERNEL.entries
+
+    def count_kernel(name: str, scratch: np.ndarray, *arguments: object) -> int:
+        nonlocal distance_count
+        short = entries[name](scratch, *arguments)
+        distance_count += int(np.frombuffer(scratch, Walk.dtype(), 1)["scored"][0]) if short >= 0 else 0
+        return short
+
+    def count_scan(strategy: str, *_: object) -> None:
+        nonlocal distance_count
+        if strategy == SCAN:
+            distance_count += index.row_count if mask is None else mask.count
+
+    requests = [VectorSearch(query[None], K, index.metric, params) for query in data.queries]
+    counting = {name: partial(count_kernel, name) for name in entries}
+    with patch.object(KERNEL, "entries", counting), patch.object(planner, "note_scan", count_scan):
+        results = list(map(planner.plan_vector_search(index, data.column, requests[0], mask).run, requests))
+    found = BestRows(*map(np.concatenate, zip(*results, strict=True)))
+    truth = data.truth(index.metric)
+    best = truth.ranking[:, :K] if mask is None else truth.best(K, np.tile(mask.keep, (len(requests), 1)))
+    return recall_by_score(found, truth.scores, best, index.metric), distance_count / len(requests)
+
+
 def build_faiss_graph(data: Data, metric: Metric) -> Any:
     """Build faiss's own HNSW index with AUTOINDEX's parameters, as the reference for the graph kernel."""
     graph = library().IndexHNSWFlat(data.shape[1], HNSW_PARAMS["M"], faiss_metric(metric))
@@ -47,7 +83,7 @@ def build_faiss_graph(data: Data, metric: Metric) -> Any:
 
 
 def check_recall(index: VectorIndex, distribution: Distribution, data: Data) -> None:
-    """Check the recall that Elanus guarantees: under a filter, and without parameters if the type calibrates them.
+    """Check the recall that Elanus guarantees: under a filter, and without parameters.
 
     For queries that the build cannot foresee, a proxy learns the effort, and searches exactly if none is enough. There,
     more effort must find more.
@@ -62,7 +98,6 @@ def check_recall(index: VectorIndex, distribution: Distribution, data: Data) -> 
 
 
 def _guaranteed_masks(index: VectorIndex) -> Iterator[RowMask | None]:
-    if index.index_type in CALIBRATED_TYPES:
-        yield None
+    yield None
     for share in SHARES:
         yield RowMask.of(np.random.default_rng(1).random(index.row_count) < share)

@@ -26,7 +26,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
 from elanus.base.telemetry.profile import leave_profile
 from elanus.index.calibrate import RECALL
-from elanus.index.effort import BACKGROUND, CALIBRATED_TYPES, EFFORT, EXHAUSTIVE_TYPES, chosen_efforts
+from elanus.index.effort import BACKGROUND, EFFORT, EXHAUSTIVE_TYPES, chosen_efforts
 from elanus.index.planner import EXACT
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.recall import TARGET_RECALL, IndexRecall, RecallSums
@@ -120,7 +120,7 @@ class RecallMonitor:
 
     def _falls_short(self, entry: AdmittedEntry, read: ShardRead) -> bool:
         sums = self._calibrated.peek(_Workload.of(entry, read))
-        return sums is not None and _is_short(sums) and _relies_on_calibration(entry, read)
+        return sums is not None and _is_short(sums) and _relies_on_calibration(read)
 
     def offer(self, entry: AdmittedEntry, read: ShardRead, queries: np.ndarray) -> None:
         """Consider sampling a search that was just served with these queries. Most calls only count."""
@@ -198,7 +198,7 @@ class RecallMonitor:
             curve.add(recalls)
         recall = float(recalls_of(found, truth, larger_is_better)[0])
         self._record(workload, recall)
-        if _relies_on_calibration(entry, read):
+        if _relies_on_calibration(read):
             self.has_shortfall |= self._judge_calibration(workload, recall)
         return True
 
@@ -224,13 +224,11 @@ def _is_filtered(entry: AdmittedEntry, read: ShardRead) -> bool:
     return bool(read.filter) or (entry.guard is not None and entry.guard.restricts)
 
 
-def _relies_on_calibration(entry: AdmittedEntry, read: ShardRead) -> bool:
+def _relies_on_calibration(read: ShardRead) -> bool:
     """Return whether a search leaves its parameters to the index, and should then reach `RECALL`."""
     vector = read.vector
     assert vector is not None
-    if TARGET_RECALL in vector.params or vector.params.get(EXACT) or chosen_efforts(vector.params):
-        return False
-    return _is_filtered(entry, read) or entry.indexes[vector.field_id].index_type in CALIBRATED_TYPES
+    return not (TARGET_RECALL in vector.params or vector.params.get(EXACT) or chosen_efforts(vector.params))
 
 
 def _is_measurable(entry: AdmittedEntry, read: ShardRead) -> bool:

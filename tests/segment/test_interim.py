@@ -8,14 +8,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.index.contract import RowMask
+from elanus.index.native.graph import KERNEL
 from elanus.index.planner import VectorSearch, search_planned
+from elanus.index.scan.brute_force import search_exact
+from elanus.index.scan.growing_codes import CodeScan, GrowingCodes
 from elanus.index.scan.interim import InterimIndex, build_head, is_worth_a_head
 from elanus.index.scan.two_bit import TwoBitCodes
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, Metric
+from elanus.segment import interim_index
 from elanus.segment.growing import GrowingSegment
+from elanus.segment.interim_index import build_interim_head
 from elanus.segment.reader import Visibility
 from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, reference_best, reference_scores
 from tests.segment.segment_worlds import deletes_of, keys_of, position
@@ -192,3 +197,92 @@ def test_interim_index_is_one_object_until_rows_are_added() -> None:
     assert index is not None and grown.segment.interim.index(101, grown.vectors()) is index
     grown.append(1)
     assert grown.segment.interim.index(101, grown.vectors()).row_count == 750
+
+
+def build_growing_head(grown: Grown, metric: Metric) -> None:
+    heads = grown.segment.interim
+    assert heads.begin(101, grown.vectors(), metric)
+    heads.end(101, build_interim_head(grown.vectors(), metric, {}, heads.head(101)))
+
+
+def assert_scan_is_exact(grown: Grown, metric: Metric, keep: np.ndarray | None = None) -> None:
+    index, vectors, queries = grown.segment.reader().index(101), grown.vectors(), values_of(5, 999)
+    assert isinstance(index, CodeScan) and index.kernel_graph is not None
+    mask = None if keep is None else RowMask.of(keep)
+    exact = search_exact(vectors, queries, K, metric, mask)
+    planned = [search_planned(index, vectors, VectorSearch(query[None], K, metric), mask) for query in queries]
+    assert np.array_equal(np.concatenate([hits.rows for hits in planned]), exact.rows)
+    scanned = index.kernel_graph.scan(K, mask).run(queries)[0]
+    assert np.array_equal(scanned.rows, exact.rows) and np.allclose(scanned.scores, exact.scores, rtol=1e-4)
+
+
+@pytest.fixture
+def grown() -> Grown:
+    """A segment that is large enough for SQ8 codes, and the kernel that scans them."""
+    pytest.importorskip("numba", reason="numba is not installed: growing rows get two-bit codes")
+    assert KERNEL.wait()
+    grown = Grown()
+    grown.append(9)
+    return grown
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("metric", METRICS)
+def test_reads_extend_the_codes_and_scan_them_exactly(grown: Grown, metric: Metric) -> None:
+    build_growing_head(grown, metric)
+    older = grown.segment.reader()
+    for records in (0, 1, 12):
+        grown.append(records)
+        rows = np.arange(grown.segment.row_count)
+        for keep in (None, rows % 3 > 0, rows >= len(rows) - 20):
+            assert_scan_is_exact(grown, metric, keep)
+        assert not grown.segment.interim.wants(101, grown.vectors(), metric)
+    index = older.index(101)
+    assert index is not None and index.row_count == older.row_count
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cause", ["a row outside the range", "many rows"])
+def test_codes_that_a_read_cannot_extend_are_left_to_a_build(grown: Grown, cause: str) -> None:
+    build_growing_head(grown, Metric.L2)
+    if cause == "many rows":
+        grown.append(40)
+    else:
+        batch = Batch(1, {100: keys_of([-1], strings=False), 101: Column(np.full((1, DIMENSION), -999, np.float32))})
+        grown.segment.append(batch, np.ones(1, np.int64), grown.end + 1, position(grown.end + 1))
+    assert grown.segment.reader().index(101) is None and grown.segment.interim.stale
+    build_growing_head(grown, Metric.L2)
+    assert not grown.segment.interim.stale
+    assert_scan_is_exact(grown, Metric.L2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("dtype", [np.float32, np.float16, np.int8])
+@pytest.mark.parametrize(("scale", "offset"), [(10, 0), (1, 100), (0, 0), (0, 5)])
+@pytest.mark.parametrize("metric", METRICS)
+def test_codes_serve_every_type_and_range(grown: Grown, dtype: type, scale: int, offset: int, metric: Metric) -> None:
+    vectors, queries = Vectors((scale * values_of(500, 1) + offset).astype(dtype)), values_of(5, 2)
+    codes = GrowingCodes.of(vectors, metric)
+    assert codes is not None
+    described = CodeScan(codes, vectors).kernel_graph
+    assert described is not None
+    exact = search_exact(vectors, queries, K, metric)
+    np.testing.assert_allclose(described.scan(K, None).run(queries)[0].scores, exact.scores, rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("suits_two_bits", [True, False])
+def test_a_large_column_moves_on_to_two_bit_codes_if_they_suit_it(
+    grown: Grown, suits_two_bits: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("elanus.index.scan.growing_codes.CODED_ROWS_MAX", 2500)
+    monkeypatch.setattr(interim_index, "build_head", TwoBitCodes if suits_two_bits else lambda *_: None)
+    build_growing_head(grown, Metric.L2)
+    grown.append(2)
+    build_growing_head(grown, Metric.L2)
+    assert isinstance(grown.segment.reader().index(101), InterimIndex if suits_two_bits else CodeScan)
+    assert not grown.segment.interim.wants(101, grown.vectors(), Metric.L2)
+
+
+def test_rows_whose_scores_may_overflow_get_no_codes() -> None:
+    assert GrowingCodes.of(Vectors(np.full((5, DIMENSION), 1e30, np.float32)), Metric.IP) is None

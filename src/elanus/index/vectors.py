@@ -155,6 +155,11 @@ class Vectors:
         return int(self.values.shape[1])
 
     @property
+    def is_growing(self) -> bool:
+        """Whether these are the first rows of a growing segment's column."""
+        return self.known_squares is not None
+
+    @property
     def is_wide(self) -> bool:
         """Whether the column is stored as float32, so that reads copy nothing."""
         return self.values.dtype == np.float32

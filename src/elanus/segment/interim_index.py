@@ -4,52 +4,80 @@ An interim index covers a prefix of the segment, called its head (`index.scan.in
 the rows that existed at build time. For a sealed segment it is all rows, until the real index is ready. The rows of a
 head are immutable, so it is built concurrently with appends and searches and then published by one assignment. A read
 that started with fewer rows than the head covers does not use it. All state here changes only on the event loop.
+
+The head of a small growing segment is SQ8 codes (`index.scan.growing_codes`), which each read extends to its own rows.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
+from typing import TypeAlias
 from weakref import WeakValueDictionary
 
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
 from elanus.index.inverted_index.sparse_interim import SparseHead, SparseInterim, extend_postings, is_worth_postings
+from elanus.index.scan.growing_codes import CodeScan, GrowingCodes, can_have_codes, has_outgrown_codes
 from elanus.index.scan.interim import InterimIndex, build_head, is_worth_a_head
 from elanus.index.scan.two_bit import TwoBitCodes
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
+
+Head: TypeAlias = TwoBitCodes | GrowingCodes | SparseHead
 
 
 def build_interim_head(
     vectors: Vectors | ScoredVectors,
     metric: Metric,
     params: Mapping[str, object],
-    before: TwoBitCodes | SparseHead | None = None,
-) -> TwoBitCodes | SparseHead | None:
+    before: Head | None = None,
+) -> Head | None:
     """Build the head over these rows. Return None if it would not speed up searches.
 
     `params` are the parameters of those searches. `before` is the previous head, if any.
     """
     if isinstance(vectors, SparseVectors):
         return extend_postings(before if isinstance(before, SparseHead) else None, vectors, metric, params)
-    if isinstance(vectors, Vectors):
-        return build_head(vectors, metric, before if isinstance(before, TwoBitCodes) else None)
-    return None
+    if not isinstance(vectors, Vectors):
+        return None
+    if _gets_codes(vectors, metric, before):
+        return _build_growing_head(vectors, metric, before)
+    return build_head(vectors, metric, before if isinstance(before, TwoBitCodes) else None)
+
+
+def _gets_codes(vectors: Vectors, metric: Metric, head: Head | None) -> bool:
+    """Return whether the column is growing, may have SQ8 codes, and has not moved on to two-bit codes."""
+    return vectors.is_growing and not isinstance(head, TwoBitCodes) and can_have_codes(vectors, metric)
+
+
+def _build_growing_head(vectors: Vectors, metric: Metric, before: Head | None) -> Head | None:
+    """Extend or replace a growing column's SQ8 codes, unless it has become large and two-bit codes suit it."""
+    codes = before if isinstance(before, GrowingCodes) and before.metric is metric else None
+    is_large = has_outgrown_codes(vectors)
+    if is_large and not (codes and codes.is_final) and (two_bit := build_head(vectors, metric)):
+        return two_bit
+    codes = (codes and codes.extended(vectors)) or GrowingCodes.of(vectors, metric)
+    return codes and replace(codes, is_final=is_large)
 
 
 class InterimHeads:
     """The heads of one segment, by field."""
 
     def __init__(self) -> None:
-        self._heads: dict[int, TwoBitCodes | SparseHead] = {}
+        self._heads: dict[int, Head] = {}
         self._busy: set[int] = set()
+        self.stale: set[int] = set()
+        """The fields whose SQ8 codes a read could not extend, and which need a build."""
         self._indexes: WeakValueDictionary[tuple[int, int], VectorIndex] = WeakValueDictionary()
         """Those in use, by the ids of their head and vectors. A cached plan is valid only for the same object."""
 
     def index(self, field_id: int, vectors: Vectors | ScoredVectors) -> VectorIndex | None:
         """Return the interim index for this prefix of the field, if there is one."""
         head = self._heads.get(field_id)
+        if isinstance(head, GrowingCodes) and isinstance(vectors, Vectors):
+            return self._scan_codes(field_id, head, vectors)
         if head is None or head.row_count > len(vectors):
             return None
         key = id(head), id(vectors)
@@ -60,7 +88,22 @@ class InterimHeads:
             index = self._indexes[key] = InterimIndex(head, vectors)
         return index
 
-    def head(self, field_id: int) -> TwoBitCodes | SparseHead | None:
+    def _scan_codes(self, field_id: int, codes: GrowingCodes, vectors: Vectors) -> VectorIndex | None:
+        """Return the index of these codes, after extending them to all rows. Return None if that needs a build."""
+        if codes.row_count < len(vectors):
+            may_extend = field_id not in self.stale and codes.is_quick_to_extend(vectors)
+            extended = codes.extended(vectors) if may_extend else None
+            if extended is None:
+                self.stale.add(field_id)
+                return None
+            codes = self._heads[field_id] = extended
+        key = id(codes.buffer), id(vectors)
+        index = self._indexes.get(key)
+        if index is None:
+            index = self._indexes[key] = CodeScan(codes, vectors)
+        return index
+
+    def head(self, field_id: int) -> Head | None:
         """Return the current head, which the next build can extend."""
         return self._heads.get(field_id)
 
@@ -92,21 +135,29 @@ class InterimHeads:
             return False
         if isinstance(vectors, SparseVectors):
             return is_worth_postings(vectors, head if isinstance(head, SparseHead) else None, metric)
-        if isinstance(vectors, Vectors):
-            return is_worth_a_head(vectors, None if isinstance(head, SparseHead) else head, metric)
-        return False
+        if not isinstance(vectors, Vectors):
+            return False
+        if not _gets_codes(vectors, metric, head):
+            return is_worth_a_head(vectors, head if isinstance(head, TwoBitCodes) else None, metric)
+        if not isinstance(head, GrowingCodes) or head.metric is not metric:
+            return True
+        is_outgrown = has_outgrown_codes(vectors) and not head.is_final
+        return is_outgrown or field_id in self.stale or not head.is_quick_to_extend(vectors)
 
     def record_failure(self, field_id: int) -> None:
         """Record that the build failed, so that another may start."""
         self._busy.discard(field_id)
 
-    def end(self, field_id: int, head: TwoBitCodes | SparseHead | None) -> None:
+    def end(self, field_id: int, head: Head | None) -> None:
         """Publish the built head.
 
         None means that a head does not pay off for this field, and disables further builds.
         """
+        self.stale.discard(field_id)
         if head is None:
             self._busy.add(field_id)
+            if isinstance(self._heads.get(field_id), GrowingCodes):
+                self.forget(field_id)
         else:
             self._busy.discard(field_id)
             self._heads[field_id] = head

@@ -77,7 +77,8 @@ class InterimBuilds:
         field_id = vector.field_id
         for reader in readers:
             segment, key = reader.segment, (_SETTLED, field_id, vector.metric)
-            if reader.row_count < reader.prepared.get(key, 0) or segment.is_virtual(field_id):
+            is_settled = reader.row_count < reader.prepared.get(key, 0) and field_id not in segment.interim.stale
+            if is_settled or segment.is_virtual(field_id):
                 continue
             if segment.interim.wants(field_id, reader.vectors(field_id), Metric(vector.metric)):
                 return True

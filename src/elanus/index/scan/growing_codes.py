@@ -1,0 +1,150 @@
+"""The SQ8 codes of a growing column, which the graph kernel scans like those of a sealed segment.
+
+The scan takes a mask, and rescores every row that the quantization error leaves open, so its results are exact. The
+codes need no training beyond the range of the values, and a search encodes the few rows that came since the last one.
+In a large column, the two-bit codes of `interim` are cheaper if they suit the data.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+import numpy as np
+
+from elanus.base.errors import check
+from elanus.base.limits import MIB
+from elanus.index.contract import BestRows, Bytes, Floats, RowMask, SearchParams
+from elanus.index.declaration import FLOAT_METRICS
+from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN, KernelGraph, KernelSearchable
+from elanus.index.scan.brute_force import search_exact
+from elanus.index.vectors import BLOCK_FLOATS, SAFE_SQUARE_MAX, Vectors, prepare
+from elanus.model.types import Metric
+
+CODE_BYTES_MIN: Final = 1 << 16
+"""Fewer values are scanned as they are in about the time of a call."""
+CODED_ROWS_MAX: Final = 20_000
+"""Where a search of two-bit codes becomes as fast. Measured on embeddings of 384 and 768 dimensions."""
+CODE_BYTES_MAX: Final = 16 * MIB
+INLINE_FLOATS_MAX: Final = BLOCK_FLOATS
+"""The most values that a search encodes on the event loop."""
+RANGE_MARGIN: Final = 1.2
+"""The range of the codes over that of the first rows. A later row beyond it has all rows encoded again."""
+_STEPS: Final = 254
+_STEP_MIN: Final = 1e-15
+"""So that a query in units of the step does not overflow, even if all values are equal."""
+_ZERO_CODE: Final = 128
+
+
+def can_have_codes(vectors: Vectors, metric: Metric) -> bool:
+    """Return whether the kernel can scan codes of this growing column, and would gain by it."""
+    is_large = len(vectors) >= KERNEL_ROWS_MIN and vectors.values.size >= CODE_BYTES_MIN
+    return is_large and metric in FLOAT_METRICS and KERNEL.is_possible
+
+
+def has_outgrown_codes(vectors: Vectors) -> bool:
+    """Return whether the column is so large that two-bit codes should replace its SQ8 codes."""
+    return len(vectors) > CODED_ROWS_MAX or vectors.values.size > CODE_BYTES_MAX
+
+
+@dataclass(frozen=True, kw_only=True)
+class GrowingCodes:
+    """The codes of a column's first `row_count` rows, whose values are within `reach` of `middle`.
+
+    `buffer` (capacity, dim) is shared with the codes that extend these. Threads that race write the same bytes to it.
+    """
+
+    metric: Metric
+    middle: float
+    reach: float
+    buffer: Bytes
+    row_count: int = 0
+    largest_square: float = 0.0
+    is_final: bool = False
+    """Whether two-bit codes were found not to suit the column, so that these serve at any size."""
+
+    @classmethod
+    def of(cls, vectors: Vectors, metric: Metric) -> GrowingCodes | None:
+        """Encode all rows. Return None if their scores may overflow."""
+        if not vectors.largest_square < SAFE_SQUARE_MAX:
+            return None
+        KERNEL.request()
+        ranges = [(float(block.min()), float(block.max())) for block in _prepare_blocks(vectors, metric, 0)]
+        low, high = min(low for low, _ in ranges), max(high for _, high in ranges)
+        middle = float(np.float32((low + high) / 2))
+        reach = RANGE_MARGIN * max(high - middle, middle - low)
+        empty = np.empty((0, vectors.dimension), np.uint8)
+        return cls(metric=metric, middle=middle, reach=reach, buffer=empty).extended(vectors)
+
+    @property
+    def step(self) -> float:
+        """The difference between the values of neighbouring codes."""
+        return max(2 * self.reach / _STEPS, _STEP_MIN)
+
+    @property
+    def size_bytes(self) -> int:
+        return self.row_count * int(self.buffer.shape[1])
+
+    def is_quick_to_extend(self, vectors: Vectors) -> bool:
+        """Return whether the event loop may call `extended`."""
+        return (len(vectors) - self.row_count) * vectors.dimension <= INLINE_FLOATS_MAX
+
+    def extended(self, vectors: Vectors) -> GrowingCodes | None:
+        """Return the codes of all these rows, or None if a new one is outside the range."""
+        buffer, start = self.buffer, self.row_count
+        if len(vectors) <= start:
+            return self
+        largest_square = max(self.largest_square, float(vectors.squares[start:].max()))
+        if not largest_square < SAFE_SQUARE_MAX:
+            return None
+        if len(vectors) > len(buffer):
+            buffer = np.empty((2 * len(vectors), vectors.dimension), np.uint8)
+            buffer[:start] = self.buffer[:start]
+        for block in _prepare_blocks(vectors, self.metric, start):
+            centred = block - np.float32(self.middle)
+            if max(float(centred.max()), -float(centred.min())) > self.reach:
+                return None
+            centred *= np.float32(1 / self.step)
+            centred += np.float32(_ZERO_CODE + 0.5)
+            buffer[start : start + len(block)] = centred
+            start += len(block)
+        return replace(self, buffer=buffer, row_count=start, largest_square=largest_square)
+
+
+def _prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Floats]:
+    """Yield the rows from `start` on as float32, normalized for COSINE."""
+    step = max(1, BLOCK_FLOATS // vectors.dimension)
+    for first in range(start, len(vectors), step):
+        yield prepare(vectors.block(first, first + step), metric)
+
+
+class CodeScan(KernelSearchable):
+    """The codes of `vectors` as an index without links, which only the kernel's scan uses."""
+
+    index_type = "INTERIM"
+    scores_exactly = True
+
+    def __init__(self, codes: GrowingCodes, vectors: Vectors) -> None:
+        check(codes.row_count >= len(vectors), "some rows have no codes")
+        self._vectors = vectors
+        self.metric = codes.metric
+        self.row_count = len(vectors)
+        self.dimension = vectors.dimension
+        self.size_bytes = codes.size_bytes
+        rows, norm_max = codes.buffer[: self.row_count], math.sqrt(codes.largest_square)
+        self.kernel_graph = KernelGraph.of_codes(rows, codes.middle, codes.step, vectors, codes.metric, norm_max)
+
+    def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
+        return search_exact(self._vectors, queries, k, self.metric, mask)
+
+    def candidates(self, k: int, params: SearchParams) -> int:
+        return k
+
+    def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
+        return params
+
+    def cost_us(self, k: int, params: SearchParams) -> float:
+        """Infinite: without the kernel, the planner scans the vectors."""
+        return math.inf

@@ -141,7 +141,8 @@ def test_the_profile_names_strategies_and_indexes_and_the_advice_follows_them(mo
         await client.create(index_type="IVF_FLAT")
         await client.insert([{"id": n, "vector": vector, "value": n % 1000} for n, vector in enumerate(vectors)])
         searched, _, advised = await explained(search(vectors[0]))
-        assert (searched["strategy"], searched["scanned"], advised) == ("scan", 6000, [("flush", "vector")])
+        assert searched["strategy"] in ("sq8 scan", "scan")  # The latter until the kernel is ready.
+        assert (searched["scanned"], advised) == (6000, [("flush", "vector")])
         await client.flush()
         await client.wait_indexed()
         await world.settle()

@@ -197,8 +197,9 @@ def test_autoindex_uses_the_parameters_of_its_index_and_rejects_none() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("filter", ["", "value > 7"])
-def test_recall_is_learned_from_queries_that_defeat_the_calibration(filter: str) -> None:
+def test_recall_is_learned_from_queries_that_defeat_the_calibration(filter: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rows lie in tight clusters, and the queries between them."""
+    monkeypatch.setattr("elanus.index.graphs.slack.SLACK_MIN", 1e-9)  # The usual slack would find their neighbours.
     rng = np.random.default_rng(3)
     vectors = (rng.choice(rng.normal(size=(40, 64)), ROWS) + 0.05 * rng.normal(size=(ROWS, 64))).astype(np.float32)
     queries, passing = rng.normal(size=(500, 64)).astype(np.float32), np.arange(ROWS) % 200 > 7 if filter else None

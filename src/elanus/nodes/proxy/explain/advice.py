@@ -8,7 +8,8 @@ from typing import Final
 
 from elanus.base.telemetry.profile import Stage, exclusive_ms
 from elanus.index.effort import EXHAUSTIVE_TYPES
-from elanus.index.profiling import INTERIM, SCAN, THEN
+from elanus.index.profiling import INTERIM, SCAN, SQ8_SCAN, THEN
+from elanus.index.scan.interim import InterimIndex
 from elanus.model.explain import Advice
 from elanus.model.requests import QueryReply, SearchReply
 from elanus.model.types import DataType
@@ -89,10 +90,10 @@ def _unindexed_vectors(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
     for field_id, segment, search in facts.segment_searches():
         if segment.details["segment_id"] == "bundle":  # Its members are too small to get an index.
             continue
-        is_scan = search.details.get("strategy") == SCAN and search.details.get("scanned", 0) >= ROWS_MIN
-        if not search.details.get("exact") and (
-            search.details.get("strategy") == INTERIM or (is_scan and "index" not in search.details)
-        ):
+        strategy = search.details.get("strategy")
+        is_scan = strategy in (SCAN, SQ8_SCAN) and search.details.get("scanned", 0) >= ROWS_MIN
+        lacks_index = search.details.get("index") in (None, InterimIndex.index_type)
+        if not search.details.get("exact") and (strategy == INTERIM or (is_scan and lacks_index)):
             scans[field_id, segment.details["segment_id"] == "growing"].append((segment, search))
     for (field_id, is_growing), pairs in scans.items():
         name, index = facts.field_name(field_id), facts.entry.indexes.get(field_id)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from elanus.index import registry
 from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries
 from elanus.index.compiled.postings import best_rows
+from elanus.index.compiled.text_postings import best_documents
 from elanus.index.contract import RowMask, VectorIndex
 from elanus.index.errors import IndexParameterError
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B, term_weights
@@ -101,6 +102,7 @@ def test_index_of_first_rows_plus_scan_covers_all_rows(seed: int, known: int, me
         request = VectorSearch(packed, 7, metric, params)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(best_rows, "soon", best_rows.reference)
+            patch.setattr(best_documents, "soon", best_documents.reference)
             found, plain = (search_planned(one, column, request, mask) for one in (index, None))
         assert found.rows.tobytes() == plain.rows.tobytes()
         assert found.scores.tobytes() == plain.scores.tobytes()

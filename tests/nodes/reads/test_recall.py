@@ -197,7 +197,9 @@ def test_autoindex_uses_the_parameters_of_its_index_and_rejects_none() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("filter", ["", "value > 7"])
-def test_recall_is_learned_from_queries_that_defeat_the_calibration(filter: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recall_is_learned_from_queries_that_defeat_the_calibration(
+    filter: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The rows lie in tight clusters, and the queries between them."""
     monkeypatch.setattr("elanus.index.graphs.slack.SLACK_MIN", 1e-9)  # The usual slack would find their neighbours.
     rng = np.random.default_rng(3)

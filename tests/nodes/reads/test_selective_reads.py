@@ -10,6 +10,7 @@ import pytest
 
 from elanus.index import registry
 from elanus.index.contract import RowMask
+from elanus.index.file import read_trailer
 from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
 from elanus.index.native.graph import KernelGraph
 from elanus.index.planner import VectorSearch, plan_kernel
@@ -111,5 +112,9 @@ def test_a_filter_does_not_narrow_the_walk() -> None:
     assert index.params_for(10, 10, {})["ef"] < EF_MIN_DEFAULT <= index.params_for(10, 12, {})["ef"]
     mask = RowMask.of(np.arange(len(vectors)) % 8 > 0)
     with patch.object(KernelGraph, "walk") as walk:
-        plan_kernel(index, Vectors(vectors), VectorSearch(vectors[:1], 10, Metric.L2), mask)
-    assert walk.call_args.args[2].first_ef >= EF_MIN_DEFAULT
+        for passing in (None, mask):
+            plan_kernel(index, Vectors(vectors), VectorSearch(vectors[:1], 10, Metric.L2), passing)
+    unfiltered, filtered = (call.args[2] for call in walk.call_args_list)
+    assert filtered.first_ef >= unfiltered.first_ef
+    # Without a calibrated slack, as when the kernel was not ready for the build, the pool is the default's.
+    assert filtered.slack > 0.05 and (read_trailer(file[-1]).slacks or filtered.first_ef >= EF_MIN_DEFAULT)

@@ -103,8 +103,8 @@ class Sample:
         """Return the positions (q, rank) of the true rows within `found` (q, width); `width` for a missing row."""
         return _ranks_of_truth(found, self.truths[rank])
 
-    def bound_recall(self, is_found: Bools, ignored_share: float = 0.0) -> float:
-        """Return the recall of the hardest kind of query, minus one standard error. `is_found` has shape (q, rank).
+    def bound_recall(self, is_found: Bools, ignored_share: float = 0.0, errors: int = 1) -> float:
+        """Return the recall of the hardest kind of query, minus `errors` standard errors. `is_found` is (q, rank).
 
         If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
         The `ignored_share` of each kind's queries with the lowest recall are left out.
@@ -112,7 +112,7 @@ class Sample:
         kinds, recalls = self.own < 0 if self.kinds is None else self.kinds, is_found.mean(axis=1)
         groups = [np.sort(recalls[kinds == kind]) for kind in np.unique(kinds)]
         groups = [group[int(ignored_share * len(group)) :] for group in groups]
-        return min(float(group.mean() - group.std() / math.sqrt(len(group))) for group in groups)
+        return min(float(group.mean() - errors * group.std() / math.sqrt(len(group))) for group in groups)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -37,7 +37,7 @@ from elanus.index.calibrate import (
     in_threads,
     sample_dense,
 )
-from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
 from elanus.index.errors import SearchParameterError
 from elanus.index.file import (
@@ -96,7 +96,6 @@ EF_WIDE_MAX: Final = 5120
 EF_MARGIN: Final = 1.1
 """Safety factor on the calibrated ef, since real queries may be harder than the samples."""
 EF_PER_RANK_FALLBACK: Final = 3.0
-USUAL_EF_MAX: Final = 256
 
 BYTES: Final = "BYTE"
 TRAVERSAL_CODES: Final = "walked"
@@ -428,7 +427,7 @@ class HnswType(Declaration):
             return in_threads(lambda some, *_: prepared.run(some)[0], thread_limit())(queries, k, ef)
 
         efforts = calibrate(walk, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
-        fixed_efs = {point.rank: _usual_ef(point) for point in efforts}
+        fixed_efs = {point.rank: max(EF_MIN_DEFAULT, math.ceil(EF_MARGIN * point.value)) for point in efforts}
         slacks = calibrate_slack(described.scored_by(column).skipping(copies), sample, len(values), fixed_efs)
         return msgspec.structs.replace(trailer, efforts=efforts, slacks=slacks)
 
@@ -469,12 +468,6 @@ def _ladder(rank: int) -> Sequence[int]:
 def _wide_ladder(rank: int) -> Sequence[int]:
     """Extend `_ladder` for float vectors. Binary ones tie so often that no ef may reach the measured recall."""
     return [*_ladder(rank), *(rank * ratio for ratio in EF_WIDE_RATIOS if rank * ratio <= EF_WIDE_MAX)]
-
-
-def _usual_ef(point: Effort) -> int:
-    """Return the default ef of a walk without slack, unless it is so wide that a few hard samples may have set it."""
-    ef = math.ceil(EF_MARGIN * point.value)
-    return max(EF_MIN_DEFAULT, ef if ef <= USUAL_EF_MAX else 0)
 
 
 def _with_storage(graph: Any, codes: Any, trailer: Trailer) -> Any:

@@ -47,6 +47,9 @@ SLACK_MARGIN: Final = 1.1
 """Safety factor on a slack that the sample has raised, since real queries may be harder."""
 FIXED_RECALL_LOSS_MAX: Final = 0.01
 """How much less recall than a walk with a fixed `ef` the slack may have where both exceed `RECALL`."""
+FIXED_EF_MAX: Final = 256
+STANDARD_ERRORS: Final = 3
+"""Where a query finds all or nothing, as among groups of near-copies, the sample overrates a narrow walk by so many."""
 MEASURED_QUERY_STEP: Final = 8
 """One sample query in this many gives the typical width."""
 TYPICAL_QUANTILE: Final = 0.75
@@ -109,13 +112,17 @@ def _lowest_factor(graph: KernelGraph, sample: Sample, rank: int, ef_max: int, f
     for_most = lowest_sufficient_effort(steps, lambda step: sample.bound_recall(find_truth_at(step), HARD_SHARE))
     if for_most is None:
         return None
-    required = RECALL
-    if fixed_ef > first_ef(rank):
-        required = max(RECALL, sample.bound_recall(find_truth(Widths.fixed(fixed_ef))) - FIXED_RECALL_LOSS_MAX)
-    if sample.bound_recall(find_truth_at(steps[0])) >= required:
+    required, errors = RECALL, 1
+    if fixed_ef <= FIXED_EF_MAX:  # A wider one was set by a few hard samples.
+        fixed_recall = sample.bound_recall(find_truth(Widths.fixed(max(fixed_ef, rank + 1))), errors=STANDARD_ERRORS)
+        required, errors = max(RECALL, fixed_recall - FIXED_RECALL_LOSS_MAX), STANDARD_ERRORS
+
+    def recall_at(milli_factor: int) -> float:
+        return sample.bound_recall(find_truth_at(milli_factor), errors=errors)
+
+    if recall_at(steps[0]) >= required:
         return 1.0
     limit = HARD_FACTOR_MAX * for_most
-    required = min(required, sample.bound_recall(find_truth_at(limit)) - HARD_GAIN_MIN)
     allowed = [*(step for step in steps if step < limit), limit]
-    for_all = lowest_sufficient_effort(allowed, lambda step: sample.bound_recall(find_truth_at(step)), required)
+    for_all = lowest_sufficient_effort(allowed, recall_at, min(required, recall_at(limit) - HARD_GAIN_MIN))
     return SLACK_MARGIN * max(for_most, for_all or limit) / _MILLI

@@ -32,7 +32,7 @@ from elanus.index.scan.faiss_kernels import thread_limit
 
 SLACK_MIN: Final = 0.06
 """The least slack of a top 10. It finds the neighbours of queries from another modality, which no sample foresees."""
-SLACK_RANK_POWER: Final = -0.2
+SLACK_RANK_POWER: Final = -0.25
 """More results need less slack for the same recall."""
 SLACK_FACTORS: Final = tuple(2 ** (step / 2) for step in range(11))
 """The multiples of the least slack that are tried."""

@@ -50,10 +50,11 @@ GROWTH_MIN, GROWTH_MAX = 1.1, 4.0
 """The bounds on the factor by which a filtered walk widens its pool at a time."""
 SLACK_GROWTH_MAX: Final = 1.5
 """The same for the slack, within which fewer rows remain once the walk finds better ones."""
-SLACK_WIDTH: Final = 32
-"""The slack holds for a pool of this width, and falls with the root of the width.
+SLACK_WIDTH, SLACK_DIMENSION = 32, 128
+"""Beyond this width the slack falls with its root, but no further than it would with the dimension beyond this one.
 
-For a query that is far from all rows, a constant slack would take in most of them, long after the best are found.
+The distances from a query that is unlike all rows differ less as the dimension grows. A constant slack would then take
+in most rows, long after the best are found.
 """
 SLACK_RANK_MIN: Final = 10
 """The slack is measured from no better row than this. The very best may be a copy of the query."""
@@ -148,7 +149,8 @@ def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
             rank = _rank_of_kth(graph, walk, request.k, keep)
             needed = _width_for_filter(walk, request, rank)
         if needed <= width and request.slack:
-            needed = _width_for_slack(graph, walk, request.slack * square_root(SLACK_WIDTH / width), rank)
+            share = max(SLACK_WIDTH / width, min(1.0, SLACK_DIMENSION / graph.dimension))
+            needed = _width_for_slack(graph, walk, request.slack * square_root(share), rank)
         if needed <= width:
             return True
         if needed > request.ef_max:

@@ -15,12 +15,18 @@ import pytest
 from elanus.base.errors import QuarantinedError
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.meta.backup_manifest import decode_backup_manifest
-from elanus.meta.records import IDLE
-from elanus.meta.store import Put
+from elanus.meta.records import IDLE, Intent, encode
+from elanus.meta.store import Delete, Put
 from elanus.model.collection_pages import NO_COLLECTIONS, CollectionPage, Order, keep_page
 from elanus.model.erasure import ErasureStage
 from elanus.model.errors import CollectionNotLoadedError
-from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, PartitionsRequest, RenameCollectionRequest
+from elanus.model.requests import (
+    AlterPropertiesRequest,
+    CollectionRequest,
+    DatabaseRequest,
+    PartitionsRequest,
+    RenameCollectionRequest,
+)
 from elanus.model.types import LoadStatus
 from elanus.nodes.coordinator.backup import capture
 from elanus.nodes.coordinator.balance import dormancy
@@ -106,6 +112,27 @@ def test_start_opens_only_the_shards_with_unflushed_records(eager_shards_max: in
 
     original = ChannelRecovery._read_shard
     run(scenario, msgspec.structs.replace(TWO_OPEN, eager_shards_max=eager_shards_max))
+
+
+@pytest.mark.parametrize("names_collection", [True, False])
+def test_shard_stays_open_while_a_ddl_intent_may_change_it(names_collection: bool) -> None:
+    async def scenario(world: World) -> None:
+        client, _ = await create_flushed(world, 2)
+        await client.release()
+        (shard,) = (shard for shard in world.process.streaming.shards() if shard.schema.name == "c0")
+        collection_id = shard.manifest.collection_id if names_collection else 0
+        intent = Intent(intent_id=1 << 40, kind="", collection_id=collection_id)
+        await world.meta.transact((), [Put(intent.key, encode(intent))])
+        cache = world.process.streaming._cache
+        cache._shards_max = 1
+        cache.enforce_limit()
+        await world.sleep(CLOSED_S)
+        assert "c0" in open_names(world)
+        await world.meta.transact((), [Delete(intent.key)])
+        await world.sleep(CLOSED_S)
+        assert "c0" not in open_names(world)
+
+    run(scenario, TWO_OPEN)
 
 
 def test_released_dormant_collection_is_not_woken() -> None:
@@ -486,7 +513,7 @@ def test_start_skips_released_collections_which_then_take_writes_and_load() -> N
     run(scenario, TWO_OPEN)
 
 
-@pytest.mark.parametrize("change", ["manifest", "collection", "setting"])
+@pytest.mark.parametrize("change", ["manifest", "collection", "database", "setting"])
 def test_start_checks_a_collection_whose_record_is_outdated(change: str) -> None:
     async def scenario(world: World) -> None:
         clients = await create_flushed(world, 4)
@@ -496,6 +523,8 @@ def test_start_checks_a_collection_whose_record_is_outdated(change: str) -> None
             await clients[0].flush()
         elif change == "collection":
             await clients[0].index("value", {"index_type": "INVERTED"})
+        elif change == "database":
+            await world.proxy.alter_database(DatabaseRequest(database="default", properties={"timezone": "Asia/Tokyo"}))
         else:
             world.options = msgspec.structs.replace(world.options, retention_ms=1000)
         for client in clients[2:]:  # A start opens those that were last written.
@@ -503,7 +532,7 @@ def test_start_checks_a_collection_whose_record_is_outdated(change: str) -> None
             await client.flush()
         await world.meta.transact((), [Put(item.key, item.value) for item in items])
         await world.crash()
-        assert len(world.process.leader.idle.records) == (0 if change == "setting" else 1)
+        assert len(world.process.leader.idle.records) == (0 if change in ("database", "setting") else 1)
         await world.sleep(1)
         assert "c0" in seen_names(world)
 

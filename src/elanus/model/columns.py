@@ -326,16 +326,6 @@ class Batch:
         return self._nbytes
 
 
-def concatenate_batches(batches: Sequence[Batch]) -> Batch:
-    """Concatenate one or more batches that have the same fields."""
-    if len(batches) == 1:
-        return batches[0]
-    return Batch(
-        sum(batch.row_count for batch in batches),
-        {field_id: concatenate([batch.columns[field_id] for batch in batches]) for field_id in batches[0].columns},
-    )
-
-
 def to_arrow(column: Column) -> pa.Array:
     """Convert a column to an Arrow array with nulls; dense vectors become fixed-size lists."""
     mask = None if column.valid is None else ~column.valid

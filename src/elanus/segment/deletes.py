@@ -247,10 +247,6 @@ class DeleteLog:
         self.count = sum(map(len, self._parts))
         self.memory_bytes = sum(map(_memory_bytes, self._parts))
 
-    def touches_since(self, keys: Values, timestamp: int) -> bool:
-        """Return whether any of `keys` was deleted after `timestamp`."""
-        return bool(self.deleted_since(keys, timestamp).any())
-
     def deleted_since(self, keys: Values, timestamp: int) -> Mask:
         """Return which of `keys` were deleted after `timestamp`."""
         is_deleted = np.zeros(len(keys), np.bool_)

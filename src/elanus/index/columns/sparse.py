@@ -21,7 +21,6 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import InvariantError
 from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Floats, Rows
@@ -143,14 +142,6 @@ class SparseVectors:
         entries = self._entries
         sums = np.concatenate((np.zeros(1), np.cumsum(entries.weights, dtype=np.float64)))
         return np.diff(sums[entries.offsets]).astype(np.float32)
-
-    def dimensions_of(self, rows: Rows) -> Dimensions:
-        """Return the dimensions of all entries of these rows, in row order."""
-        entries = self._entries
-        starts, counts = entries.offsets[rows], np.diff(entries.offsets)[rows]
-        ends = np.cumsum(counts)
-        positions = np.arange(ends[-1] if len(ends) else 0) + repeat_in_chunks(starts - (ends - counts), counts)
-        return np.asarray(entries.dimensions[positions])
 
 
 class UnreadSparseVectors(SparseVectors):

@@ -121,11 +121,6 @@ class PostingsIndex(InvertedIndex[TermLists]):
         super().__init__(trailer, len(data), len(self._dimensions))
 
     @property
-    def mean_entries(self) -> float:
-        """The average number of entries per row."""
-        return len(self._lists.rows) / max(1, self.row_count)
-
-    @property
     def lengths(self) -> Floats:
         return self._lists.lengths
 

@@ -126,13 +126,6 @@ class SparseInterim(ExactIndex):
         """The rows that are not in the head."""
         return SparseVectors(self.vectors.values[self.head.row_count :])
 
-    def parts_of(self, mask: RowMask | None) -> tuple[RowMask | None, RowMask | None]:
-        """Split a mask into its head and tail parts."""
-        if mask is None:
-            return None, None
-        count = self.head.row_count
-        return RowMask.of(mask.keep[:count]), RowMask.of(mask.keep[count:])
-
     @cached_property
     def _parts(self) -> list[SparsePart]:
         spans = zip(self._chunks.chunks, pairwise(self._chunks.bounds), strict=True)

@@ -135,10 +135,6 @@ class RequestObserver:
             )
         return None
 
-    def may_profile(self, method: str, request: ReadRequest) -> bool:
-        """Return False if `begin` would not profile this read."""
-        return self._is_always_alert or bool(self._reads_to_profile((method, request.database, request.collection)))
-
     def _reads_to_profile(self, key: tuple[str, str, str]) -> int:
         """Return how many reads are still to be profiled after a slow one, or 0 if this second has had enough."""
         if not (remaining := self._profiled.peek(key)):

@@ -1,0 +1,69 @@
+"""Small released functions and methods that Elanus no longer calls."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+from pymilvus.exceptions import ParamError
+
+from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.base.telemetry.profile import Span, open_span
+from elanus.client.keywords import _READ_ADVICE
+from elanus.index.columns.sparse import Dimensions, SparseVectors
+from elanus.index.contract import RowMask, Rows
+from elanus.index.inverted_index.sparse_interim import SparseInterim
+from elanus.model.columns import Batch, Values, concatenate
+from elanus.segment.deletes import DeleteLog
+from elanus.wire.telemetry.observer import ReadRequest, RequestObserver
+
+mean_entries = property(lambda postings: len(postings._lists.rows) / max(1, postings.row_count))
+
+
+def as_of_error(method: str) -> Exception:
+    """Return the error for a call of `method` with `as_of`."""
+    error: Exception = ParamError(message=f"{method} does not take as_of: {_READ_ADVICE}")
+    return error
+
+
+def concatenate_batches(batches: Sequence[Batch]) -> Batch:
+    """Concatenate one or more batches that have the same fields."""
+    if len(batches) == 1:
+        return batches[0]
+    return Batch(
+        sum(batch.row_count for batch in batches),
+        {field_id: concatenate([batch.columns[field_id] for batch in batches]) for field_id in batches[0].columns},
+    )
+
+
+def discard_stages_after(last: Span) -> None:
+    """Remove the open stage's children after `last`."""
+    if (parent := open_span()) is not None:
+        del parent._children[parent._children.index(last) + 1 :]
+
+
+def may_profile(self: RequestObserver, method: str, request: ReadRequest) -> bool:
+    """Return False if `begin` would not profile this read."""
+    return self._is_always_alert or bool(self._reads_to_profile((method, request.database, request.collection)))
+
+
+def dimensions_of(self: SparseVectors, rows: Rows) -> Dimensions:
+    """Return the dimensions of all entries of these rows, in row order."""
+    entries = self._entries
+    starts, counts = entries.offsets[rows], np.diff(entries.offsets)[rows]
+    ends = np.cumsum(counts)
+    positions = np.arange(ends[-1] if len(ends) else 0) + repeat_in_chunks(starts - (ends - counts), counts)
+    return np.asarray(entries.dimensions[positions])
+
+
+def parts_of(self: SparseInterim, mask: RowMask | None) -> tuple[RowMask | None, RowMask | None]:
+    """Split a mask into its head and tail parts."""
+    if mask is None:
+        return None, None
+    count = self.head.row_count
+    return RowMask.of(mask.keep[:count]), RowMask.of(mask.keep[count:])
+
+
+def touches_since(self: DeleteLog, keys: Values, timestamp: int) -> bool:
+    """Return whether any of `keys` was deleted after `timestamp`."""
+    return bool(self.deleted_since(keys, timestamp).any())

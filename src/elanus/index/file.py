@@ -64,10 +64,10 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     params: dict[str, Setting] = {}
     efforts: tuple[Effort, ...] = ()
     sections: dict[str, Section] = {}
-    reused_rows: int = 0
-    """The rows that a graph took over with their links."""
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
+    reused_rows: int = 0
+    """The rows that a graph took over with their links."""
 
 
 class Sectioned(Protocol):

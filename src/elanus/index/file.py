@@ -72,12 +72,12 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     params: dict[str, Setting] = {}
     efforts: tuple[Effort, ...] = ()
     sections: dict[str, Section] = {}
-    reused_rows: int = 0
-    """The rows that a graph took over with their links."""
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
     slacks: tuple[SlackPoint, ...] = ()
     """For the graph kernel's walks. faiss, and releases that do not know this field, search by `efforts`."""
+    reused_rows: int = 0
+    """The rows that a graph took over with their links."""
 
 
 class Sectioned(Protocol):

@@ -15,7 +15,8 @@ from elanus.index.contract import RowMask, Rows
 from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.model.columns import Batch, Values, concatenate
 from elanus.segment.deletes import DeleteLog
-from elanus.wire.telemetry.observer import ReadRequest, RequestObserver
+from elanus.wire.telemetry.observer import RequestObserver
+from elanus.wire.telemetry.shape import ReadRequest
 
 mean_entries = property(lambda postings: len(postings._lists.rows) / max(1, postings.row_count))
 

@@ -62,7 +62,7 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of an index file. `sections` locates the arrays of a non-faiss index by name.
 
     A graph that was started from another has the `removed_share` of its rows since its last full build, and the
-    `full_build_efforts` that this build measured.
+    `full_build_efforts` that are to be expected of a full build at its present size.
     """
 
     index_type: str

@@ -8,16 +8,16 @@ import numpy as np
 import pytest
 
 from elanus.index import registry
-from elanus.index.contract import BaseIndex, Bools, Floats, ResolvedIndex
-from elanus.index.file import INNER_BYTES, Trailer, map_faiss, read_trailer, split_nested
+from elanus.index.contract import BaseIndex, Bools, Effort, Floats, ResolvedIndex
+from elanus.index.file import INNER_BYTES, SlackPoint, Trailer, map_faiss, read_trailer, split_nested
+from elanus.index.graphs.graph_reuse import has_lost_recall
 from elanus.index.native import builder
 from elanus.index.native.graph import KERNEL
 from elanus.index.planner import VectorSearch, nearest
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
-from elanus.testing.conformance.datasets import Data, reference_scores
-from elanus.testing.conformance.recall import measure_recalls
+from elanus.testing.conformance.datasets import reference_scores
 
 ROWS, DIMENSION, K = 3000, 32, 10
 PARAMS = {"M": 8, "efConstruction": 60}
@@ -157,7 +157,7 @@ def test_a_nullable_column_keeps_its_graph(inserted: list[int]) -> None:
     assert registry.load(kept.data).search(vectors[100:101], 1, None, {}).rows[0, 0] == 98
 
 
-@pytest.mark.parametrize("fault", ["other degree", "other rows", "half removed"])
+@pytest.mark.parametrize("fault", ["other degree", "other rows", "half removed", "recall fallen"])
 def test_an_unusable_base_gives_the_same_file_as_none(fault: str) -> None:
     rng = np.random.default_rng(6)
     vectors = draw(rng, 1500)
@@ -166,14 +166,13 @@ def test_an_unusable_base_gives_the_same_file_as_none(fault: str) -> None:
         base = base._replace(vectors=vectors[1:])
     elif fault == "half removed":
         vectors = np.concatenate((vectors[:740], draw(rng, 760)))
+    elif fault == "recall fallen":  # Its links are between other rows.
+        base = base._replace(vectors=rng.permutation(vectors))
     assert build(vectors, base).data == build(vectors).data
 
 
-@pytest.mark.extended
-def test_the_calibration_makes_up_for_a_base_with_poor_links() -> None:
-    rng = np.random.default_rng(6)
-    vectors, queries = draw(rng, 1500), draw(rng, 100)
-    built = build(vectors, build(vectors)._replace(vectors=rng.permutation(vectors)))  # It links other rows.
-    assert recall(built, queries, Metric.L2) < 0.9
-    recalls = measure_recalls(registry.load(built.data), Data(vectors, queries), {})
-    assert recalls.mean() >= 0.95
+@pytest.mark.parametrize(("ef", "factor", "has_lost"), [(900, 1.0, False), (900, 8.0, True), (90, 1.0, True)])
+def test_a_few_hard_samples_do_not_repeat_a_build(ef: int, factor: float, has_lost: bool) -> None:
+    calibration: dict[str, Any] = {"efforts": (Effort(10, ef),), "slacks": (SlackPoint(10, factor, 50),)}
+    trailer = Trailer("HNSW", Metric.L2, ROWS, DIMENSION, full_build_efforts=(Effort(10, 40),), **calibration)
+    assert has_lost_recall(trailer) is has_lost

@@ -7,13 +7,14 @@ Only the links among the rows that remain are taken over. The quantizer, the cod
 the new vectors, so nothing of an erased row reaches the new file.
 
 Insertions build a graph as a full build does, but each repair of a removed row's neighbours lowers the recall a little.
-So a graph is built in full once `REMOVED_SHARE_MAX` of its rows were deleted or replaced. Until then, each build's
-calibration makes up for what the graph has lost.
+So a graph is built in full once `REMOVED_SHARE_MAX` of its rows were deleted or replaced, or if its calibration shows
+that it has become worse.
 """
 
 from __future__ import annotations
 
 import math
+from statistics import geometric_mean
 from typing import Final, NamedTuple
 
 import msgspec
@@ -23,12 +24,20 @@ import numpy.typing as npt
 from elanus.index.contract import BaseIndex, Floats
 from elanus.index.duplicates import hash_rows
 from elanus.index.file import INNER_BYTES, Trailer, map_faiss, read_trailer, split_nested
+from elanus.index.graphs.slack import FIXED_EF_MAX
 from elanus.index.native.builder import BaseGraph
 from elanus.index.scan_only import SCAN_ONLY
 from elanus.index.vectors import BLOCK_FLOATS, as_float32, prepare
 from elanus.model.types import Metric
 
 REMOVED_SHARE_MAX: Final = 0.5
+EFFORT_RATIO_MAX: Final = 1.3
+"""How much more `ef` than after its last full build a graph may need. Two full builds differ by up to a quarter."""
+EFFORT_MIN: Final = 24
+"""A smaller `ef` counts as this: there, one or two hard sample queries can double it."""
+EASY_SLACK_FACTOR_MAX: Final = 2.0
+EFFORT_GROWTH: Final = 0.25
+"""The `ef` of a given recall rises with about this power of the row count."""
 
 
 class ReusedGraph(NamedTuple):
@@ -59,11 +68,26 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
         return None
     new_rows = np.full(old.row_count, -1, np.int64)
     new_rows[old_rows] = rows
-    graph, alive = map_faiss(data)
-    trailer = msgspec.structs.replace(
-        trailer, removed_share=removed_share, full_build_efforts=old.full_build_efforts or old.efforts
+    growth = (trailer.row_count / old.row_count) ** EFFORT_GROWTH
+    expected = tuple(
+        msgspec.structs.replace(point, value=round(growth * point.value))
+        for point in old.full_build_efforts or old.efforts
     )
+    graph, alive = map_faiss(data)
+    trailer = msgspec.structs.replace(trailer, removed_share=removed_share, full_build_efforts=expected)
     return ReusedGraph(BaseGraph(graph, new_rows), trailer, alive)
+
+
+def has_lost_recall(trailer: Trailer) -> bool:
+    """Return whether a graph that was started from another needs much more `ef` than a full build would.
+
+    A very wide `ef` beside a small slack says nothing about the links: a few hard samples have set it.
+    """
+    expected = {point.rank: max(point.value, EFFORT_MIN) for point in trailer.full_build_efforts}
+    easy_ranks = {point.rank for point in trailer.slacks if point.factor <= EASY_SLACK_FACTOR_MAX}
+    points = [point for point in trailer.efforts if point.value <= FIXED_EF_MAX or point.rank not in easy_ranks]
+    ratios = [max(point.value, EFFORT_MIN) / expected[point.rank] for point in points if point.rank in expected]
+    return bool(ratios) and geometric_mean(ratios) > EFFORT_RATIO_MAX
 
 
 def _shape(trailer: Trailer) -> tuple[object, ...]:

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -51,7 +52,7 @@ from elanus.index.file import (
     write_graph_with_vectors,
     write_with_refine_vectors,
 )
-from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph
+from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph, has_lost_recall
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
 from elanus.index.graphs.slack import calibrate_slack, first_ef, slack_for
@@ -352,10 +353,13 @@ class HnswType(Declaration):
             if metric is Metric.IP:
                 params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
             trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
+            link = partial(self._link, values, trailer, sample, build_quantizer, uses_kernel=uses_kernel)
             reused = find_reusable_graph(resolved.base, values, trailer) if uses_kernel else None
-            graph, codes, copies, trailer = self._link(
-                values, trailer, sample, build_quantizer, reused, uses_kernel=uses_kernel
-            )
+            linked = link(reused)
+            if has_lost_recall(linked.trailer):
+                del linked
+                linked = link(None)
+        graph, codes, copies, trailer = linked
         if codes is not None:
             file = write(graph, trailer)
         elif resolved.has_column and TRAVERSAL_CODES in trailer.params:

@@ -30,6 +30,7 @@ class Ticket(msgspec.Struct, gc=False):
     is_refused: bool = False
     """A call can have several parts that wait for threads. These two say what has become of its first."""
     has_ended: bool = False
+    is_write: bool = False
 
 
 CURRENT_TICKET: Final[ContextVar[Ticket | None]] = ContextVar("ticket", default=None)

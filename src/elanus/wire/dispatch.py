@@ -218,7 +218,7 @@ class RpcDispatcher:
             user = None if self._caching_gate is None else self._caching_gate.find_identity(caller)
         if user is None:
             return None
-        ticket = _create_ticket(user, caller, caller.deadline_s, size_bytes)
+        ticket = _create_ticket(user, caller, size_bytes, is_write=False)
         read = DeferredRead(self, name, caller, ticket, self._monotonic_s(), resume)
         self._queue.add(ticket, read)
         return read
@@ -254,7 +254,7 @@ class RpcDispatcher:
                 response = await self._queue.run_charged(ticket, deferred.charge, self._serve, *arguments)
             else:
                 if name not in UNQUEUED_CALLS:
-                    ticket = _create_ticket(user, caller, inf if call.mutates else caller.deadline_s, len(data or b""))
+                    ticket = _create_ticket(user, caller, len(data or b""), is_write=call.mutates)
                 serving = self._serve_in_turn(ticket, *arguments)
                 is_shielded = data is None and call.mutates  # With `data`, the transport shields a write.
                 response = await (self.run_shielded(name, serving) if is_shielded else serving)
@@ -418,8 +418,9 @@ def is_deferrable(name: str) -> bool:
     return not call.mutates and call.refuse is None and name not in UNQUEUED_CALLS
 
 
-def _create_ticket(user: str, caller: Caller, deadline_s: float, size_bytes: int) -> Ticket:
-    return Ticket((str(user), caller.database), (caller.address, caller.connection_id), deadline_s, size_bytes)
+def _create_ticket(user: str, caller: Caller, size_bytes: int, *, is_write: bool) -> Ticket:
+    account, connection = (str(user), caller.database), (caller.address, caller.connection_id)
+    return Ticket(account, connection, inf if is_write else caller.deadline_s, size_bytes, is_write=is_write)
 
 
 @lru_cache(CACHED_REFUSALS_MAX)

@@ -136,6 +136,25 @@ def test_overloaded_flow_starts_its_newest_reads_and_keeps_the_order_of_its_writ
     play(scenario)
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_writes_start_in_their_order_and_at_once_for_one_turn_at_most(seed: int) -> None:
+    async def scenario(server: Server) -> None:
+        async def write(number: int) -> None:
+            await server.queue.run(Ticket(("", ""), ("", 0), is_write=True), server.work, number, TURN_S / 4)
+
+        rng = random.Random(seed)
+        tasks = [asyncio.create_task(write(number)) for number in range(10)]
+        await asyncio.sleep(0)
+        assert server.started == [0, 1, 2, 3]
+        for _ in range(100):
+            tasks += [asyncio.create_task(write(len(tasks) + number)) for number in range(rng.choice((0, 0, 1, 6)))]
+            await asyncio.sleep(0)
+        await asyncio.gather(*tasks)
+        assert server.started == list(range(len(tasks)))
+
+    play(scenario)
+
+
 def test_call_that_waits_for_something_holds_no_turn() -> None:
     async def scenario(server: Server) -> None:
         event = asyncio.Event()

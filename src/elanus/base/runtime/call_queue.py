@@ -3,7 +3,8 @@
 The loop runs everything that is ready before it reads a socket or looks at a timer. Without a queue it would run every
 request that it has read, in order, whether or not its client still waits. Rules:
 
-1. The first call of a loop iteration starts at once if nothing waits. Any other waits, where a cancellation reaches it.
+1. The first call of a loop iteration starts at once if nothing waits. So do the writes that follow it within `TURN_S`,
+   or the first would get a WAL append of its own. Any other call waits, where a cancellation reaches it.
 2. Each iteration has one *turn*, which starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A turn
    only starts them: a call that then waits for something holds up no other.
 3. A read that has waited for most of its remaining time is refused. So those that start still have time to finish.
@@ -196,6 +197,7 @@ class CallQueue:
         self.thread_lane = Lane("threads", now_s)
         self._turn_loop: asyncio.AbstractEventLoop | None = None
         """The event loop on which a turn is scheduled."""
+        self._writes_start_until_s = -inf
         self._queued_bytes = 0
         self._bytes_by_connection = Counter[ConnectionKey]()
 
@@ -211,10 +213,11 @@ class CallQueue:
         """
         CURRENT_TICKET.set(ticket)
         loop = asyncio.get_running_loop()
-        if self._turn_loop is loop:
+        if self._turn_loop is not loop:
+            self._turn_loop, self._writes_start_until_s = loop, self._now_s() + TURN_S
+            loop.call_soon(self._take_turn, loop)
+        elif not ticket.is_write or self._now_s() >= self._writes_start_until_s:
             return self._run_in_turn(ticket, start, arguments)
-        self._turn_loop = loop
-        loop.call_soon(self._take_turn, loop)
         return start(*arguments)
 
     def is_over_share(self, connection: ConnectionKey) -> bool:
@@ -265,7 +268,7 @@ class CallQueue:
             self._bytes_by_connection[connection] = total_bytes
 
     def _take_turn(self, loop: asyncio.AbstractEventLoop) -> None:
-        lane = self.loop_lane
+        lane, self._writes_start_until_s = self.loop_lane, -inf
         if not lane.waiters.length:
             self._turn_loop = None
             return

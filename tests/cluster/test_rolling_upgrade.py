@@ -73,6 +73,8 @@ class RollingCluster:
         stack.callback(self.balancer.close)
         self.current: dict[str, RoleProcess] = {}
         self.started: list[RoleProcess] = []
+        self.previous: Path | None = None
+        """The previous release, if the test rolls back to it."""
         self._directory = directory
         self._stack = stack
         self._stores = (f"--meta=etcd://127.0.0.1:{etcd.port}/rolling", f"--store=file://{directory}/objects")
@@ -117,7 +119,7 @@ class RollingCluster:
                 self._adopt(self.start(role, package, *flags))
                 load.wait_turns()
                 read_page()
-                with self._importing(load):
+                with self._importing(load, loads_jobs_late=role == "coordinator" and package == self.previous):
                     assert old.stop() == 0, old.said()[-2000:]
                 assert "node.drain_cut" not in old.said(), "it handed over all its work"
                 read_page()
@@ -129,13 +131,18 @@ class RollingCluster:
                 extend_texts(load.client)
 
     @contextmanager
-    def _importing(self, load: StrictLoad) -> Iterator[None]:
-        """Start an import job before the block, and require all of its rows after it."""
+    def _importing(self, load: StrictLoad, *, loads_jobs_late: bool) -> Iterator[None]:
+        """Start an import job before the block, and require all of its rows after it.
+
+        A coordinator of 0.4.0 answers before it has loaded the jobs, and knows none of them until then.
+        """
         name = f"imported_{len(self.started)}"
         (self._directory / "objects" / f"{name}.json").write_text(json.dumps(rows(range(TEXT_ROWS))))
         load.client.create_collection(name, DIMENSION, num_shards=2, consistency_level="Strong")
         job_id = load.post("jobs/import/create", collectionName=name, files=[[f"{name}.json"]])["jobId"]
         yield
+        if loads_jobs_late:
+            wait_until(lambda: load.post("jobs/import/list", collectionName=name)["records"])
         describe = partial(load.post, "jobs/import/describe", jobId=job_id)
         wait_until(lambda: describe()["state"] == "Completed", describe)
         assert load.client.query(name, "", ["count(*)"])[0]["count(*)"] == TEXT_ROWS
@@ -167,7 +174,8 @@ def test_roll_from_the_previous_release(cluster: RollingCluster, order: Sequence
 
 @pytest.mark.soak
 def test_roll_back_to_the_previous_release(cluster: RollingCluster, tmp_path: Path) -> None:
-    load = cluster.begin(previous := previous_release(tmp_path / "previous"))
+    previous = cluster.previous = previous_release(tmp_path / "previous")
+    load = cluster.begin(previous)
     with load.running():
         cluster.roll(load, CALLEES_FIRST, PACKAGE)
         cluster.roll(load, CALLEES_FIRST, previous)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from elanus.index import registry
 from elanus.index.contract import BaseIndex, Bools, Effort, Floats, ResolvedIndex
 from elanus.index.file import INNER_BYTES, SlackPoint, Trailer, map_faiss, read_trailer, split_nested
+from elanus.index.graphs import graph_reuse
 from elanus.index.graphs.graph_reuse import has_lost_recall
 from elanus.index.native import builder
 from elanus.index.native.graph import KERNEL
@@ -169,6 +172,15 @@ def test_an_unusable_base_gives_the_same_file_as_none(fault: str) -> None:
     elif fault == "recall fallen":  # Its links are between other rows.
         base = base._replace(vectors=rng.permutation(vectors))
     assert build(vectors, base).data == build(vectors).data
+
+
+def test_the_expected_effort_stays_that_of_the_last_full_build() -> None:
+    vectors = draw(np.random.default_rng(7), 1100)
+    base = build(vectors, build(vectors))
+    drifted = replace(trailer_of(base), efforts=(Effort(10, 99),))
+    with patch.object(graph_reuse, "read_trailer", return_value=drifted):
+        reused = graph_reuse.find_reusable_graph(base, vectors, drifted)
+    assert reused is not None and reused.trailer.full_build_efforts == drifted.full_build_efforts != ()
 
 
 @pytest.mark.parametrize(("ef", "factor", "has_lost"), [(900, 1.0, False), (900, 8.0, True), (90, 1.0, True)])

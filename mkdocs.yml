@@ -46,6 +46,7 @@ nav:
       - get-started/frameworks.md
   - Guides:
       - guides/client.md
+      - guides/embedded-helper.md
       - guides/console.md
       - Data:
           - guides/schemas.md

@@ -34,12 +34,12 @@ _COLD: Final = Columns("Cold reads", "Elanus", ("LanceDB",))
 _SERVERS: Final = Columns("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
 _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
 README_HEADLINES: Final = (
-    Headline("Top 10 under writes", _LIVE, "top 10"),
-    Headline("Top 10 under writes, 99th percentile", _LIVE, "top 10", 1),
+    Headline("Top 10, at 20 searches and 6 writes a second", _LIVE, "top 10"),
+    Headline("The same, 99th percentile", _LIVE, "top 10", 1),
     Headline("Top 10 at rest", _DOCUMENTS, "top 10"),
-    Headline("Top 10 within a tenant", _DOCUMENTS, "tenant =="),
-    Headline("Top 10 within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
-    Headline("Look up one chunk by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
+    Headline("Top 10 at rest, within a tenant", _DOCUMENTS, "tenant =="),
+    Headline("Top 10 at rest, within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
+    Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
 """Latencies in ms, from tables with the same three servers."""
 HEADLINES: Final = (
@@ -102,7 +102,7 @@ def format_readme_table(sections: Mapping[str, str]) -> str:
     rows = {headline.title: read_figures(headline, sections[headline.columns.section]) for headline in README_HEADLINES}
     servers = list(rows[README_HEADLINES[0].title])
     cells = [(title, *map(figures.__getitem__, servers)) for title, figures in rows.items()]
-    return format_table(("Latency, ms", *servers), cells)
+    return format_table(("Median latency, ms", *servers), cells)
 
 
 def draw_chart(comparisons: Sequence[Comparison], path: Path) -> None:

@@ -14,10 +14,11 @@ import difflib
 import inspect
 import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
+from itertools import groupby
 from pathlib import Path
-from typing import Annotated, Any, Literal, get_type_hints
+from typing import Annotated, Any, Final, Literal, get_type_hints
 
 import msgspec
 from msgspec import Meta
@@ -684,6 +685,29 @@ def explain(name: str) -> str:
     raise SettingsError(f"there is no setting {name!r}{_nearest(name)}")
 
 
+_TUNING: Final = frozenset(
+    (
+        "storage.scrub_bytes_per_s",
+        "log.file_bytes_max",
+        "log.bytes_max",
+        "log.obsolete_bytes_max",
+        "log.eager_shards_max",
+        "compaction.segment_count_min",
+        "index.spared_cores",
+        "index.interim_enabled",
+        "index.segment_ratio",
+        "compute.serving_threads",
+        "quotas.memory_share_slow",
+        "quotas.memory_share_max",
+        "monitoring.recall_time_share",
+        "cluster.patience_s",
+        "cluster.reply_bytes_max",
+        "cluster.spill_ttl_s",
+    )
+)
+"""The settings that the reference lists apart, after all others."""
+
+
 def markdown() -> str:
     """Return the text of docs/reference/settings.md."""
     lines = [
@@ -701,25 +725,23 @@ def markdown() -> str:
         "password of root ([access](#access)), and `ELANUS_TOKEN` the `USER:PASSWORD`, API key or OIDC token of",
         "commands that call a server, whose TLS options default to `ELANUS_TLS_*`.",
     ]
-    last = ""
-    for setting in describe():
-        section = setting.name.partition(".")[0]
-        if section != last:
-            title = inspect.cleandoc(type(getattr(Settings(), section)).__doc__ or "")
-            lines += [
-                "",
-                f"## {section}",
-                "",
-                title,
-                "",
-                "| setting | default | values | what it does |",
-                "|---|---|---|---|",
-            ]
-            last = section
+    usual = [setting for setting in describe() if setting.name not in _TUNING]
+    for section, settings in groupby(usual, lambda setting: setting.name.partition(".")[0]):
+        title = inspect.cleandoc(type(getattr(Settings(), section)).__doc__ or "")
+        lines += _format_section(section, title, settings)
+    tuning = (setting for setting in describe() if setting.name in _TUNING)
+    lines += _format_section("Tuning", "Few servers need these. Change one only after you have measured.", tuning)
+    return "\n".join(lines) + "\n"
+
+
+def _format_section(heading: str, introduction: str, settings: Iterable[Setting]) -> list[str]:
+    lines = ["", f"## {heading}", "", introduction, ""]
+    lines += ["| setting | default | values | what it does |", "|---|---|---|---|"]
+    for setting in settings:
         values = f"{setting.kind} {setting.bounds}".strip().replace("|", "\\|")
         also = "".join(f" or `{synonym}`" for synonym, name in _synonyms().items() if name == setting.name)
         lines.append(f"| `{setting.name}`{also} | `{setting.default!r}` | {values} | {setting.description} |")
-    return "\n".join(lines) + "\n"
+    return lines
 
 
 # --- sources --------------------------------------------------------------------------------------------------------

@@ -136,6 +136,26 @@ def test_overloaded_flow_starts_its_newest_reads_and_keeps_the_order_of_its_writ
     play(scenario)
 
 
+def test_read_with_a_long_timeout_holds_up_no_write_of_an_overloaded_flow() -> None:
+    async def scenario(server: Server) -> None:
+        async def write(sent_s: float) -> None:
+            waits_s.append(server.now_s - sent_s)
+
+        async def call(sent_s: float) -> None:
+            await server.queue.run(Ticket(("ada", ""), ("", 0), is_write=True), write, sent_s)
+
+        tasks, waits_s = [], []
+        for number in range(600):
+            timeouts_s = (0.1, 0.1, 0.1 if number % 5 else 30)
+            tasks += [server.call("ada", 0, number, TURN_S, timeout_s=timeout_s) for timeout_s in timeouts_s]
+            tasks.append(asyncio.create_task(call(server.now_s)))
+            await asyncio.sleep(0)
+        await asyncio.gather(*tasks, return_exceptions=True)
+        assert len(waits_s) == 600 and max(waits_s) < 0.3
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_writes_start_in_their_order_and_at_once_for_one_turn_at_most(seed: int) -> None:
     async def scenario(server: Server) -> None:

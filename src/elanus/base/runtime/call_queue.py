@@ -45,6 +45,8 @@ WAITING_SHARE_MAX: Final = 0.6
 NEWEST_FIRST_S: Final = 1.0
 NEWEST_COMPARED_MAX: Final = 64
 """Of so many newest reads, the one with the latest deadline starts: a retry has little time left."""
+PATIENCE_RATIO_MAX: Final = 4
+"""Newer reads overtake one for at most this many times as long as the last refused read, maybe a retry, could wait."""
 QUEUED_BYTES_MAX: Final = 256 * MIB
 """The connections with waiting requests share this, or less on a small memory budget."""
 LONG_WAIT_S: Final = 1.0
@@ -106,9 +108,9 @@ class Lane:
         waited_s = now_s - since_s
         is_cancelled = waiter.done()
         if not (ticket.has_had_thread or ticket.is_refused):
-            ticket.is_refused = _has_waited_too_long(ticket, since_s, now_s)
+            ticket.is_refused = waited_s > _patience_s(ticket, since_s)
             if ticket.is_refused:
-                flow.refused_s = now_s
+                flow.refused_s, flow.patience_s = now_s, _patience_s(ticket, since_s)
             if ticket.is_refused or waited_s >= LONG_WAIT_S:
                 self._note_overload(now_s, is_refused=ticket.is_refused)
             if not is_cancelled:
@@ -129,8 +131,10 @@ class Lane:
         if now_s - flow.refused_s > NEWEST_FIRST_S:
             return 0
         oldest, _, since_s = waiting[0]
-        if oldest.deadline_s == inf or oldest.has_had_thread or _has_waited_too_long(oldest, since_s, now_s):
+        if oldest.deadline_s == inf or oldest.has_had_thread:
             return 0
+        if now_s - since_s > min(PATIENCE_RATIO_MAX * flow.patience_s, _patience_s(oldest, since_s)):
+            return 0  # A read with a long timeout must not hold up the calls behind it.
         chosen, latest_s = 0, -inf
         for position in range(max(0, len(waiting) - NEWEST_COMPARED_MAX), len(waiting)):
             ticket, _, _ = waiting[position]
@@ -155,8 +159,9 @@ class Lane:
             overload.delayed_count += 1
 
 
-def _has_waited_too_long(ticket: Ticket, since_s: float, now_s: float) -> bool:
-    return now_s - since_s > WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
+def _patience_s(ticket: Ticket, since_s: float) -> float:
+    """Return how long a call that has waited since that time may wait."""
+    return WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
 
 
 def describe_refusal(waited_s: float) -> OverloadedError:

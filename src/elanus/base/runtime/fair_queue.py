@@ -69,14 +69,15 @@ class _Account(_Share, Generic[T]):
 class Flow(_Share, Generic[T]):
     """The items of one account on one connection, oldest first."""
 
-    __slots__ = ("account", "cost_s", "refused_s", "waiting")
+    __slots__ = ("account", "cost_s", "patience_s", "refused_s", "waiting")
 
     def __init__(self, account: _Account[T]) -> None:
         super().__init__()
         self.account = account
         self.cost_s = FIRST_COST_S
         self.refused_s = -inf
-        """When the queue's owner last refused one of the items."""
+        self.patience_s = 0.0
+        """When the queue's owner last refused one of the items, and how long that one was allowed to wait."""
         self.waiting: deque[T] = deque()
 
     def settle(self, estimate_s: float, used_s: float | None) -> None:

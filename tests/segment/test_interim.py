@@ -248,7 +248,8 @@ def test_codes_that_a_read_cannot_extend_are_left_to_a_build(grown: Grown, cause
     if cause == "many rows":
         grown.append(40)
     else:
-        batch = Batch(1, {100: keys_of([-1], strings=False), 101: Column(np.full((1, DIMENSION), -999, np.float32))})
+        outside = 1.3 * np.abs(grown.vectors().values).max() * np.eye(1, DIMENSION, dtype=np.float32)
+        batch = Batch(1, {100: keys_of([-1], strings=False), 101: Column(outside)})
         grown.segment.append(batch, np.ones(1, np.int64), grown.end + 1, position(grown.end + 1))
     assert grown.segment.reader().index(101) is None and grown.segment.interim.stale
     build_growing_head(grown, Metric.L2)
@@ -282,6 +283,29 @@ def test_a_large_column_moves_on_to_two_bit_codes_if_they_suit_it(
     build_growing_head(grown, Metric.L2)
     assert isinstance(grown.segment.reader().index(101), InterimIndex if suits_two_bits else CodeScan)
     assert not grown.segment.interim.wants(101, grown.vectors(), Metric.L2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("metric", [Metric.L2, Metric.IP])
+def test_an_outlier_that_makes_the_codes_too_coarse_ends_their_use(grown: Grown, metric: Metric) -> None:
+    build_growing_head(grown, metric)
+    batch = Batch(1, {100: keys_of([-1], strings=False), 101: Column(np.full((1, DIMENSION), -999, np.float32))})
+    grown.segment.append(batch, np.ones(1, np.int64), grown.end + 1, position(grown.end + 1))
+    assert grown.segment.reader().index(101) is None
+    build_growing_head(grown, metric)
+    assert not isinstance(grown.segment.reader().index(101), CodeScan)
+    assert not grown.segment.interim.wants(101, grown.vectors(), metric)
+
+
+@pytest.mark.slow
+def test_a_range_search_scans_the_codes(grown: Grown, monkeypatch: pytest.MonkeyPatch) -> None:
+    build_growing_head(grown, Metric.L2)
+    index, vectors, query = grown.segment.reader().index(101), grown.vectors(), values_of(1, 999)
+    exact = search_exact(vectors, query, 2 * K, Metric.L2)
+    params = {"radius": 1e9, "range_filter": float(exact.scores[0, 2:4].mean())}
+    monkeypatch.delattr("elanus.index.planner.score_all")
+    hits = search_planned(index, vectors, VectorSearch(query, K, Metric.L2, params), None)
+    assert np.array_equal(hits.rows, exact.rows[:, 3 : 3 + K])
 
 
 def test_rows_whose_scores_may_overflow_get_no_codes() -> None:

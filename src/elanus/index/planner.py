@@ -74,6 +74,7 @@ from elanus.index.scan.brute_force import (
     score_all,
     search_exact,
 )
+from elanus.index.scan.growing_codes import CodeScan
 from elanus.index.scan.interim import InterimIndex
 from elanus.index.scan.range_search import in_range
 from elanus.index.vectors import Vectors, prepare
@@ -711,6 +712,8 @@ def _ring_nearby(
     for factor in RANGE_FACTORS:
         wider = replace(request, k=factor * request.k)
         best = _plan_index_search(index, vectors, wider, mask)
+        if isinstance(index, CodeScan) and KERNEL.entries:
+            best = plan_kernel(index, vectors, replace(wider, params={}), mask)
         if best is None:
             return None
         found = best.run(wider)

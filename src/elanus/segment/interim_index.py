@@ -48,8 +48,10 @@ def build_interim_head(
 
 
 def _gets_codes(vectors: Vectors, metric: Metric, head: Head | None) -> bool:
-    """Return whether the column is growing, may have SQ8 codes, and has not moved on to two-bit codes."""
-    return vectors.is_growing and not isinstance(head, TwoBitCodes) and can_have_codes(vectors, metric)
+    """Return whether the column is growing, may have SQ8 codes, and has not given them up."""
+    if isinstance(head, TwoBitCodes) or (isinstance(head, GrowingCodes) and head.is_too_coarse):
+        return False
+    return vectors.is_growing and can_have_codes(vectors, metric)
 
 
 def _build_growing_head(vectors: Vectors, metric: Metric, before: Head | None) -> Head | None:
@@ -58,7 +60,11 @@ def _build_growing_head(vectors: Vectors, metric: Metric, before: Head | None) -
     is_large = has_outgrown_codes(vectors)
     if is_large and not (codes and codes.is_final) and (two_bit := build_head(vectors, metric)):
         return two_bit
-    codes = (codes and codes.extended(vectors)) or GrowingCodes.of(vectors, metric)
+    codes = codes and codes.extended(vectors)
+    if codes is None and (codes := GrowingCodes.of(vectors, metric)):
+        codes = codes.judge(vectors)
+    if codes and codes.is_too_coarse and not is_large and is_worth_a_head(vectors, None, metric):
+        return build_head(vectors, metric)
     return codes and replace(codes, is_final=is_large)
 
 
@@ -77,7 +83,7 @@ class InterimHeads:
         """Return the interim index for this prefix of the field, if there is one."""
         head = self._heads.get(field_id)
         if isinstance(head, GrowingCodes) and isinstance(vectors, Vectors):
-            return self._scan_codes(field_id, head, vectors)
+            return None if head.is_too_coarse else self._scan_codes(field_id, head, vectors)
         if head is None or head.row_count > len(vectors):
             return None
         key = id(head), id(vectors)
@@ -106,6 +112,11 @@ class InterimHeads:
     def head(self, field_id: int) -> Head | None:
         """Return the current head, which the next build can extend."""
         return self._heads.get(field_id)
+
+    @property
+    def code_bytes(self) -> int:
+        """The size of the SQ8 codes. Two-bit codes take a quarter of that, and are not counted."""
+        return sum(head.size_bytes for head in self._heads.values() if isinstance(head, GrowingCodes))
 
     def has(self, field_id: int) -> bool:
         return field_id in self._heads

@@ -32,6 +32,10 @@ INLINE_FLOATS_MAX: Final = BLOCK_FLOATS
 """The most values that a search encodes on the event loop."""
 RANGE_MARGIN: Final = 1.2
 """The range of the codes over that of the first rows. A later row beyond it has all rows encoded again."""
+RESCORED_SHARE_MAX: Final = 0.03
+RESCORED_ROWS_MIN: Final = 250
+"""Codes are too coarse if a top `PROBED_RANK` would rescore more than both of these."""
+PROBE_COUNT, PROBED_RANK = 5, 10
 _STEPS: Final = 254
 _STEP_MIN: Final = 1e-15
 """So that a query in units of the step does not overflow, even if all values are equal."""
@@ -64,6 +68,8 @@ class GrowingCodes:
     largest_square: float = 0.0
     is_final: bool = False
     """Whether two-bit codes were found not to suit the column, so that these serve at any size."""
+    is_too_coarse: bool = False
+    """Whether an outlier or a dominant dimension has widened the range too far. Then there are no codes."""
 
     @classmethod
     def of(cls, vectors: Vectors, metric: Metric) -> GrowingCodes | None:
@@ -77,6 +83,13 @@ class GrowingCodes:
         reach = RANGE_MARGIN * max(high - middle, middle - low)
         empty = np.empty((0, vectors.dimension), np.uint8)
         return cls(metric=metric, middle=middle, reach=reach, buffer=empty).extended(vectors)
+
+    def judge(self, vectors: Vectors) -> GrowingCodes:
+        """Return these codes of `vectors`, or none with `is_too_coarse` if a search would rescore too many rows."""
+        rescored_max = max(RESCORED_ROWS_MIN, RESCORED_SHARE_MAX * len(vectors))
+        if _estimate_rescored(vectors, self.metric, self.step) <= rescored_max:
+            return self
+        return replace(self, buffer=self.buffer[:0].copy(), row_count=0, is_too_coarse=True)
 
     @property
     def step(self) -> float:
@@ -111,6 +124,26 @@ class GrowingCodes:
             buffer[start : start + len(block)] = centred
             start += len(block)
         return replace(self, buffer=buffer, row_count=start, largest_square=largest_square)
+
+
+def _estimate_rescored(vectors: Vectors, metric: Metric, step: float) -> float:
+    """Return how many rows are within the scan's error bound of a top `PROBED_RANK`, with a stored row as the query."""
+    rows = np.linspace(0, len(vectors) - 1, PROBE_COUNT).astype(np.int64).tolist()
+    queries = prepare(np.concatenate([vectors.block(row, row + 1) for row in rows]), metric)
+    root, sizes = math.sqrt(vectors.dimension), np.abs(queries)
+    if metric is Metric.L2:
+        origin = queries.mean(axis=0)  # Without it, a large offset would round the distances away.
+        queries = queries - origin
+        blocks = (block - origin for block in _prepare_blocks(vectors, metric, 0))
+        squares = np.concatenate([np.square(block).sum(axis=1)[:, None] - 2 * block @ queries.T for block in blocks])
+        distances = np.sqrt(np.maximum(squares + np.square(queries).sum(axis=1), 0))  # (rows, probes)
+        errors = np.full(PROBE_COUNT, 2 * root * step)
+    else:
+        distances = -np.concatenate([block @ queries.T for block in _prepare_blocks(vectors, metric, 0)])
+        norm_max = 1.0 if metric is Metric.COSINE else math.sqrt(vectors.largest_square)
+        errors = step * sizes.sum(axis=1) + root * norm_max * sizes.max(axis=1) / (_STEPS / 2)
+    limits = np.partition(distances, PROBED_RANK, axis=0)[PROBED_RANK] + errors
+    return float(np.median((distances <= limits).sum(axis=0)))
 
 
 def _prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Floats]:

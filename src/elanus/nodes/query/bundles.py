@@ -44,7 +44,7 @@ COPIED_SEGMENT_US: Final = 500.0
 COPIED_BYTE_US: Final = 0.001
 _WORKING_COPIES: Final = 3
 _CODE_SHARE: Final = 8
-"""Codes take at most this fraction of their vectors, and postings about as much as theirs."""
+"""Two-bit codes take at most this fraction of their vectors, and postings about as much as theirs."""
 _BUNDLE: Final = "bundle"
 
 
@@ -197,4 +197,5 @@ def _build_bundle(contents: _Contents) -> Bundle:
             bundle.interim.end(field_id, build_interim_head(vectors, metric, search.params))
             column_bytes = bundle.column(field_id, bundle.row_count).nbytes
             bundle.size_bytes += column_bytes if is_sparse else column_bytes // _CODE_SHARE
+    bundle.size_bytes += bundle.interim.code_bytes
     return bundle

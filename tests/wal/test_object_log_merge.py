@@ -231,8 +231,9 @@ def test_lost_or_damaged_merged_object_is_never_taken_for_the_end() -> None:
     scenario(story)
 
 
-@pytest.mark.parametrize("state", ["merges", "is off", "fails", "hangs"])
+@pytest.mark.parametrize("state", ["merges", "merges too many", "is off", "fails", "hangs"])
 def test_horizon_advances_unless_slots_are_merged(state: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(object_log, "REPLAY_ALL_SLOTS_MAX", 100 if state == "merges too many" else 200)
     monkeypatch.setattr(object_log, "REPLAY_SLOTS_MAX", 64)
     monkeypatch.setattr(object_log, "HORIZON_STEP_SLOTS", 4)
 

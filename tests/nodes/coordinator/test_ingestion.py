@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from elanus.model.requests import AlterPropertiesRequest
+from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.data.node import DataNode
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import Client, row, run
@@ -51,3 +52,19 @@ def test_three_flushes_are_merged_once(pause_s: float, flushed_by: str, ended_by
     with mock.patch.object(DataNode, "build", autospec=True, side_effect=DataNode.build) as build:
         run(scenario, Options(growing_bytes_max=growing_bytes_max, growing_idle_s=IDLE_S, segment_bytes_max=130_000))
     assert [call.args[1].entry.row_count // BATCH_ROWS for call in build.call_args_list] == [2, 2, 2, 6]
+
+
+def test_a_shard_that_expects_rows_is_asked_ever_more_rarely() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT")
+        for start in (0, 1100):
+            await client.insert([row(key, vector=VECTORS[key]) for key in range(start, start + 1100)])
+            await world.sleep(0.3)
+        await world.sleep(60)
+        ask = BackgroundScheduler._is_ingesting
+        with mock.patch.object(BackgroundScheduler, "_is_ingesting", autospec=True, side_effect=ask) as questions:
+            await world.sleep(300)
+        assert 0 < questions.call_count <= 12
+
+    run(scenario, Options(growing_bytes_max=16384, growing_idle_s=600))

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.array_types import Uints32
@@ -130,14 +131,15 @@ def _invert(field: FieldSchema, column: Column, inputs: Sequence[InputPostings])
     """Return the occurrences of a column's terms. Only the texts that none of the `inputs` has are analyzed."""
     if not inputs:
         return invert_texts(field, column)
-    texts, parts, text_count = blank_nulls(column), [], 0
-    sources = np.full(len(texts), -1, np.int64)  # Each row's text among those of all parts.
+    texts, parts, known_texts = blank_nulls(column), [], []
     for postings, read_texts in inputs:
         if (occurrences := decode_occurrences(postings, field_analyzer(field).version)) is not None:
-            rows = np.asarray(pc.index_in(texts, value_set=blank_nulls(read_texts())).fill_null(-1))
-            sources[rows >= 0] = text_count + rows[rows >= 0]
             parts.append(occurrences)
-            text_count += occurrences.text_count
+            known_texts.append(blank_nulls(read_texts()))
+    known = pa.chunked_array(known_texts, texts.type)
+    sources = np.array(pc.index_in(texts, value_set=known).fill_null(-1), np.int64)  # Each row's text in the parts.
+    text_count = len(known)
+    del known, known_texts
     new_rows = np.flatnonzero(sources < 0)
     sources[new_rows] = text_count + np.arange(len(new_rows))
     if len(new_rows):

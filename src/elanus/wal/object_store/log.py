@@ -80,6 +80,8 @@ REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
 """Limit on the slots that an open caches for the replay that follows."""
 REPLAY_SLOTS_MAX: Final = 2048
 """A shard that pins more unmerged slots is flushed, which bounds the requests of a recovery."""
+REPLAY_ALL_SLOTS_MAX: Final = 16_384
+"""So is one that pins more slots of any kind, which bounds a recovery's CPU time to a few seconds."""
 HORIZON_STEP_SLOTS: Final = 256
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 0.5
@@ -91,21 +93,27 @@ _CALLS_AT_ONCE: Final = 32
 
 
 class _ReplayHorizon:
-    """Tracks the position that lies about `REPLAY_SLOTS_MAX` unmerged slots before the end of a chain."""
+    """Tracks the position after which a chain has about `REPLAY_SLOTS_MAX` unmerged slots, or the most of any kind."""
 
     def __init__(self) -> None:
         self.position = ORIGIN
         self._keys: deque[Key] = deque()
+        self._all_keys: deque[Key] = deque()
 
-    def add(self, key: Key) -> None:
+    def add(self, key: Key, *, is_merged: bool = False) -> None:
         """Count the next data slot."""
-        self._keys.append(key)
-        if len(self._keys) >= REPLAY_SLOTS_MAX:
-            passed = [self._keys.popleft() for _ in range(HORIZON_STEP_SLOTS)]
-            self.position = Position(*passed[-1], 0)
+        self._count(self._all_keys, key, REPLAY_ALL_SLOTS_MAX)
+        if not is_merged:
+            self._count(self._keys, key, REPLAY_SLOTS_MAX)
+
+    def _count(self, keys: deque[Key], key: Key, count_max: int) -> None:
+        keys.append(key)
+        if len(keys) >= count_max:
+            passed = [keys.popleft() for _ in range(HORIZON_STEP_SLOTS)]
+            self.position = max(self.position, Position(*passed[-1], 0))
 
     def discard(self, keys: Sequence[Key]) -> None:
-        """Stop counting slots that were merged."""
+        """Stop counting these slots as unmerged."""
         merged = set(keys)
         self._keys = deque(key for key in self._keys if key not in merged)
 
@@ -222,8 +230,7 @@ class _OpenState:
         if slot.is_fence:
             self.earlier_terms += slot.key != ROOT
             return
-        if paths.parse_log_merged(slot.name) is None:
-            self.horizon.add(slot.key)
+        self.horizon.add(slot.key, is_merged=paths.parse_log_merged(slot.name) is not None)
         if self.buffered_bytes + len(slot.data) <= self.buffered_bytes_max and slot.next > Key(*replay_from[:2]):
             self.buffered[slot.key] = slot
             self.buffered_bytes += len(slot.data)

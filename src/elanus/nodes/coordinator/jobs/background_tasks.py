@@ -104,7 +104,8 @@ class CollectionWork:
 
     It has been unchanged since `changed_s`; while `awaits_idle`, later changes do not count. At `replan_s`, which is
     `replan_ms` by the wall clock, work becomes due only because time has passed. Before that, a turn does nothing
-    unless it `needs_check`. Until `limited_until_s`, no automatic merge exceeds `limit_bytes`.
+    unless it `needs_check`. Until `limited_until_s`, no automatic merge exceeds `limit_bytes`. `is_ingesting` says that
+    the last check found a shard that expects more rows.
     """
 
     settled: SettledShards
@@ -117,6 +118,7 @@ class CollectionWork:
     backfill_failure: BackfillFailure | None = None
     limit_bytes: int = 0
     limited_until_s: float = -math.inf
+    is_ingesting: bool = False
 
 
 class BackgroundTasks:

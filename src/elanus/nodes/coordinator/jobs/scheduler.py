@@ -36,6 +36,7 @@ from elanus.nodes.coordinator.jobs.background_tasks import (
     BackgroundLimits,
     BackgroundTask,
     BackgroundTasks,
+    CollectionWork,
     TaskKind,
 )
 from elanus.nodes.coordinator.jobs.compaction_policy import (
@@ -60,6 +61,8 @@ from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
 IDLE_S: Final = 1.0
+INGESTION_POLL_S_MAX: Final = 30.0
+"""A shard that expects rows is asked at intervals that grow to this, once it has been unchanged for as long."""
 ROUNDING_S: Final = 1e-6
 """A timer may fire this much before the clock shows its time."""
 UPGRADE_CHECK_S: Final = 60.0
@@ -188,7 +191,7 @@ class BackgroundScheduler:
         elif not work.needs_check:
             self._tasks.set_timer(collection_id)
             return
-        work.needs_check = False
+        work.needs_check = work.is_ingesting = False
         is_idle, again = clock.monotonic_s() + ROUNDING_S - work.changed_s >= IDLE_S, False
         for vchannel in () if self._quarantine.reason(collection_id) else collection.vchannels:
             try:
@@ -202,7 +205,7 @@ class BackgroundScheduler:
         self._tasks.set_timer(collection_id)
         if again:
             work.needs_check = True
-            self._queue.add_at(collection_id, clock.monotonic_s() + RETRY_S)
+            self._queue.add_at(collection_id, clock.monotonic_s() + _pause_s(work, clock.monotonic_s()))
 
     def _report_failure(self, collection_id: int, vchannel: str, error: ElanusError) -> bool:
         """Log a failure, unless the collection has been dropped. Return whether to retry."""
@@ -232,6 +235,8 @@ class BackgroundScheduler:
     async def _check_shard(self, collection: Collection, settled: SettledShards, vchannel: str, is_idle: bool) -> bool:
         """Start the work that can run on a shard now. Return whether to check again even without a change."""
         is_ingesting = is_idle and await self._is_ingesting(vchannel)
+        if is_ingesting and (work := self._queue.states.get(collection.collection_id)) is not None:
+            work.is_ingesting = True
         state = await self._tasks.placement.shard_as_seen(vchannel)
         if state is None or self._resolver.is_resolving(collection.collection_id, vchannel):
             return False
@@ -335,3 +340,10 @@ class BackgroundScheduler:
     def compaction_tasks(self, collection: Collection) -> CompactionState:
         """See `contracts.DdlCalls`."""
         return self.merges.state(collection)
+
+
+def _pause_s(work: CollectionWork, now_s: float) -> float:
+    """Return the time until a collection whose work waits is checked again."""
+    if not work.is_ingesting:
+        return RETRY_S
+    return min(max(RETRY_S, now_s - work.changed_s - INGESTION_POLL_S_MAX), INGESTION_POLL_S_MAX)

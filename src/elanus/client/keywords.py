@@ -38,6 +38,12 @@ _READ_ADVICE: Final = (
 )
 
 
+def as_of_error(method: str) -> Exception:
+    """Return the error for a call of `method` with `as_of`."""
+    error: Exception = ParamError(message=f"{method} does not take as_of: {_READ_ADVICE}")
+    return error
+
+
 class KeywordCheck:
     """Checks the keywords of one method. A call whose keywords are all in `accepted` need not be checked."""
 

@@ -5,26 +5,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import numpy as np
-from pymilvus.exceptions import ParamError
 
 from elanus.base.chunked_numpy import repeat_in_chunks
-from elanus.base.telemetry.profile import Span, open_span
-from elanus.client.keywords import _READ_ADVICE
 from elanus.index.columns.sparse import Dimensions, SparseVectors
 from elanus.index.contract import RowMask, Rows
+from elanus.index.inverted_index.sparse_index import PostingsIndex
 from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.model.columns import Batch, Values, concatenate
 from elanus.segment.deletes import DeleteLog
 from elanus.wire.telemetry.observer import RequestObserver
 from elanus.wire.telemetry.shape import ReadRequest
 
-mean_entries = property(lambda postings: len(postings._lists.rows) / max(1, postings.row_count))
+
+def _average_entries(self: PostingsIndex) -> float:
+    return len(self._lists.rows) / max(1, self.row_count)
 
 
-def as_of_error(method: str) -> Exception:
-    """Return the error for a call of `method` with `as_of`."""
-    error: Exception = ParamError(message=f"{method} does not take as_of: {_READ_ADVICE}")
-    return error
+mean_entries = property(_average_entries)
 
 
 def concatenate_batches(batches: Sequence[Batch]) -> Batch:
@@ -35,12 +32,6 @@ def concatenate_batches(batches: Sequence[Batch]) -> Batch:
         sum(batch.row_count for batch in batches),
         {field_id: concatenate([batch.columns[field_id] for batch in batches]) for field_id in batches[0].columns},
     )
-
-
-def discard_stages_after(last: Span) -> None:
-    """Remove the open stage's children after `last`."""
-    if (parent := open_span()) is not None:
-        del parent._children[parent._children.index(last) + 1 :]
 
 
 def may_profile(self: RequestObserver, method: str, request: ReadRequest) -> bool:

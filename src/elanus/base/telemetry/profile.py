@@ -202,6 +202,12 @@ def new_stage(name: str, node: str = "", **details: Any) -> Span | None:
     return None if parent is None or parent._end_s is not None else parent._child(name, node, details)
 
 
+def discard_stages_after(last: Span) -> None:
+    """Remove the open stage's children after `last`: those of an attempt that was given up."""
+    if (parent := open_span()) is not None:
+        del parent._children[parent._children.index(last) + 1 :]
+
+
 def note(**details: Any) -> None:
     """Set details of the open stage, if any."""
     if (span := open_span()) is not None:

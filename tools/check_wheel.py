@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-WHEEL_BYTES_MAX = 8 * 1024 * 1024
+WHEEL_BYTES_MAX = 9 * 1024 * 1024
+"""A little above the source and the sample data, so that a large file does not get in by accident."""
 VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 COMPILED = "from elanus.base.jit import is_compiled; print(is_compiled())"
 EMBEDDED = "import elanus; client = elanus.connect('store'); print(client.list_collections()); client.close()"

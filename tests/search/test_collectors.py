@@ -191,7 +191,7 @@ MUTANTS = {
     "the best score cuts off": (SegmentSearchPlan, "_is_within_cutoffs", "[:, -1].tolist()\n", "[:, 0].tolist()\n"),
     "a tie at the frontier is settled": (candidates, "choose_hits", "<= last)", "< last)"),
     "fields stay in segment order": (locations.LocatedRows, "__init__", "order.argsort()", "np.arange(len(order))"),
-    "a scorer outlives an append": (scoring, "find_scorer", "scorer.is_current(index, reader.row_count):", "scorer.vector_index is index:"),
+    "a scorer outlives an append": (scoring, "find_scorer", "index, reader.row_count):", "index, scorer.row_count):"),
     "a cached mask is not extended": (Selection, "select", " and mask.row_count == reader.row_count", ""),
     "a cached mask outlives a delete": (Selection, "_keep_live", "(len(deleted.rows),)", "()"),
     "a cached mask outlives an expiry": (Selection, "_keep_live", "version += (field_id, live.since)", "pass"),

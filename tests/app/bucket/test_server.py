@@ -284,9 +284,11 @@ def test_status_names_a_bucket_that_fails(tmp_path: Path, monkeypatch: pytest.Mo
             server.wait_ready()
             bucket.refusal = lambda _: (400, "ExpiredToken")
             (message,) = wait_until(list_unfit, pause_s=0.5)
-            assert re.match("the server has been unfit since .*: it cannot read from the .*ExpiredToken", message)
+            # Reads and writes both fail. If a write was under way, its check may be the first to.
+            cause = re.match("the server has been unfit since .*: it cannot (read|write) .*ExpiredToken", message)
+            assert cause is not None, message
             assert post(server.uri, "status")["health"] == "degraded"
-            assert Scrape(server.announcement).sum("elanus_node_unfit_seconds", check="store", evicted="false") > 0
+            assert Scrape(server.announcement).sum("elanus_node_unfit_seconds", evicted="false") > 0
             bucket.refusal = lambda _: None
             wait_until(lambda: not list_unfit(), pause_s=0.5)
         finally:

@@ -5,7 +5,8 @@ A check's probe runs rarely while all is well. It runs every `RECHECK_S` while t
 of one file or request counts for nothing.
 
 A probe fails with an error, or without a reply for half a period. A slow one passes, and so does one that is refused
-for lack of capacity. A probe that times out while real calls succeed has only been queued behind them.
+for lack of capacity. A probe that times out while real calls succeed has only been queued behind them. If a probe is
+slow because the store's client had to repeat it, that time counts as an outage.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -35,6 +37,9 @@ PROBE_TTL_MS: Final = 60_000
 ERROR_LENGTH_MAX: Final = 400
 DISK_PROBE_NAME: Final = "disk-check"
 
+_PROBED: Final[ContextVar[_CheckState | None]] = ContextVar("probed_check", default=None)
+"""The check whose probe the current task runs."""
+
 
 class _CheckState:
     """One check's probe and recent history. Times are monotonic."""
@@ -54,6 +59,8 @@ class _CheckState:
         self._passes: tuple[float, float] | None = None
         """When the first and the latest probe passed, since the check became suspect."""
         self._call_passed_s = self._call_failed_s = -math.inf
+        self._attempt_failed_s = -math.inf
+        """When a request of the probe itself last failed."""
 
     def set_suspect(self, is_suspect: bool) -> None:
         """Set whether another node's failure makes this check's result matter."""
@@ -63,9 +70,11 @@ class _CheckState:
         self._is_suspect = is_suspect
 
     def record_call(self, *, has_failed: bool) -> None:
-        """Record the outcome of a real call."""
+        """Record the outcome of a request."""
         if has_failed:
             self._call_failed_s = self._runtime.clock.monotonic_s()
+            if _PROBED.get() is self:
+                self._attempt_failed_s = self._call_failed_s
             self.doubt()
         else:
             self._call_passed_s = self._runtime.clock.monotonic_s()
@@ -77,23 +86,26 @@ class _CheckState:
     def describe(self, check: Check) -> CheckResult | None:
         """Return the result, or None if there is nothing to report: no failure to speak of, and no pass to prove."""
         now_s, period_s = self._runtime.clock.monotonic_s(), self._period_s
+        pass_age_s_max = period_s / 4
         if self._has_failed_lately():
             failed_s = sum(max(0.0, end_s - max(start_s, now_s - 2 * period_s)) for start_s, end_s in self._outages)
             if failed_s < period_s / 3:
                 return None
+            # By then, every witness has withdrawn a pass from before this outage, which all nodes may share.
+            has_outlasted_passes = now_s - self._outages[-1][0] > pass_age_s_max + 1.5 * RECHECK_S
             return CheckResult(
                 kind=check.kind,
                 peer_id=check.peer_id,
                 since_ms=self._since_ms,
                 error=self._error,
-                is_failing=self._is_failing,
+                is_failing=self._is_failing and has_outlasted_passes,
                 is_lasting=failed_s >= period_s,
             )
         if not self._is_suspect or self._passes is None:
             return None
         first_s, latest_s = self._passes
         # A pass that is brief or old could have fallen between the phases of an outage that all nodes share.
-        if latest_s - first_s < period_s / 4 or now_s - latest_s > period_s / 3:
+        if latest_s - first_s < period_s / 4 or now_s - latest_s > pass_age_s_max:
             return None
         return CheckResult(kind=check.kind, peer_id=check.peer_id)
 
@@ -102,6 +114,7 @@ class _CheckState:
 
     async def run(self) -> None:
         """Probe until cancelled."""
+        _PROBED.set(self)
         while True:
             if not self._is_suspect and not self._has_failed_lately():
                 await self._wait_until_due()
@@ -128,6 +141,8 @@ class _CheckState:
             self._record_failure(began_s, error.message)
             return
         if is_answered:
+            if self._attempt_failed_s > began_s + RECHECK_S:
+                self._record_failure(began_s, "requests succeed only when they are repeated")
             self._record_pass()
         elif self._call_passed_s < began_s or self._call_failed_s >= began_s:
             self._record_failure(began_s, f"no answer within {timeout_s:g} s")

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from elanus.base.errors import DiskFullError, OutcomeUnknownError, UnavailableError
 from elanus.base.limits import KIB
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.retry import retry
 from elanus.meta.etcd import EtcdMetaStore, open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.store import Delete, Put, absent, unchanged
@@ -98,7 +101,10 @@ def test_member_without_quorum_confirms_nothing(tmp_path: Path) -> None:
             assert isinstance(response, UnavailableError), response
         for member in others:
             member.resume()
-        assert (await store.transact((mine,), ())).succeeded
+        # An election can take several rounds of up to six seconds, which is longer than a read waits.
+        confirm = partial(store.transact, (mine,), ())
+        pauses = Backoff(harness.runtime.random, 0.1, 1.0)
+        assert (await retry(harness.runtime.clock, confirm, pauses, on=UnavailableError)).succeeded
 
     try:
         play(fresh(last), scenario)

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from elanus.base.errors import DiskFullError, ElanusError
-from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.errors import BadParameterError
 from elanus.model.history import HistoryRange, format_time, parse_time
 from elanus.model.requests import (
     AlterPropertiesRequest,
@@ -297,9 +297,6 @@ def test_invalid_input_is_refused() -> None:
             await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="@noon"))
         with pytest.raises(BadParameterError, match="iterator"):
             await count_as_of(world, await now(world), iterator="false")
-        world.process.leader.context.protocol.active = 1
-        with pytest.raises(UnsupportedError, match="upgrade"):
-            await restore(world, await now(world))
 
     play(scenario)
 

@@ -13,7 +13,7 @@ from elanus.exchange.client import MilvusServer
 from elanus.model.errors import RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType as FieldType
-from elanus.nodes.cluster.protocol_version import KEEPS_COMBINING_MARKS, SORTS_PATHS
+from elanus.nodes.cluster.protocol_version import KEEPS_COMBINING_MARKS
 from elanus.testing.client import Client
 from elanus.testing.harness.standalone import World, play
 from tests.support.servers import LocalServer
@@ -113,17 +113,12 @@ def test_what_an_older_node_would_not_know_waits_for_the_upgrade() -> None:
         protocol = world.process.leader.context.protocol
         world.process.proxy.create_collection.__self__._protocol = protocol  # as in a cluster
         analyzer = {"max_length": "9", "enable_analyzer": "true", "analyzer_params": '{"type": "unicode"}'}
-        words, documents = Client(world, "words"), Client(world, "documents")
+        words = Client(world, "words")
         words.fields = (*words.fields, FieldSchema(0, "marked", FieldType.VARCHAR, type_params=analyzer))
-        await documents.create(dynamic=True)
-        for version, change in (
-            (KEEPS_COMBINING_MARKS, words.create),
-            (SORTS_PATHS, lambda: documents.index("year", {"index_type": "STL_SORT", "json_cast_type": "DOUBLE"})),
-        ):
-            protocol.active = version - 1
-            with pytest.raises(RequestError, match="needs protocol version 4"):
-                await change()
-            protocol.active = version
-            await change()
+        protocol.active = KEEPS_COMBINING_MARKS - 1
+        with pytest.raises(RequestError, match="needs protocol version 4"):
+            await words.create()
+        protocol.active = KEEPS_COMBINING_MARKS
+        await words.create()
 
     play(scenario)

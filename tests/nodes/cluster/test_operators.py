@@ -14,7 +14,6 @@ from elanus.app.config.settings import SettingsError
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import CollectionRequest
 from elanus.model.resource_groups import MoveSegmentsRequest
-from elanus.nodes.cluster.protocol_version import SUSPENDS_BALANCING
 from elanus.nodes.coordinator.balance.channel_assignment import plan_followers
 from elanus.nodes.coordinator.balance.segment_balancer import Groups, plan_groups
 from elanus.nodes.query.node import QueryNode
@@ -135,11 +134,6 @@ def test_drained_nodes_hold_nothing_until_they_are_put_back() -> None:
 def test_suspension_outlives_the_coordinator_and_stops_only_rebalancing() -> None:
     async def scenario(world: ClusterWorld) -> None:
         client, cluster = await filled(world, shard_count=4), connection(world)
-        protocol = world.process.leader.context.protocol
-        protocol.active = SUSPENDS_BALANCING - 1
-        with pytest.raises(RequestError, match="protocol version"):
-            await balance(cluster, "suspend")
-        protocol.active = protocol.newest
         assert "is suspended" in await balance(cluster, "suspend")
         await world.kill(world.active)
         for role in ("streaming", "query", "query"):

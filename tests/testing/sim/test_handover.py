@@ -74,7 +74,7 @@ async def _skip(*_: object) -> None:
 RULES = {
     "handover-without-catching-up": (
         promotion_reads_only_the_end_of_the_wal,
-        (channel_assignment, "WARM_HANDOVERS", 99),
+        (channel_assignment.ChannelAssigner, "_catch_up", _skip),
         "long replay",
     ),
     "successor-without-the-last-records": (

@@ -41,7 +41,7 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
-from elanus.nodes.cluster.protocol_version import MERGES_WAL_OBJECTS, PRUNES_DIRECTORIES, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import MERGES_WAL_OBJECTS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.store import ObjectStore
@@ -104,7 +104,7 @@ class Node:
             use_cache(settings.cluster.cache)
         host.prepare_libraries()
         protocol = ClusterProtocol()
-        objects, cluster_id = await self._open_stores(protocol)
+        objects, cluster_id = await self._open_stores()
         await self._join(objects, cluster_id, protocol)
         if self.process.proxy is not None:
             self._wire, self.address = await open_listener(
@@ -123,15 +123,14 @@ class Node:
                 at_once=True
             )
 
-    async def _open_stores(self, protocol: ClusterProtocol) -> tuple[ObjectStore, str]:
+    async def _open_stores(self) -> tuple[ObjectStore, str]:
         """Open both stores and check that they belong together. Return the object store and the cluster's id."""
         host, settings, cluster = self._host, self._settings, self._settings.cluster
         wait = self._wait.until_available
         self._meta: MetaStore = await wait("etcd", partial(open_meta, host.runtime, cluster.meta, os.environ))
         if is_etcd(cluster.meta):
             await wait("etcd", self._check_etcd_version)
-        open_store = partial(open_objects, may_prune=lambda: protocol.active >= PRUNES_DIRECTORIES)
-        objects = await wait("object store", partial(open_store, host.runtime, cluster.store, os.environ))
+        objects = await wait("object store", partial(open_objects, host.runtime, cluster.store, os.environ))
         if self.role_name in ("proxy", "coordinator"):
             await wait("object store", partial(check_not_secured, objects, settings))
         await wait("etcd and object store", partial(check_not_standalone, self._meta, objects))

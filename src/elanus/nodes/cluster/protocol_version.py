@@ -37,64 +37,30 @@ OLDEST_VERSION: Final = 4
 NEWEST_VERSION: Final = 5
 """Raise it in a release that adds a call or format for which the previous release has no fallback."""
 
-PRUNES_DIRECTORIES: Final = 1
-"""From this version, empty directories of a `file://` object store are removed."""
+# Delete a gate with its other branch once `OLDEST_VERSION` has reached it. Those below stay because released
+# signatures select that branch, or because tests write the formats of earlier releases through it.
 RESOLVES_DELETES: Final = 2
 """From this version, delete files are resolved into deletion vectors."""
 STORED_CHANNEL_COUNT: Final = 2
 """From this version, every coordinator serves all channels of the store, so their number may rise."""
 CONFIRMING_FOLLOWERS: Final = 2
 """From this version, no follower of a WAL in an object store shows a Strong read what the owner has not applied."""
-WARM_HANDOVERS: Final = 2
-"""From this version, a channel's next owner follows it first, and then opens the WAL from its own position."""
-SENDS_CHANGES: Final = 2
-"""From this version, delegators and query nodes are sent only the segments that have changed."""
-SUSPENDS_BALANCING: Final = 2
-"""From this version, every coordinator obeys a stored suspension of balancing."""
 COMPACT_RECORDS: Final = 2
 """From this version, a write of a few rows is logged in the format of `wal.compact_records`."""
 WRITE_IDS: Final = 2
 """From this version, every owner remembers write ids, so a proxy resends a write whose outcome is unknown."""
-FENCES_CACHES: Final = 2
-"""From this version, shards obey `CollectionSchema.fence_version`, so DDL need not wait for a slow proxy."""
-RECORDS_HISTORY: Final = 2
-"""From this version, every coordinator records when a collection's history restarts, so earlier states can be read."""
 STAGES_OUTPUTS: Final = 2
 """From this version, a backfill stores its embeddings before it rewrites a segment."""
 ENFORCES_ROW_POLICIES: Final = 2
 """From this version, a collection can have row-level security."""
-ERASES_ROWS: Final = 3
-"""From this version, every node knows no-op WAL records and requested erasures, and records when rows were deleted."""
-VERIFIES_TERMS: Final = 3
-"""From this version, every data node can compare stored terms with their texts, and replaces stale ones."""
-KEEPS_ROW_IDENTITY: Final = 3
-"""From this version, every proxy obeys `primary_key.stable`, and a query can return the partitions of its rows."""
-RESTORES_DELETION_VECTORS: Final = 3
-"""A restore may bring deletion vectors, which an older coordinator would commit without their WAL position."""
-BUILDS_FMINDEX: Final = 3
-"""From this version, every node knows the index type FMINDEX."""
 LOADS_CUSTOM_MODELS: Final = 3
 """From this version, every node loads local models from the hub or a directory, and applies their prompts."""
-TWO_PHASE_IMPORTS: Final = 3
-"""From this version, every coordinator lets an import with `auto_commit=false` wait for its commit."""
-STORES_API_KEYS: Final = 3
-"""From this version, every coordinator keeps users' API keys when it rewrites the policy."""
 ROW_ADDRESSED_COLUMNS: Final = 3
 """From this version, wide strings, JSON and full-text indexes are written in segment format 4."""
-DATES_COMMITS: Final = 4
-"""From this version, imported rows are dated by their commit, and a write by a filter spares rows that it never saw."""
 COMPACT_ARRAYS: Final = 4
 """From this version, a write of a few rows is logged in the compact format even if it has arrays."""
-IMPORTS_FROM_LAKES: Final = 4
-"""From this version, a bulk import can name URLs and prefixes, and replace rows."""
-LEASES_TIMESTAMPS: Final = 4
-"""From this version, flushes and compactions obey readers' leases."""
 KEEPS_COMBINING_MARKS: Final = 4
 """From this version, every node knows the analyzer `unicode`."""
-SORTS_PATHS: Final = 4
-"""From this version, every node accepts STL_SORT and BITMAP on a JSON path, and STL_SORT on a sub-field."""
-DORMANT_SHARDS: Final = 4
-"""From this version, every delegator wakes a dormant collection, and every coordinator lets it."""
 RECORDS_POOLING: Final = 4
 """From this version, every node obeys the pooling and the length that a function records for its local model."""
 DRAWS_SHORT_KEYS: Final = 5

@@ -18,7 +18,6 @@ from elanus.base.telemetry.events import Events
 from elanus.model.channel import Position
 from elanus.model.erasure import WAL_SHARE
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.cluster.protocol_version import ERASES_ROWS
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.flush_scheduler import FlushScheduler
@@ -47,7 +46,6 @@ class WalRoller:
         events: Events,
     ) -> None:
         self._runtime = storage.runtime
-        self._protocol = storage.protocol
         self._idle_s = min(limits.growing_idle_s, limits.log_age_s_max)
         self._age_s_max = WAL_SHARE * limits.erasure_deadline_s
         self._scheduler = scheduler
@@ -71,7 +69,7 @@ class WalRoller:
 
     def _due_in_s(self, channel: Channel) -> float:
         ages = channel.write_ages
-        if not ages.oldest or not channel.is_owned or self._protocol.active < ERASES_ROWS:
+        if not ages.oldest or not channel.is_owned:
             return math.inf
         due_s = physical_ms(ages.oldest) / 1000 + self._age_s_max
         if not channel.deferred and not any(shard.pins_log for shard in channel.shards.values()):

@@ -10,7 +10,6 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import advance_replay, fetch, fetch_channel, replace, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
 from elanus.model.channel import ORIGIN, Position
-from elanus.nodes.cluster.protocol_version import ERASES_ROWS
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Storage, replay_position
 from elanus.nodes.streaming.open_channel import OpenChannel
@@ -86,7 +85,7 @@ class WalTruncator:
         channel = owned.channel
         is_needed = owned.earlier_terms > 0 and channel.applied.term < channel.term
         is_idle = not any(shard.pins_log for shard in channel.shards.values())
-        if is_needed and is_idle and self._storage.protocol.active >= ERASES_ROWS:
+        if is_needed and is_idle:
             self._storage.runtime.tasks.spawn(self._try(owned, after_noop=True), name=f"truncate {channel.pchannel}")
 
     async def _try(self, owned: OpenChannel, *, after_noop: bool = False) -> None:

@@ -14,7 +14,6 @@ from elanus.meta.catalog import create_or_replace, fetch, replace, run
 from elanus.meta.records import CLUSTER, LAST_BACKUP, Cluster, GroupConfigs, LastBackup, RestoreState
 from elanus.model.errors import BadParameterError
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.cluster.protocol_version import RESTORES_DELETION_VECTORS
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, uninterrupted
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.resource_groups import check_configs
@@ -76,8 +75,7 @@ class Backups(Service):
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
         async with self.ddl.exclusive():
             draft = await restores.draft(self.leader, request)
-            accepts_vectors = self.leader.context.protocol.active >= RESTORES_DELETION_VECTORS
-            return msgspec.structs.replace(draft, accepts_deletion_vectors=accepts_vectors)
+            return msgspec.structs.replace(draft, accepts_deletion_vectors=True)
 
     async def keep_restore(self, restore_id: int) -> tuple[int, ...]:
         return await self.leader.pins.renew_restore(restore_id)

@@ -7,9 +7,8 @@ from collections import Counter
 from elanus.base.errors import UnavailableError
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.records import BALANCING, Balancing
-from elanus.model.errors import BadParameterError, CollectionNotLoadedError, RequestError
+from elanus.model.errors import BadParameterError, CollectionNotLoadedError
 from elanus.model.resource_groups import MoveSegmentsRequest
-from elanus.nodes.cluster.protocol_version import SUSPENDS_BALANCING
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement, ShardState
 from elanus.nodes.coordinator.balance.segment_balancer import Groups
@@ -51,8 +50,6 @@ class BalanceService(Service):
     async def _store_suspension(self, is_suspended: bool) -> None:
         async with self.ddl.exclusive():
             leader = self.leader
-            if leader.context.protocol.active < SUSPENDS_BALANCING:
-                raise RequestError("balancing cannot be suspended until the upgrade has raised the protocol version")
             stored = await fetch(leader.context.meta, Balancing, BALANCING)
             change = create_or_replace(stored, Balancing(is_suspended=is_suspended))
             await run(leader.context.meta, change, (leader.guard,))

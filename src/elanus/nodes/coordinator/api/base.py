@@ -35,7 +35,6 @@ from elanus.meta.catalog import combine, replace, run
 from elanus.meta.records import Collection
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
-from elanus.nodes.cluster.protocol_version import FENCES_CACHES
 from elanus.nodes.coordinator.backup.definitions import changes_definition, retain_definition, retain_names
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
@@ -151,9 +150,7 @@ class DdlRunner:
         """Return once no proxy can read or write a collection by its cached entry, and schedule its reconciliation."""
         leader = self.leader
         leader.mark(collection_id)
-        if leader.context.protocol.active < FENCES_CACHES:
-            await leader.invalidate(collection_id)
-        elif not await leader.caches.announce(collection_id):
+        if not await leader.caches.announce(collection_id):
             record = leader.catalog.collections[collection_id].record
             version = record.schema.version + 1
             schema = msgspec.structs.replace(record.schema, version=version, fence_version=version)

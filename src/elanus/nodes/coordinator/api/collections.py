@@ -24,7 +24,6 @@ from elanus.model.properties import (
     DESCRIPTION_PROPERTY,
     MAX_COLLECTIONS,
     ROW_SECURITY_PROPERTIES,
-    STABLE_KEYS_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
     is_enabled,
 )
@@ -51,7 +50,7 @@ from elanus.model.schema import (
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.schema_limits import HIGHEST_LIMITS
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ENFORCES_ROW_POLICIES, KEEPS_ROW_IDENTITY
+from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ENFORCES_ROW_POLICIES
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
@@ -134,7 +133,7 @@ class CollectionDdl(Service):
                 check_same(existing.record, request)
                 await self.leader.confirm()
                 return
-            self._check_protections(request.properties, {})
+            check_spelling(request.properties.keys())
             count = leader.catalog.collection_count(database.database_id) + 1
             if count > (limit := int(database.properties.get(MAX_COLLECTIONS, count))):
                 raise CollectionLimitError(limit, prefix=f"raise the database property {MAX_COLLECTIONS} to allow more")
@@ -249,7 +248,8 @@ class CollectionDdl(Service):
 
     async def _alter_properties(self, record: Collection, request: AlterPropertiesRequest) -> None:
         """Alter properties. The description and the consistency level arrive as properties but are stored apart."""
-        self._check_protections(request.properties, record.properties)
+        # A near miss that is stored already only gets a warning.
+        check_spelling(request.properties.keys() - record.properties.keys())
         if is_enabled(request.properties, UNIQUE_KEYS_PROPERTY) and not is_enabled(
             record.properties, UNIQUE_KEYS_PROPERTY
         ):
@@ -274,12 +274,6 @@ class CollectionDdl(Service):
         if load is not None:
             await self._views.serve(load)
         await self.ddl.replace(record.collection_id, is_addition=False, properties=properties, **changes)
-
-    def _check_protections(self, requested: dict[str, str], stored: dict[str, str]) -> None:
-        """Reject a protection that would not take effect. A near miss that is stored already only gets a warning."""
-        check_spelling(requested.keys() - stored.keys())
-        if is_enabled(requested, STABLE_KEYS_PROPERTY):
-            self.leader.context.protocol.require(KEEPS_ROW_IDENTITY, STABLE_KEYS_PROPERTY)
 
     def _check_no_import(self, record: Collection) -> None:
         """The rows of a running import are not counted yet, and may repeat keys."""

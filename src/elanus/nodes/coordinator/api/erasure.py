@@ -21,10 +21,9 @@ from elanus.meta.records import (
     DroppedCollection,
 )
 from elanus.model.erasure import ErasurePoint, ErasureStage, ErasureState
-from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.errors import BadParameterError
 from elanus.model.history import format_time
 from elanus.model.requests import CollectionRequest
-from elanus.nodes.cluster.protocol_version import ERASES_ROWS
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.backup import capture
 from elanus.nodes.coordinator.jobs.erasure import DropErasureJob, ErasureJob, RowErasureJob
@@ -73,8 +72,6 @@ class Erasure(Service):
     @uninterrupted
     async def erase(self, request: CollectionRequest) -> None:
         leader = self.leader
-        if leader.context.protocol.active < ERASES_ROWS:
-            raise UnsupportedError("erasure before the upgrade of the cluster is complete")
         lineage = await self._find_lineage(request)
         if lineage.live is not None:
             leader.quarantine.check(lineage.live.collection_id)

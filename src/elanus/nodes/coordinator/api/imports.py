@@ -10,12 +10,10 @@ from elanus.model.imports import (
     ImportJobsRequest,
     ImportRequest,
     is_prefix,
-    needs_commit,
     replaces_rows,
 )
 from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.cluster.protocol_version import IMPORTS_FROM_LAKES, TWO_PHASE_IMPORTS
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
 from elanus.nodes.coordinator.enforcement.row_security import import_condition
 from elanus.objects.import_sources import is_url
@@ -27,11 +25,7 @@ class BulkImport(Service):
 
     async def begin_import(self, request: ImportRequest) -> int:
         """Start an import job and return its id."""
-        if needs_commit(request.options):
-            self.leader.context.protocol.require(TWO_PHASE_IMPORTS, "an import with auto_commit=false")
         names = [name for group in request.groups for name in group]
-        if replaces_rows(request.options) or any(is_url(name) or is_prefix(name) for name in names):
-            self.leader.context.protocol.require(IMPORTS_FROM_LAKES, "an import from URLs or prefixes, or an upsert")
         for name in filter(is_url, names):
             self.leader.imports.sources.check(name.rstrip("/") + "/" if is_prefix(name) else name)
         new_id = (await self.leader.ids.allocate(1)).first

@@ -25,8 +25,7 @@ from elanus.model.requests import (
     IndexRequest,
 )
 from elanus.model.schema import FieldSchema
-from elanus.model.types import DataType, IndexStatus
-from elanus.nodes.cluster.protocol_version import BUILDS_FMINDEX, SORTS_PATHS, ClusterProtocol
+from elanus.model.types import IndexStatus
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.jobs.backfills import pending_rows
 from elanus.nodes.coordinator.leader import Leader
@@ -36,16 +35,6 @@ from elanus.nodes.protocols.monitoring import ProcessMonitoring
 
 PROGRESS_CALL_S_MAX: Final = 0.5
 """The running builds of a data node that takes longer to answer count as not begun."""
-
-
-def _require_protocol(protocol: ClusterProtocol, index_type: str, field: FieldSchema) -> None:
-    """Raise RequestError if a node of an earlier release may join, which does not know this index on this field."""
-    if index_type == "FMINDEX":
-        protocol.require(BUILDS_FMINDEX, index_type)
-    elif index_type in ("STL_SORT", "BITMAP") and field.data_type is DataType.JSON:
-        protocol.require(SORTS_PATHS, f"{index_type} on a JSON path")
-    elif index_type == "STL_SORT" and field.struct_name:
-        protocol.require(SORTS_PATHS, f"{index_type} on a sub-field")
 
 
 class IndexService(Service):
@@ -61,7 +50,6 @@ class IndexService(Service):
                 raise RequestError(f"cannot create index on non-exist field: {request.field}")
             name = request.index_name or index_name(record, field)
             definition = IndexDefinition(0, name, field.field_id, request.field, request.params)
-            _require_protocol(leader.context.protocol, request.params.get("index_type", "").upper(), field)
             if is_same_index(record, definition):
                 await self.leader.confirm()
                 return

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from elanus.access.api_keys import AddKey
 from elanus.access.grants import with_renamed, without_database
 from elanus.access.policy import FIRST_POLICY, ROOT, Policy, User
 from elanus.access.restore import PolicyChange, revokes_access
 from elanus.meta.access import fetch_policy
 from elanus.meta.catalog import run
 from elanus.meta.store import Transaction
-from elanus.nodes.cluster.protocol_version import STORES_API_KEYS
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
 from elanus.nodes.coordinator.leader import Leader
@@ -54,8 +52,6 @@ class AccessControl(Service):
     @uninterrupted
     async def change_policy(self, request: PolicyChange) -> None:
         leader, propagator = self.leader, self.propagator
-        if isinstance(request, AddKey):
-            leader.context.protocol.require(STORES_API_KEYS, "an API key")
         async with self.ddl.exclusive():
             old = await fetch_policy(leader.context.meta)
             updated = request.apply(old.policy)

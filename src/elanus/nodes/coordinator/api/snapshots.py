@@ -34,7 +34,7 @@ from elanus.meta.records import (
     backup_point_key,
     principals_prefix,
 )
-from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError, UnsupportedError
+from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
 from elanus.model.history import (
     TIME_PREFIX,
     HistoryRange,
@@ -63,7 +63,6 @@ from elanus.model.snapshots import (
 )
 from elanus.nodes.backup.restore_plan import CollectionRelocator, ExternalFileCopier, count_needed_ids, renamed
 from elanus.nodes.backup.snapshot_export import as_bad_parameter, read_description, split_address
-from elanus.nodes.cluster.protocol_version import RECORDS_HISTORY
 from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.backup import capture, history, restores
@@ -286,13 +285,8 @@ class Snapshots(Service):
         return [record for record in inside if catalog.history_ms(record)]
 
     async def _ranges(self, request: CollectionRequest) -> list[tuple[int, HistoryRange]]:
-        """Return the restorable ranges, oldest first, each with the id of its snapshot or 0.
-
-        Raises UnsupportedError during a rolling upgrade.
-        """
+        """Return the restorable ranges, oldest first, each with the id of its snapshot or 0."""
         leader = self.leader
-        if leader.context.protocol.active < RECORDS_HISTORY:
-            raise UnsupportedError("a collection's history before the upgrade of the cluster is complete")
         ranges = [
             (stored.record.moment_id, history.snapshot_range(leader, snapshot))
             for stored, snapshot in await self._found(request)

@@ -23,10 +23,9 @@ from elanus.meta.store import Transaction
 from elanus.model.channel import vchannel_name
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.name_changes import NameChanges
-from elanus.model.segment import ROW_ADDRESSED_FORMAT, FileRef
+from elanus.model.segment import FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.cluster.protocol_version import ROW_ADDRESSED_COLUMNS
 from elanus.nodes.coordinator.backup.store_settings import fitted_replicas, without_denials
 from elanus.nodes.coordinator.enforcement.row_security import require_row_security
 from elanus.nodes.coordinator.leader import Leader
@@ -113,8 +112,6 @@ async def completed(
 
     The restore of a whole store also creates empty databases.
     """
-    if point.segment_format >= ROW_ADDRESSED_FORMAT:
-        leader.context.protocol.require(ROW_ADDRESSED_COLUMNS, f"a backup of format {point.segment_format}")
     names = [(one.database, one.collection.name) for one in point.collections]
     check_names(leader, [*names, *((one.database, alias) for one in point.collections for alias in one.aliases)])
     for name, count in Counter(database for database, _ in names).items():

@@ -35,7 +35,6 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import assign, elected, fetch_channel, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.cluster.protocol_version import WARM_HANDOVERS
 from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S, StreamingProbe
 from elanus.nodes.coordinator.balance.write_load import MEASURE_S, WriteLoad, spread_writes
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -319,7 +318,7 @@ class ChannelAssigner:
     async def _balance_writes(self, load: WriteLoad) -> None:
         """Measure the channels' writes, and spread them if every node reports and no other move is in progress."""
         streaming, counters, reporting = self._peers.streaming, dict[tuple[str, int], int](), set[int]()
-        if len(streaming) < 2 or not self._rebalances or self._context.protocol.active < WARM_HANDOVERS:
+        if len(streaming) < 2 or not self._rebalances:
             load.update({})  # The next reading would span more than one interval.
             return
 
@@ -396,8 +395,7 @@ class ChannelAssigner:
         if target is None:
             return
         try:
-            if self._context.protocol.active >= WARM_HANDOVERS:
-                await self._catch_up(name, target)
+            await self._catch_up(name, target)
             if self._target.get(name) == target:  # Otherwise the new plan has woken this loop again.
                 await self._move(name, target)
         finally:

@@ -19,7 +19,6 @@ from elanus.base.errors import suppress_transient
 from elanus.base.process.memory_budget import RECLAIM_SHARE
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.cluster.protocol_version import DORMANT_SHARDS
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
@@ -63,7 +62,7 @@ class Dormancy:
         catalog = self._catalog
         loaded_ids = catalog.loads.keys() & catalog.collections.keys()
         shard_count = sum(len(catalog.collections[collection_id].record.vchannels) for collection_id in loaded_ids)
-        if shard_count > self._limit and self._context.protocol.active >= DORMANT_SHARDS:
+        if shard_count > self._limit:
             self._placement.dormant.update(loaded_ids)
 
     async def adopt(self) -> None:
@@ -87,8 +86,6 @@ class Dormancy:
         self._loop.wake()
 
     def _count_excess(self) -> int:
-        if self._context.protocol.active < DORMANT_SHARDS:
-            return 0
         open_count, limit = sum(self._placement.open_shard_counts.values()), self._limit
         if open_count > WARM_SHARDS_MAX and self._context.runtime.memory.recent_share() > RECLAIM_SHARE:
             limit = min(limit, max(WARM_SHARDS_MAX, int(PRESSURE_SHARE * open_count)))

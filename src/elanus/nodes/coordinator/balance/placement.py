@@ -46,7 +46,6 @@ from elanus.model.index import MMAP, IndexDefinition, Warmup, is_mapped, warmup_
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.cluster.protocol_version import SENDS_CHANGES
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.segment_balancer import (
     SEGMENT_WEIGHT,
@@ -193,7 +192,6 @@ class Placement:
     ) -> None:
         self._tasks = context.runtime.tasks
         self._events = context.events
-        self._protocol = context.protocol
         self._catalog = catalog
         self._owners = owners
         self._peers = peers
@@ -748,7 +746,7 @@ class Placement:
             progress[manifest.vchannel] += len(entries) / total
 
         async def load(node_id: int, entries: Sequence[SegmentEntry]) -> None:
-            if self._sends_changes and (advanced := await self._advance(node_id, order, entries)):
+            if self._peers.is_cluster and (advanced := await self._advance(node_id, order, entries)):
                 record(node_id, [entry for entry in entries if entry.segment_id in advanced])
                 entries = [entry for entry in entries if entry.segment_id not in advanced]
             for start in range(0, len(entries), LOAD_BATCH_MAX):
@@ -774,10 +772,6 @@ class Placement:
             if any(map(live_nodes.isdisjoint, set(state.locations.values()))):
                 return True
         return False
-
-    @property
-    def _sends_changes(self) -> bool:
-        return self._protocol.active >= SENDS_CHANGES and self._peers.is_cluster
 
     async def _advance(self, node_id: int, order: SegmentLoad, entries: Sequence[SegmentEntry]) -> set[int]:
         """Bring the node's segments whose entries have not changed up to date by their ids. Return those ids."""
@@ -821,7 +815,7 @@ class Placement:
         vchannel = target.manifest.vchannel
         ordered = msgspec.structs.replace(target, coordinator_term=self.term)
         base = state.targets.get(node_id)
-        change = diff_targets(base, ordered) if base and base.locations and self._sends_changes else None
+        change = diff_targets(base, ordered) if base and base.locations and self._peers.is_cluster else None
 
         async def send(node: Streaming) -> None:
             if change is None or not await node.change_target(change):

@@ -66,7 +66,6 @@ from elanus.model.imports import (
 from elanus.model.index import IndexDefinition
 from elanus.model.jobs import JobDescription, JobKind, JobOwner
 from elanus.model.segment import DeletionVector, Manifest, OpenImport, SegmentEntry
-from elanus.nodes.cluster.protocol_version import DATES_COMMITS
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -635,9 +634,7 @@ class ImportManager:
 
     async def _commit_rows(self, job: ImportJob, row_count: int, size_bytes: int) -> None:
         vchannels = self._existing(job).vchannels
-        committed_at = 0
-        if self._context.protocol.active >= DATES_COMMITS:
-            committed_at = await self._take_commit_timestamp(job)
+        committed_at = await self._take_commit_timestamp(job)
         replacements: dict[str, Replacement] = {}
 
         async def plan(vchannel: str) -> None:

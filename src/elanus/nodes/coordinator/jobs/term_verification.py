@@ -17,7 +17,6 @@ from elanus.base.limits import MIB
 from elanus.meta.manifests import ShardEdit
 from elanus.meta.records import Collection
 from elanus.model.segment import Manifest, SegmentEntry
-from elanus.nodes.cluster.protocol_version import VERIFIES_TERMS
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTask, BackgroundTasks, TaskKind
 from elanus.nodes.protocols.contracts import Data, VerifyTermsTask
 from elanus.nodes.task_cost import merge_s
@@ -33,7 +32,7 @@ _Verdict = tuple[Mapping[int, str], Sequence[int]]
 
 def start_verification(tasks: BackgroundTasks, collection: Collection, manifest: Manifest, busy: Set[int]) -> None:
     """Start the collection's next task, unless one runs. The segments in `busy` are about to be replaced."""
-    if tasks.context.protocol.active < VERIFIES_TERMS or tasks.of(collection.collection_id, TaskKind.VERIFY):
+    if tasks.of(collection.collection_id, TaskKind.VERIFY):
         return
     fingerprints = analyzer_fingerprints(collection.schema)
     due: list[SegmentEntry] = []

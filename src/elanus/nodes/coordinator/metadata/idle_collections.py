@@ -22,7 +22,6 @@ from elanus.base.runtime.keyed_queue import KeyedQueue
 from elanus.meta.catalog import fetch_all, stored
 from elanus.meta.records import IDLE, SHARDS, Collection, IdleRecord, ShardPointer, shard_key
 from elanus.model.collection_pages import CollectionSums
-from elanus.nodes.cluster.protocol_version import DORMANT_SHARDS
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.status.plugins import plugin_warnings
@@ -110,7 +109,7 @@ class IdleCollections:
 
     @property
     def _is_store_large(self) -> bool:
-        return len(self._catalog.collections) > self._open_max and self._context.protocol.active >= DORMANT_SHARDS
+        return len(self._catalog.collections) > self._open_max
 
     def fingerprint(self, collection: Collection, manifest_tokens: Iterable[str]) -> bytes:
         """Return a hash of all that a collection's background work and summary depend on, other than the time."""

@@ -17,12 +17,11 @@ from msgspec.structs import replace
 from elanus.base.errors import DiskFullError, UnavailableError, suppress_transient
 from elanus.base.parse_int import parse_int64
 from elanus.base.runtime.interfaces import Runtime
-from elanus.model.errors import BadParameterError, StaleCacheError, UnsupportedError
+from elanus.model.errors import BadParameterError, StaleCacheError
 from elanus.model.history import HOLD_ID_LENGTH, HOLD_PARAMETER, LEASE_MS_MAX, LEASE_PARAMETER, LeaseReply, LeaseRequest
 from elanus.model.reads import ShardRead
 from elanus.model.requests import Consistency, QueryRequest, SearchRequest
 from elanus.model.timestamp import compose, physical_ms
-from elanus.nodes.cluster.protocol_version import LEASES_TIMESTAMPS
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry, ReadPin
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
@@ -90,8 +89,6 @@ class PinnedReader:
             return await read(request, pinned)
 
     async def _start_hold(self, entry: CollectionEntry, timestamp: int, hold: Hold) -> None:
-        if not self._routes.supports(LEASES_TIMESTAMPS):
-            raise UnsupportedError("a read by splits before the upgrade of the cluster is complete")
         if (await self._coordinator.renew_lease(_lease_request(entry, timestamp, hold, may_start=True))).lease is None:
             raise UnavailableError("the read's lease could not be stored: check the status, and try again")
 
@@ -158,8 +155,6 @@ class PinnedReader:
         self, entry: CollectionEntry, timestamp: int, *, may_start: bool, hold: Hold = _SHARED_HOLD
     ) -> bool:
         """Extend or start the lease on a timestamp, and return whether it has one."""
-        if not self._routes.supports(LEASES_TIMESTAMPS):
-            return False
         now_ms = self._clock.now_ms()
         request = _lease_request(entry, timestamp, hold, may_start=may_start)
         known = [lease for lease in entry.leases if lease.serves(timestamp, hold.hold_id)]

@@ -46,7 +46,6 @@ from elanus.model.reads import PARTITION_IDS_ID, QueryResult, ShardRead
 from elanus.model.requests import FieldOperation, InsertRequest, MutationReply, WriteCondition
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.cluster.protocol_version import DATES_COMMITS, KEEPS_ROW_IDENTITY
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.reader import Reader
@@ -139,7 +138,7 @@ class PartialUpserter:
         )
         if is_unconfined:
             record = msgspec.structs.replace(record, delete_partition_id=0)
-        if read.is_repeatable and self._routes.supports(DATES_COMMITS):  # A filter chose the rows.
+        if read.is_repeatable:  # A filter chose the rows.
             record = msgspec.structs.replace(record, read_timestamp=found.read_timestamp)
         if read.with_partitions and found.row_count:
             stored_ids = found.fields[PARTITION_IDS_ID].values[positions]
@@ -193,8 +192,6 @@ class PartialUpserter:
 
     def _keeps_partitions(self, request: InsertRequest, patch: Patch) -> bool:
         """Return whether rule 6 applies."""
-        if not self._routes.supports(KEEPS_ROW_IDENTITY):
-            return False
         entry = patch.entry
         if entry.partition_key is not None or request.partition or patch.is_divisible:
             return False

@@ -6,6 +6,7 @@ import hashlib
 import json
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -166,6 +167,8 @@ def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> N
     recorded = check(export, rows.max(axis=0), "")
     assert (recorded["pooling"], recorded["pooling_source"]) == ("sentence_embedding", "graph")
     check(export, rows[[0, 1, 3]].mean(axis=0), "", pooling="mean", max_tokens="3")
+    create(client, export, pooling="mean", max_tokens="4")  # as if 0.4.0 had lowered it
+    assert client.describe_collection("notes")["functions"][0]["params"]["max_tokens"] == "3"
     assert check(described, rows[0], "")["pooling"] == "cls"
     assumed = check(plain, rows.mean(axis=0), "does not say how")
     assert check(plain, rows.mean(axis=0), "does not say how", **assumed) == assumed
@@ -181,17 +184,31 @@ def test_decoder_runs_without_earlier_tokens(tmp_path: Path) -> None:
     np.testing.assert_allclose(load(tmp_path).embed(["owl"])[0], token_rows(table, "owl").mean(axis=0), atol=1e-5)
 
 
+def run_worker(directory: Path, task: Task, encoding: Encoding, bytes_max: int = 0) -> ArrayReply:
+    worker = ModelWorker(EMBEDDINGS, str(directory), "", bytes_max, encoding)
+    return msgspec.msgpack.decode(worker.handle(msgspec.msgpack.encode(task)), type=ArrayReply)
+
+
+def test_lengths_and_dimension_follow_the_function_and_the_model(tmp_path: Path) -> None:
+    table = write_lookup(tmp_path)
+    write_json(tmp_path / "config.json", {"model_type": "bert", "max_position_embeddings": 12})
+    write_json(tmp_path / "sentence_bert_config.json", {"max_seq_length": 6, "document_length": 5})
+    write_json(tmp_path / "config_sentence_transformers.json", {"truncate_dim": 2})
+    replies = [run_worker(tmp_path, Task([]), Encoding(tokens_max=asked)) for asked in (0, 4, 10, 100)]
+    assert [reply.encoding.tokens_max for reply in replies] == [5, 4, 10, 12]
+    text = "owl " * 7 + "kite"
+    for dimension in (2, WIDTH):
+        reply = run_worker(tmp_path, Task([text], dimension=dimension), Encoding(tokens_max=10))
+        expected = token_rows(table, text).mean(axis=0)[:dimension]
+        np.testing.assert_allclose(np.frombuffer(reply.data, reply.dtype), expected, atol=1e-5)
+
+
 def test_long_texts_stay_within_the_budget(tmp_path: Path) -> None:
     write_lookup(tmp_path)
     write_json(
         tmp_path / "config.json", {"model_type": "bert", "max_position_embeddings": 8192, "num_attention_heads": 16}
     )
-    bytes_max = 12 * 16 * 100**2
-
-    def run(task: Task, encoding: Encoding) -> ArrayReply:
-        worker = ModelWorker(EMBEDDINGS, str(tmp_path), "", bytes_max, encoding)
-        return msgspec.msgpack.decode(worker.handle(msgspec.msgpack.encode(task)), type=ArrayReply)
-
+    run = partial(run_worker, tmp_path, bytes_max=12 * 16 * 100**2)
     encoding = run(Task([]), Encoding()).encoding
     assert encoding.tokens_max == 100
     assert run(Task(["owl " * 500]), encoding).data == run(Task(["owl " * 98]), Encoding()).data

@@ -95,6 +95,21 @@ async def pin_revision(
     return msgspec.structs.replace(function, params=params)
 
 
+def keep_recorded_length(function: FunctionSchema, existing: Sequence[FunctionSchema]) -> FunctionSchema:
+    """Return a pinned function with its namesake's `max_tokens`, if that is lower.
+
+    Release 0.4.0 recorded no more than the model's default, and such a collection's creation can still be repeated.
+    """
+    for namesake in existing:
+        is_recorded = pooling.is_recorded(function.params) and pooling.is_recorded(namesake.params)
+        if namesake.name == function.name and is_recorded:
+            kept_tokens = read_encoding(namesake.params).tokens_max
+            if 0 < kept_tokens < read_encoding(function.params).tokens_max:
+                params = {**function.params, pooling.MAX_TOKENS: str(kept_tokens)}
+                return msgspec.structs.replace(function, params=params)
+    return function
+
+
 def _same_encoding(params: Mapping[str, str], other: Mapping[str, str]) -> bool:
     return all(params.get(key) == other.get(key) for key in (pooling.POOLING, pooling.MAX_TOKENS))
 

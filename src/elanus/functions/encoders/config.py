@@ -102,11 +102,22 @@ class ModelConfig:
     query_prompt: str = ""
     names_pooling: bool = False
     """Whether `pooling` is from the model's files, and not assumed."""
+    positions_max: int = 0
+    """The length that the network can take, if it exceeds the one that the model's authors chose."""
+    document_tokens_max: int = 0
+    """The length for a new function, if the model names one for documents."""
+    truncated_dimension: int = 0
+    """The number of leading dimensions that the model's authors keep, if they name one."""
 
     def with_encoding(self, encoding: Encoding) -> ModelConfig:
         """Return the configuration with a function's choices."""
         pooling = tuple(encoding.pooling.split(",")) if encoding.pooling else self.pooling
-        return replace(self, pooling=pooling, tokens_max=min(self.tokens_max, encoding.tokens_max or self.tokens_max))
+        possible_tokens = max(self.tokens_max, self.positions_max)
+        return replace(self, pooling=pooling, tokens_max=min(possible_tokens, encoding.tokens_max or self.tokens_max))
+
+    def default_tokens(self, bytes_max: int) -> int:
+        """Return where texts are cut unless a function says so, given the memory for their attention."""
+        return min(self.document_tokens_max or self.tokens_max, self.fitting_tokens(bytes_max))
 
     def fitting_tokens(self, bytes_max: int) -> int:
         """Return the length of the longest text whose attention takes at most this much memory (0: no limit)."""
@@ -121,14 +132,19 @@ def read_config(files: Mapping[str, Path]) -> ModelConfig:
         architecture = msgspec.convert(_read_json(files, "config.json"), Architecture)
         transformer = _read_json(files, "sentence_bert_config.json", default={})
         tokenizer = _read_json(files, "tokenizer_config.json", default={})
-        tokens_max = transformer.get("max_seq_length") or _default_length(architecture, tokenizer)
+        settings = _read_json(files, "config_sentence_transformers.json", default={})
+        positions_max = _default_length(architecture, tokenizer)
+        tokens_max = transformer.get("max_seq_length") or positions_max
         return ModelConfig(
             architecture,
             tokens_max=int(min(tokens_max, TOKENS_MAX)),
             lowercases=bool(transformer.get("do_lower_case")),
             is_uncased=bool(tokenizer.get("do_lower_case", True)),
+            positions_max=int(min(positions_max, TOKENS_MAX)),
+            document_tokens_max=transformer.get("document_length") or 0,
+            truncated_dimension=settings.get("truncate_dim") or 0,
             **_read_modules(files),
-            **_read_prompts(files),
+            **_read_prompts(settings),
         )
     except (msgspec.ValidationError, KeyError, TypeError, AttributeError) as error:
         raise UnusableModelError(f"its configuration is invalid: {error!r}") from error
@@ -190,8 +206,7 @@ def _read_dense_layer(files: Mapping[str, Path], path: str) -> DenseLayer:
     return DenseLayer(f"{path}/model.safetensors", has_tanh=activation == "Tanh")
 
 
-def _read_prompts(files: Mapping[str, Path]) -> dict[str, Any]:
-    settings = _read_json(files, "config_sentence_transformers.json", default={})
+def _read_prompts(settings: Mapping[str, Any]) -> dict[str, Any]:
     prompts = settings.get("prompts") or {}
     default = prompts.get(settings.get("default_prompt_name"), "")
     return {

@@ -45,7 +45,7 @@ _MINILM: Final = Architecture("bert", num_hidden_layers=6)
 _RERANKER_COMMIT: Final = ("cross-encoder/ms-marco-MiniLM-L6-v2", "233902d25c440f23af6f7d6e94d2946bac0bee0a")
 BUILTINS: Final = {
     DEFAULT_EMBEDDING: BuiltinModel(
-        ModelConfig(_MINILM, tokens_max=256, lowercases=True, normalizes=True),
+        ModelConfig(_MINILM, tokens_max=256, lowercases=True, normalizes=True, positions_max=512),
         PinnedWeights(
             "sentence-transformers/all-MiniLM-L6-v2",
             "1110a243fdf4706b3f48f1d95db1a4f5529b4d41",

@@ -73,12 +73,14 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     """A request to a local model. Without texts, it only fetches the model's files.
 
     `query` is for rerankers. `are_queries` and `prompt`, which replaces the model's own, are for embeddings.
+    `dimension` is the field's, which chooses between a model's whole vectors and its truncated ones.
     """
 
     texts: list[str]
     query: str = ""
     are_queries: bool = False
     prompt: str | None = None
+    dimension: int = 0
 
 
 class ArrayReply(msgspec.Struct, frozen=True, array_like=True):

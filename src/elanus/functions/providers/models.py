@@ -289,7 +289,7 @@ class Models:
 
         async def call(texts: list[str], are_queries: bool) -> Vectors:
             prompt = lowercase_keys(params).get(SEARCH_PROMPT if are_queries else INGESTION_PROMPT)
-            task = Task(texts, are_queries=are_queries, prompt=prompt)
+            task = Task(texts, are_queries=are_queries, prompt=prompt, dimension=field.dimension)
             read = partial(validate_vectors, field=field)
             return await self.local.call(EMBEDDINGS, name, task, read, revision, encoding)
 

@@ -74,7 +74,7 @@ class ModelWorker:
     def _encoder(self) -> Encoder:
         config, encoding = self._files.config, self._encoding
         if self._group == RERANKERS:  # No stored value depends on where its texts are cut.
-            encoding = Encoding(tokens_max=config.fitting_tokens(self._bytes_max))
+            encoding = Encoding(tokens_max=min(config.tokens_max, config.fitting_tokens(self._bytes_max)))
         return load_encoder(replace(self._files, config=config.with_encoding(encoding)), self._bytes_max)
 
     @cached_property
@@ -87,7 +87,8 @@ class ModelWorker:
         modes, source = ",".join(config.pooling), pooling.MODULES if config.names_pooling else pooling.ASSUMED
         if self._encoder.has_graph_pooling:
             modes, source = GRAPH_POOLING, pooling.GRAPH
-        tokens_max = min(config.tokens_max, self._encoding.tokens_max or config.fitting_tokens(self._bytes_max))
+        requested_tokens = self._encoding.tokens_max or config.default_tokens(self._bytes_max)
+        tokens_max = config.with_encoding(Encoding(tokens_max=requested_tokens)).tokens_max
         return _to_reply(
             [],
             revision=self._files.revision,
@@ -112,6 +113,8 @@ class ModelWorker:
             values = self._encoder.score(task.query, task.texts)
         else:
             values = self._encoder.embed(task.texts, are_queries=task.are_queries, prompt=task.prompt)
+            if 0 < task.dimension == files.config.truncated_dimension:
+                values = values[:, : task.dimension]
         return _to_reply(
             values,
             engine=self._encoder.engine,

@@ -8,7 +8,13 @@ import msgspec
 
 from elanus.functions.changes import with_changed_function
 from elanus.functions.contract import Services
-from elanus.functions.revisions import may_use_plugin, pin_plugin_revision, pin_revision, uses_custom_model
+from elanus.functions.revisions import (
+    keep_recorded_length,
+    may_use_plugin,
+    pin_plugin_revision,
+    pin_revision,
+    uses_custom_model,
+)
 from elanus.functions.schema_changes import changed_schema
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import (
@@ -120,7 +126,8 @@ class CollectionDdl:
             existing = entry.schema.functions
         except CollectionNotFoundError:
             existing = ()
-        functions = tuple([await self._pin_model(function, existing) for function in schema.functions])
+        pinned = [await self._pin_model(function, existing) for function in schema.functions]
+        functions = tuple(keep_recorded_length(function, existing) for function in pinned)
         return msgspec.structs.replace(request, schema=msgspec.structs.replace(schema, functions=functions))
 
     async def _pin_model(self, function: FunctionSchema, existing: Sequence[FunctionSchema] = ()) -> FunctionSchema:

@@ -37,11 +37,11 @@ README_HEADLINES: Final = (
     Headline("Top 10, at 20 searches and 6 writes a second", _LIVE, "top 10"),
     Headline("The same, 99th percentile", _LIVE, "top 10", 1),
     Headline("Top 10 at rest", _DOCUMENTS, "top 10"),
-    Headline("Top 10 at rest, within a tenant", _DOCUMENTS, "tenant =="),
     Headline("Top 10 at rest, within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
     Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
 """Latencies in ms, from tables with the same three servers."""
+SATURATION_TITLE: Final = "Searches a second at saturation: 32 callers, top 100 of 20,000 chunks"
 HEADLINES: Final = (
     *(headline._replace(title=f"Document chunks: {headline.title}, ms") for headline in README_HEADLINES),
     Headline("Bucket with an empty cache, 1 GB: load and IVF search, round trips", _COLD, "search", 2),
@@ -102,7 +102,10 @@ def format_readme_table(sections: Mapping[str, str]) -> str:
     rows = {headline.title: read_figures(headline, sections[headline.columns.section]) for headline in README_HEADLINES}
     servers = list(rows[README_HEADLINES[0].title])
     cells = [(title, *map(figures.__getitem__, servers)) for title, figures in rows.items()]
-    return format_table(("Median latency, ms", *servers), cells)
+    rates = read_row(sections["Saturation"], "The capacity, searches/s")
+    rates["Elanus"] = rates["This"]
+    cells.append((SATURATION_TITLE, *(rates.get(server, "not measured") for server in servers)))
+    return format_table(("Median latency in ms, unless the row says otherwise", *servers), cells)
 
 
 def draw_chart(comparisons: Sequence[Comparison], path: Path) -> None:

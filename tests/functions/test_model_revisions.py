@@ -167,7 +167,7 @@ def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> N
     recorded = check(export, rows.max(axis=0), "")
     assert (recorded["pooling"], recorded["pooling_source"]) == ("sentence_embedding", "graph")
     check(export, rows[[0, 1, 3]].mean(axis=0), "", pooling="mean", max_tokens="3")
-    create(client, export, pooling="mean", max_tokens="4")  # as if 0.4.0 had lowered it
+    create(client, export, pooling="mean", max_tokens="4", search_prompt="query ")  # as if 0.4.0 had lowered it
     assert client.describe_collection("notes")["functions"][0]["params"]["max_tokens"] == "3"
     assert check(described, rows[0], "")["pooling"] == "cls"
     assumed = check(plain, rows.mean(axis=0), "does not say how")

@@ -35,6 +35,14 @@ def test_many_lasting_faults_are_worked_around(count: int) -> None:
     assert done.stdout.endswith(f"{count} runs, 0 failed\n"), done.stdout + done.stderr
 
 
+@pytest.mark.extended
+@pytest.mark.apart
+@pytest.mark.parametrize("seed", [608, 946, 810, 895])
+def test_fault_that_is_on_and_off_is_judged_rightly(seed: int) -> None:
+    """Two have a store that answers in short pauses, and two an outage that all share and that begins again."""
+    assert not play_healing(plan_healing(seed)).failure
+
+
 def plan_with(kind: str, *hosts: str, peers: tuple[str, ...] = ()) -> HealingPlan:
     return plan_healing(1)._replace(fault=LastingFault(kind=kind, hosts=hosts, peers=peers), has_traffic=False)
 

@@ -1,7 +1,7 @@
 """A process's tests of what it needs: the object store, the WAL's broker, its disk and its peers.
 
 A check's probe runs rarely while all is well. It runs every `RECHECK_S` while the check has failed lately, or is
-*suspect* because another node fails it. A real call that fails only starts a probe, and the probe decides. So the error
+*suspect* because another node fails it. A real call that fails only starts probes, and they decide. So the error
 of one file or request counts for nothing.
 
 A probe fails with an error, or without a reply for half a period. A slow one passes, and so does one that is refused
@@ -116,7 +116,9 @@ class _CheckState:
         """Probe until cancelled."""
         _PROBED.set(self)
         while True:
-            if not self._is_suspect and not self._has_failed_lately():
+            # The first probe after a failed call may fall into the pause of a fault that is on and off.
+            has_call_failed = self._runtime.clock.monotonic_s() - self._call_failed_s < self._period_s / 3
+            if not (self._is_suspect or has_call_failed or self._has_failed_lately()):
                 await self._wait_until_due()
             self._woken.clear()
             await self._run_probe()

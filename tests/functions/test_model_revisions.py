@@ -167,8 +167,6 @@ def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> N
     recorded = check(export, rows.max(axis=0), "")
     assert (recorded["pooling"], recorded["pooling_source"]) == ("sentence_embedding", "graph")
     check(export, rows[[0, 1, 3]].mean(axis=0), "", pooling="mean", max_tokens="3")
-    create(client, export, pooling="mean", max_tokens="4", search_prompt="query ")  # as if 0.4.0 had lowered it
-    assert client.describe_collection("notes")["functions"][0]["params"]["max_tokens"] == "3"
     assert check(described, rows[0], "")["pooling"] == "cls"
     assumed = check(plain, rows.mean(axis=0), "does not say how")
     assert check(plain, rows.mean(axis=0), "does not say how", **assumed) == assumed
@@ -177,6 +175,27 @@ def test_pooling_is_chosen_once_and_then_kept(serve: Serve, tmp_path: Path) -> N
     server.kill()
     server = serve()
     wait_until(lambda: "model_pooling" in str(call(server, "/elanus/status")["warnings"]))
+
+
+@pytest.mark.extended
+def test_only_a_new_function_exceeds_the_length_of_its_model(serve: Serve, tmp_path: Path) -> None:
+    model = tmp_path / "model"
+    write_lookup(model)
+    write_json(model / "sentence_bert_config.json", {"max_seq_length": 6})
+    client = MilvusClient(serve().uri)
+
+    def read_length() -> str:
+        return str(client.describe_collection("notes")["functions"][0]["params"]["max_tokens"])
+
+    create(client, str(model))  # Release 0.4.0 recorded the same for any greater length.
+    create(client, str(model), max_tokens="10")
+    client.alter_collection_function("notes", "embed", function(str(model), max_tokens="10"))
+    assert read_length() == "6"
+    client.drop_collection("notes")
+    create(client, str(model), max_tokens="10")
+    assert read_length() == "10"
+    with pytest.raises(MilvusException, match="different parameters"):
+        create(client, str(model), max_tokens="11")
 
 
 def test_decoder_runs_without_earlier_tokens(tmp_path: Path) -> None:
@@ -192,10 +211,11 @@ def run_worker(directory: Path, task: Task, encoding: Encoding, bytes_max: int =
 def test_lengths_and_dimension_follow_the_function_and_the_model(tmp_path: Path) -> None:
     table = write_lookup(tmp_path)
     write_json(tmp_path / "config.json", {"model_type": "bert", "max_position_embeddings": 12})
-    write_json(tmp_path / "sentence_bert_config.json", {"max_seq_length": 6, "document_length": 5})
+    write_json(tmp_path / "sentence_bert_config.json", {"max_seq_length": 6})
+    write_json(tmp_path / "tokenizer_config.json", {"model_max_length": "12"})
     write_json(tmp_path / "config_sentence_transformers.json", {"truncate_dim": 2})
     replies = [run_worker(tmp_path, Task([]), Encoding(tokens_max=asked)) for asked in (0, 4, 10, 100)]
-    assert [reply.encoding.tokens_max for reply in replies] == [5, 4, 10, 12]
+    assert [reply.encoding.tokens_max for reply in replies] == [6, 4, 10, 12]
     text = "owl " * 7 + "kite"
     for dimension in (2, WIDTH):
         reply = run_worker(tmp_path, Task([text], dimension=dimension), Encoding(tokens_max=10))

@@ -55,13 +55,19 @@ async def pin_plugin_revision(
 
 
 async def pin_revision(
-    function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models, *, may_record: bool = True
+    function: FunctionSchema,
+    existing: Sequence[FunctionSchema],
+    models: Models,
+    *,
+    may_record: bool = True,
+    may_extend: bool = True,
 ) -> FunctionSchema:
     """Return a function that `uses_custom_model` with its `revision`, a commit or a digest, and its `model.pooling`.
 
     What a function does not name, it keeps of its namesake in `existing`, so that neither repeating a collection's
     creation nor altering a prompt changes the vectors. So does the copy of an earlier release's function, which names
-    its exact revision and nothing more. Without `may_record`, some node would ignore the pooling. Raises RequestError.
+    its exact revision and nothing more. Without `may_record`, some node would ignore the pooling, and without
+    `may_extend`, a length above the model's own. Raises RequestError.
     """
     name, params = _model_name(function), lowercase_keys(function.params)
     namesakes = (other for other in existing if other.name == function.name and _model_name(other) == name)
@@ -91,23 +97,13 @@ async def pin_revision(
         modes, source = kept.pooling, original.get(pooling.SOURCE, pooling.MODULES)
     else:
         modes, source = model.encoding.pooling, model.pooling_source
-    params |= {pooling.POOLING: modes, pooling.MAX_TOKENS: str(model.encoding.tokens_max), pooling.SOURCE: source}
+    tokens_max = model.encoding.tokens_max
+    # Release 0.4.0 lowered a greater length to the model's own. Sending that function again must not change it.
+    has_model_length = bool(original) and kept.tokens_max in (0, model.model_tokens_max)
+    if has_model_length or not may_extend:
+        tokens_max = min(tokens_max, model.model_tokens_max)
+    params |= {pooling.POOLING: modes, pooling.MAX_TOKENS: str(tokens_max), pooling.SOURCE: source}
     return msgspec.structs.replace(function, params=params)
-
-
-def keep_recorded_length(function: FunctionSchema, existing: Sequence[FunctionSchema]) -> FunctionSchema:
-    """Return a pinned function with its namesake's `max_tokens`, if that is lower.
-
-    Release 0.4.0 recorded no more than the model's default, and such a collection's creation can still be repeated.
-    """
-    for namesake in existing:
-        is_recorded = pooling.is_recorded(function.params) and pooling.is_recorded(namesake.params)
-        if namesake.name == function.name and is_recorded:
-            kept_tokens = read_encoding(namesake.params).tokens_max
-            if 0 < kept_tokens < read_encoding(function.params).tokens_max:
-                params = {**function.params, pooling.MAX_TOKENS: str(kept_tokens)}
-                return msgspec.structs.replace(function, params=params)
-    return function
 
 
 def _same_encoding(params: Mapping[str, str], other: Mapping[str, str]) -> bool:

@@ -104,8 +104,6 @@ class ModelConfig:
     """Whether `pooling` is from the model's files, and not assumed."""
     positions_max: int = 0
     """The length that the network can take, if it exceeds the one that the model's authors chose."""
-    document_tokens_max: int = 0
-    """The length for a new function, if the model names one for documents."""
     truncated_dimension: int = 0
     """The number of leading dimensions that the model's authors keep, if they name one."""
 
@@ -114,10 +112,6 @@ class ModelConfig:
         pooling = tuple(encoding.pooling.split(",")) if encoding.pooling else self.pooling
         possible_tokens = max(self.tokens_max, self.positions_max)
         return replace(self, pooling=pooling, tokens_max=min(possible_tokens, encoding.tokens_max or self.tokens_max))
-
-    def default_tokens(self, bytes_max: int) -> int:
-        """Return where texts are cut unless a function says so, given the memory for their attention."""
-        return min(self.document_tokens_max or self.tokens_max, self.fitting_tokens(bytes_max))
 
     def fitting_tokens(self, bytes_max: int) -> int:
         """Return the length of the longest text whose attention takes at most this much memory (0: no limit)."""
@@ -141,7 +135,6 @@ def read_config(files: Mapping[str, Path]) -> ModelConfig:
             lowercases=bool(transformer.get("do_lower_case")),
             is_uncased=bool(tokenizer.get("do_lower_case", True)),
             positions_max=int(min(positions_max, TOKENS_MAX)),
-            document_tokens_max=transformer.get("document_length") or 0,
             truncated_dimension=settings.get("truncate_dim") or 0,
             **_read_modules(files),
             **_read_prompts(settings),
@@ -165,7 +158,8 @@ def _default_length(architecture: Architecture, tokenizer: Mapping[str, Any]) ->
     positions = architecture.max_position_embeddings
     if architecture.model_type in _OFFSET_POSITIONS:
         positions -= 2
-    return min(positions, tokenizer.get("model_max_length") or positions)
+    length = tokenizer.get("model_max_length")
+    return min(positions, length) if isinstance(length, int | float) and length else positions
 
 
 def _read_modules(files: Mapping[str, Path]) -> dict[str, Any]:

@@ -87,7 +87,8 @@ class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
     """A serialized array: its shape, dtype and bytes. With a `refusal`, the model cannot be used.
 
     With `is_too_long`, the refusal is of one text. `differs_from_graph`: the export's own pooling gives other vectors.
-    The reply to a task without texts has the `encoding` for a new function, and its `pooling_source`.
+    The reply to a task without texts has the `encoding` for a new function, its `pooling_source`, and the length that
+    the model's authors chose, `model_tokens_max`.
     """
 
     shape: tuple[int, ...]
@@ -101,6 +102,7 @@ class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
     differs_from_graph: bool = False
     encoding: Encoding = Encoding()
     pooling_source: str = ""
+    model_tokens_max: int = 0
 
 
 @cache

@@ -87,13 +87,14 @@ class ModelWorker:
         modes, source = ",".join(config.pooling), pooling.MODULES if config.names_pooling else pooling.ASSUMED
         if self._encoder.has_graph_pooling:
             modes, source = GRAPH_POOLING, pooling.GRAPH
-        requested_tokens = self._encoding.tokens_max or config.default_tokens(self._bytes_max)
+        requested_tokens = self._encoding.tokens_max or min(config.tokens_max, config.fitting_tokens(self._bytes_max))
         tokens_max = config.with_encoding(Encoding(tokens_max=requested_tokens)).tokens_max
         return _to_reply(
             [],
             revision=self._files.revision,
             encoding=Encoding(modes, tokens_max),
             pooling_source=source,
+            model_tokens_max=config.tokens_max,
             differs_from_graph=self._differs_from_graph,
         )
 

@@ -65,6 +65,8 @@ RECORDS_POOLING: Final = 4
 """From this version, every node obeys the pooling and the length that a function records for its local model."""
 DRAWS_SHORT_KEYS: Final = 5
 """From this version, every coordinator has the counter of short automatic keys, and every proxy obeys its floor."""
+EXTENDS_TEXT_LENGTH: Final = 5
+"""From this version, every node obeys a function's `max_tokens` that exceeds its local model's own length."""
 KEEPS_SUPPLIED_VALUES: Final = 5
 """From this version, every proxy obeys a write's options to keep its automatic keys and function outputs."""
 LISTS_LAKES: Final = 5

@@ -9,7 +9,6 @@ import msgspec
 from elanus.functions.changes import with_changed_function
 from elanus.functions.contract import Services
 from elanus.functions.revisions import (
-    keep_recorded_length,
     may_use_plugin,
     pin_plugin_revision,
     pin_revision,
@@ -44,6 +43,7 @@ from elanus.model.requests import (
 from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.nodes.cluster.protocol_version import (
+    EXTENDS_TEXT_LENGTH,
     KEEPS_COMBINING_MARKS,
     LOADS_CUSTOM_MODELS,
     RECORDS_POOLING,
@@ -126,8 +126,7 @@ class CollectionDdl:
             existing = entry.schema.functions
         except CollectionNotFoundError:
             existing = ()
-        pinned = [await self._pin_model(function, existing) for function in schema.functions]
-        functions = tuple(keep_recorded_length(function, existing) for function in pinned)
+        functions = tuple([await self._pin_model(function, existing) for function in schema.functions])
         return msgspec.structs.replace(request, schema=msgspec.structs.replace(schema, functions=functions))
 
     async def _pin_model(self, function: FunctionSchema, existing: Sequence[FunctionSchema] = ()) -> FunctionSchema:
@@ -138,7 +137,10 @@ class CollectionDdl:
         if self._protocol is not None:
             self._protocol.require(LOADS_CUSTOM_MODELS, "a local model from the hub or a directory, or with a prompt")
         may_record = self._protocol is None or self._protocol.active >= RECORDS_POOLING
-        return await pin_revision(function, existing, self._services.models, may_record=may_record)
+        may_extend = self._protocol is None or self._protocol.active >= EXTENDS_TEXT_LENGTH
+        return await pin_revision(
+            function, existing, self._services.models, may_record=may_record, may_extend=may_extend
+        )
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):

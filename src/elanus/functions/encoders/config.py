@@ -159,7 +159,9 @@ def _default_length(architecture: Architecture, tokenizer: Mapping[str, Any]) ->
     if architecture.model_type in _OFFSET_POSITIONS:
         positions -= 2
     length = tokenizer.get("model_max_length")
-    return min(positions, length) if isinstance(length, int | float) and length else positions
+    if isinstance(length, int | float) and 0 < length < positions:
+        return int(length)
+    return positions
 
 
 def _read_modules(files: Mapping[str, Path]) -> dict[str, Any]:

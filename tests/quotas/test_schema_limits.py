@@ -36,7 +36,7 @@ def test_a_refusal_names_the_setting() -> None:
     async def scenario(world: World) -> None:
         with pytest.raises(ElanusError, match=r"limited to 64.*quotas\.field_count_max"):
             await Client(world, fields=WIDE).create()
-        with pytest.raises(ElanusError, match=r"65535.*quotas\.varchar_bytes_max"):
+        with pytest.raises(ElanusError, match=r"65535.* instead: invalid parameter; .*quotas\.varchar_bytes_max"):
             await Client(world, fields=(*FIELDS, LONG)).create()
         client = Client(world)
         await client.create(dynamic=True)

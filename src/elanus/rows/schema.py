@@ -132,7 +132,9 @@ def validate_added_field(
         raise BadParameterError(f"duplicate field name: {field.name}")
     if sum(not one.is_dynamic for one in schema.fields) >= limits.field_count_max:
         advice = advise_raising("field_count_max")
-        raise BadParameterError(f"The number of fields has reached the maximum value {limits.field_count_max}{advice}")
+        raise BadParameterError(
+            f"The number of fields has reached the maximum value {limits.field_count_max}", advice=advice
+        )
     if field.data_type.is_vector and len(schema.vector_fields) >= VECTOR_FIELD_COUNT_MAX:
         raise BadParameterError(f"maximum vector field's number should be limited to {VECTOR_FIELD_COUNT_MAX}")
     _check_field(field, schema.name, limits)
@@ -262,7 +264,8 @@ def _check_max_length(field: FieldSchema, collection: str, limits: SchemaLimits)
         advice = advise_raising("varchar_bytes_max") if length_max < length <= TEXT_BYTES_MAX else ""
         raise BadParameterError(
             f"the maximum length specified for the field({field.name}) should be in (0, {length_max}], "
-            f"but got {length} instead{advice}"
+            f"but got {length} instead",
+            advice=advice,
         )
 
 

@@ -283,7 +283,9 @@ def _json(field: FieldSchema, column: Column, bytes_max: int) -> pa.Array:
     if row >= 0:
         subject = "dynamic field" if field.is_dynamic else f"json field ({field.name})"
         advice = advise_raising("json_bytes_max")
-        raise BadParameterError(f"the length ({lengths[row]}) of {subject} exceeds max length ({bytes_max}){advice}")
+        raise BadParameterError(
+            f"the length ({lengths[row]}) of {subject} exceeds max length ({bytes_max})", advice=advice
+        )
     is_empty = lengths == 0 if column.valid is None else (lengths == 0) & column.valid
     if not field.is_dynamic and is_empty.any():
         # The Node.js client sends null as an empty value marked valid.

@@ -25,8 +25,8 @@ class CheckResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The state of a check that has failed within the last lease, or else has passed ever since it became suspect.
 
     `since_ms` and `error` are of the first of those failures; `since_ms` is 0 for a check that passes. `is_failing`:
-    it has not passed for longer than a witness reports an old pass. `is_lasting`: it has failed for one of the last two
-    leases.
+    it fails now, and has done so for longer than a peer keeps reporting its last success. `is_lasting`: it has failed
+    for one of the last two leases.
     """
 
     kind: str

@@ -70,11 +70,17 @@ class ModelWorker:
         name, _ = resolve_name(self._group, self._name)
         return fetch_model(name, self._revision, is_reranker=self._group == RERANKERS, bytes_max=self._bytes_max)
 
+    @property
+    def _default_tokens_max(self) -> int:
+        """The model's own length, or less if the attention over that would exceed the memory limit."""
+        config = self._files.config
+        return min(config.tokens_max, config.fitting_tokens(self._bytes_max))
+
     @cached_property
     def _encoder(self) -> Encoder:
         config, encoding = self._files.config, self._encoding
         if self._group == RERANKERS:  # No stored value depends on where its texts are cut.
-            encoding = Encoding(tokens_max=min(config.tokens_max, config.fitting_tokens(self._bytes_max)))
+            encoding = Encoding(tokens_max=self._default_tokens_max)
         return load_encoder(replace(self._files, config=config.with_encoding(encoding)), self._bytes_max)
 
     @cached_property
@@ -87,7 +93,7 @@ class ModelWorker:
         modes, source = ",".join(config.pooling), pooling.MODULES if config.names_pooling else pooling.ASSUMED
         if self._encoder.has_graph_pooling:
             modes, source = GRAPH_POOLING, pooling.GRAPH
-        requested_tokens = self._encoding.tokens_max or min(config.tokens_max, config.fitting_tokens(self._bytes_max))
+        requested_tokens = self._encoding.tokens_max or self._default_tokens_max
         tokens_max = config.with_encoding(Encoding(tokens_max=requested_tokens)).tokens_max
         return _to_reply(
             [],

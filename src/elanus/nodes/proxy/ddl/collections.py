@@ -8,12 +8,7 @@ import msgspec
 
 from elanus.functions.changes import with_changed_function
 from elanus.functions.contract import Services
-from elanus.functions.revisions import (
-    may_use_plugin,
-    pin_plugin_revision,
-    pin_revision,
-    uses_custom_model,
-)
+from elanus.functions.revisions import may_use_plugin, pin_plugin_revision, pin_revision, uses_custom_model
 from elanus.functions.schema_changes import changed_schema
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import (

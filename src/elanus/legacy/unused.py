@@ -12,6 +12,7 @@ from elanus.index.contract import RowMask, Rows
 from elanus.index.inverted_index.sparse_index import PostingsIndex
 from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.model.columns import Batch, Values, concatenate
+from elanus.nodes.coordinator.leader import Leader
 from elanus.segment.deletes import DeleteLog
 from elanus.wire.telemetry.observer import RequestObserver
 from elanus.wire.telemetry.shape import ReadRequest
@@ -59,3 +60,8 @@ def parts_of(self: SparseInterim, mask: RowMask | None) -> tuple[RowMask | None,
 def touches_since(self: DeleteLog, keys: Values, timestamp: int) -> bool:
     """Return whether any of `keys` was deleted after `timestamp`."""
     return bool(self.deleted_since(keys, timestamp).any())
+
+
+async def invalidate(self: Leader, collection_id: int) -> None:
+    """Evict the collection from every proxy's cache, and wait for all of them."""
+    await self.caches.invalidate(collection_id)

@@ -531,7 +531,3 @@ class Leader:
         if (state.serving_followers or ((),) * len(serving)) != serving:
             state.serving_followers = serving
             await self.caches.announce(collection.collection_id)
-
-    async def invalidate(self, collection_id: int) -> None:
-        """Evict the collection from every proxy's cache, and wait for all of them."""
-        await self.caches.invalidate(collection_id)

@@ -28,8 +28,7 @@ class Peer:
         self.width = self.widths[0]
 
     def read_cpu_ms(self) -> float:
-        """Return the CPU time of this process, after the pause that a server's takes."""
-        time.sleep(0.001)
+        """Return the CPU time of this process."""
         return 1000 * time.process_time()
 
     def fill(self, corpus: Corpus, directory: Path) -> None:

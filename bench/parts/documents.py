@@ -37,7 +37,7 @@ from bench.documents.server_comparison import compare_servers
 from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import MIB, disk_mib, prefetch_files
 
-CALLS: Final = 30
+CALLS: Final = 50
 RECALL_MIN: Final = 0.95
 SMALL_ROWS: Final = 5000
 GROWING_ROWS: Final = 4000
@@ -72,7 +72,7 @@ RATIO_GOALS: Final = {
 
 
 class Cost(NamedTuple):
-    """A workload's median CPU time, and its recall if it is a dense top-k search."""
+    """A workload's CPU time for each call, and its recall if it is a dense top-k search."""
 
     cpu_ms: float
     recall: float | None
@@ -95,25 +95,30 @@ class Figure(NamedTuple):
     """A call's ratio to its peer stands in the table of the calls, so the last table leaves it out."""
 
 
-def measure(
-    system: Elanus | Peer, corpus: Corpus, calls: Sequence[Call], prepare: Callable[[], object] = tuple
-) -> Cost:
-    """Make the calls, each after `prepare`."""
-    costs_ms, answers = [], []
+def measure_warm(system: Elanus | Peer, corpus: Corpus, name: str) -> Cost:
+    """Measure a workload's mean cost, after as many other calls of its kind.
+
+    The calls follow each other at once. After a pause, a small call of a library costs several times as much.
+    """
+    calls = draw_calls(corpus, name, 2 * CALLS)
+    measured_calls, warm_up_calls = calls[:CALLS], calls[CALLS:]
+    for call in warm_up_calls:
+        system.run(call)
+    before_ms = system.read_cpu_ms()
+    answers = [system.run(call) for call in measured_calls]
+    total_ms = system.read_cpu_ms() - before_ms
+    return Cost(total_ms / CALLS, measure_recall(corpus, measured_calls, answers))
+
+
+def measure_each_ms(server: Elanus, calls: Sequence[Call], prepare: Callable[[], object] = tuple) -> float:
+    """Return the median CPU time of single calls, each made after `prepare`, which does not count."""
+    costs_ms = []
     for call in calls:
         prepare()
-        before_ms = system.read_cpu_ms()
-        answers.append(system.run(call))
-        costs_ms.append(system.read_cpu_ms() - before_ms)
-    return Cost(median(costs_ms), measure_recall(corpus, calls, answers))
-
-
-def measure_warm(system: Elanus | Peer, corpus: Corpus, name: str) -> Cost:
-    """Measure a workload after as many other calls of its kind."""
-    calls = draw_calls(corpus, name, 2 * CALLS)
-    for call in calls[CALLS:]:
-        system.run(call)
-    return measure(system, corpus, calls[:CALLS])
+        before_ms = server.read_cpu_ms()
+        server.run(call)
+        costs_ms.append(server.read_cpu_ms() - before_ms)
+    return median(costs_ms)
 
 
 def warm_up(server: Elanus, corpus: Corpus) -> None:
@@ -183,8 +188,9 @@ def measure_conditions(store: Path, corpus: Corpus, costs: dict[str, Cost]) -> l
         warm_up(server, corpus)
         tight = measure_warm(server, corpus, "top 100")
     with serve(store) as server:
-        first = measure(server, corpus, draw_calls(corpus, MEM0, 1))
+        first_ms = measure_each_ms(server, draw_calls(corpus, MEM0, 1))
         warm_up(server, corpus)
+        warm_ms = measure_each_ms(server, draw_calls(corpus, MEM0, CALLS, "quiet"))
         stall_ms = measure_stall_ms(server, corpus)
     with serve(store) as server:  # Without the filters that the last one has cached.
         warm_up(server, corpus)
@@ -192,13 +198,13 @@ def measure_conditions(store: Path, corpus: Corpus, costs: dict[str, Cost]) -> l
         server.client.insert(CHUNKS, corpus.build_rows(corpus.row_count, stop))
         documents = (list(corpus.build_document(stop // DOCUMENT_CHUNKS + number)) for number in range(CALLS))
         calls = draw_calls(corpus, MEM0, CALLS)
-        growing = measure(server, corpus, calls, lambda: server.client.insert(CHUNKS, next(documents)))
+        growing_ms = measure_each_ms(server, calls, lambda: server.client.insert(CHUNKS, next(documents)))
     return [
         Figure(
             "Top 100 on a budget of the data's size, over an ample one", tight.cpu_ms / costs["top 100"].cpu_ms, 1.3
         ),
-        Figure("mem0's first search after a restart, over a warm one", first.cpu_ms / costs[MEM0].cpu_ms, 5),
-        Figure("mem0's search after an insert, over a warm one", growing.cpu_ms / costs[MEM0].cpu_ms, 1.5),
+        Figure("mem0's first search after a restart, over a warm one", first_ms / warm_ms, 5),
+        Figure("mem0's search after an insert, over a warm one", growing_ms / warm_ms, 1.5),
         Figure("Its longest wall time beside two LIKE scans, ms", stall_ms, 50),
     ]
 
@@ -224,9 +230,9 @@ def measure_flushes(store: Path, corpus: Corpus) -> Figure:
             server.client.flush(CHUNKS)
 
         warm_up(server, corpus)
-        quiet = measure_warm(server, corpus, MEM0)
-        flushing = measure(server, corpus, draw_calls(corpus, MEM0, CALLS, "flush"), write)
-    return Figure("mem0's search after a flush, over a warm one", flushing.cpu_ms / quiet.cpu_ms, 2)
+        quiet_ms = measure_each_ms(server, draw_calls(corpus, MEM0, CALLS, "quiet"))
+        flushing_ms = measure_each_ms(server, draw_calls(corpus, MEM0, CALLS, "flush"), write)
+    return Figure("mem0's search after a flush, over a warm one", flushing_ms / quiet_ms, 2)
 
 
 def fill_store(

@@ -30,6 +30,7 @@ STORED = Path(__file__).parent / "stored"
 DELETED = {*range(0, 60, 6), 1, 2, 61}
 LARGE_ROWS = 20_000
 CHUNK_ROWS = 4200
+SMALL_WRITES = 600
 REPLACED = set(range(1, 60, 10))
 
 
@@ -179,9 +180,24 @@ def fill_version_5(address: str, import_file: Callable[[bytes], str]) -> None:
     client.insert("embedded", [{"id": 1, "text": "kite"}])
 
 
+def fill_version_6(client: MilvusClient) -> None:
+    """Add short automatic keys, and enough small writes for a bucket's WAL to merge them."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True, auto_id=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=20, enable_analyzer=True)
+    schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+    schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["terms"]))
+    index = client.prepare_index_params("terms", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
+    client.create_collection("messages", schema=schema, index_params=index, consistency_level="Strong")
+    client.insert("messages", [{"text": "message 0"}])
+    client.flush("messages")
+    for number in range(1, SMALL_WRITES):
+        client.insert("messages", [{"text": f"message {number}"}])
+
+
 def list_cases(*names: str) -> list[object]:
     """Return the test cases of these examples: each store, and in the extended tier its backup and any bucket."""
-    others = [f"backup-{name}" for name in names] + [f"bucket-{name}" for name in names if name in ("4", "5")]
+    others = [f"backup-{name}" for name in names] + [f"bucket-{name}" for name in names if name in ("4", "5", "6")]
     return [*names, *(pytest.param(name, marks=pytest.mark.extended) for name in others)]
 
 
@@ -303,7 +319,23 @@ def test_imports_deletes_by_a_filter_and_pooling_of_version_5_open(start: Start,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5"), "new"])
+@pytest.mark.parametrize("example", list_cases("6"))
+def test_small_writes_and_short_keys_of_version_6_open(start: Start, example: str) -> None:
+    server = start(example)
+    try:
+        client = MilvusClient(server.uri)
+        client.insert("messages", [{"text": f"message {SMALL_WRITES}"}])
+        messages = client.query("messages", "id >= 0", ["text"])  # In the order of their keys.
+        assert [message["text"] for message in messages] == [f"message {number}" for number in range(SMALL_WRITES + 1)]
+        assert messages[-1]["id"] < 2**53
+        (hits,) = client.search("messages", ["400"], anns_field="terms")
+        assert [hit["id"] for hit in hits] == [messages[400]["id"]]
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6"), "new"])
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, start: Start, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
     server = start_on_a_new_store(tmp_path) if example == "new" else start(example)

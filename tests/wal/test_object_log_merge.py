@@ -233,7 +233,7 @@ def test_lost_or_damaged_merged_object_is_never_taken_for_the_end() -> None:
 
 @pytest.mark.parametrize("state", ["merges", "merges too many", "is off", "fails", "hangs"])
 def test_horizon_advances_unless_slots_are_merged(state: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(object_log, "REPLAY_ALL_SLOTS_MAX", 100 if state == "merges too many" else 200)
+    monkeypatch.setattr(object_log, "REPLAY_RECORDS_MAX", 100 if state == "merges too many" else 200)
     monkeypatch.setattr(object_log, "REPLAY_SLOTS_MAX", 64)
     monkeypatch.setattr(object_log, "HORIZON_STEP_SLOTS", 4)
 
@@ -251,6 +251,26 @@ def test_horizon_advances_unless_slots_are_merged(state: str, monkeypatch: pytes
         for owner in (log, successor):
             assert (owner.replay_horizon(PCHANNEL) == ORIGIN) == (state == "merges")
         store.resume.set()
+
+    scenario(story)
+
+
+@pytest.mark.parametrize(("records_per_slot", "slots_max"), [(2, 100), (20, 64)])
+def test_horizon_counts_the_records_of_concurrent_writers(
+    records_per_slot: int, slots_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_log, "REPLAY_RECORDS_MAX", 200)
+    monkeypatch.setattr(object_log, "REPLAY_SLOTS_MAX", 64)
+    monkeypatch.setattr(object_log, "HORIZON_STEP_SLOTS", 4)
+
+    async def story(runtime: Runtime, store: HoldingStore) -> None:
+        log = merging(runtime, store)
+        writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
+        for number in range(150):
+            await writer.append([record(number)] * records_per_slot)
+            await runtime.clock.sleep(1)  # For the merges.
+        pinned_slots = writer.end.sequence - log.replay_horizon(PCHANNEL).sequence
+        assert slots_max - 4 <= pinned_slots < slots_max
 
     scenario(story)
 

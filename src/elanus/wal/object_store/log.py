@@ -80,8 +80,8 @@ REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
 """Limit on the slots that an open caches for the replay that follows."""
 REPLAY_SLOTS_MAX: Final = 2048
 """A shard that pins more unmerged slots is flushed, which bounds the requests of a recovery."""
-REPLAY_ALL_SLOTS_MAX: Final = 16_384
-"""So is one that pins more slots of any kind, which bounds a recovery's CPU time to a few seconds."""
+REPLAY_RECORDS_MAX: Final = 16_384
+"""So is one whose slots, merged or not, are as many and hold more records, which bounds a recovery's CPU time."""
 HORIZON_STEP_SLOTS: Final = 256
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 0.5
@@ -93,29 +93,38 @@ _CALLS_AT_ONCE: Final = 32
 
 
 class _ReplayHorizon:
-    """Tracks the position after which a chain has about `REPLAY_SLOTS_MAX` unmerged slots, or the most of any kind."""
+    """Tracks the position after which a chain is within `REPLAY_SLOTS_MAX` and `REPLAY_RECORDS_MAX`."""
 
     def __init__(self) -> None:
         self.position = ORIGIN
-        self._keys: deque[Key] = deque()
-        self._all_keys: deque[Key] = deque()
+        self._unmerged_keys: deque[Key] = deque()
+        self._slots: deque[tuple[Key, int]] = deque()
+        """The key and the number of records of each slot, merged or not."""
+        self._record_count = 0
 
-    def add(self, key: Key, *, is_merged: bool = False) -> None:
+    def add(self, key: Key, record_count: int, *, is_merged: bool = False) -> None:
         """Count the next data slot."""
-        self._count(self._all_keys, key, REPLAY_ALL_SLOTS_MAX)
         if not is_merged:
-            self._count(self._keys, key, REPLAY_SLOTS_MAX)
+            self._unmerged_keys.append(key)
+        if len(self._unmerged_keys) >= REPLAY_SLOTS_MAX:
+            for _ in range(HORIZON_STEP_SLOTS):
+                self._advance_to(self._unmerged_keys.popleft())
 
-    def _count(self, keys: deque[Key], key: Key, count_max: int) -> None:
-        keys.append(key)
-        if len(keys) >= count_max:
-            passed = [keys.popleft() for _ in range(HORIZON_STEP_SLOTS)]
-            self.position = max(self.position, Position(*passed[-1], 0))
+        self._slots.append((key, record_count))
+        self._record_count += record_count
+        if len(self._slots) >= REPLAY_SLOTS_MAX and self._record_count >= REPLAY_RECORDS_MAX:
+            for _ in range(HORIZON_STEP_SLOTS):
+                oldest_key, oldest_count = self._slots.popleft()
+                self._record_count -= oldest_count
+                self._advance_to(oldest_key)
+
+    def _advance_to(self, key: Key) -> None:
+        self.position = max(self.position, Position(*key, 0))
 
     def discard(self, keys: Sequence[Key]) -> None:
         """Stop counting these slots as unmerged."""
         merged = set(keys)
-        self._keys = deque(key for key in self._keys if key not in merged)
+        self._unmerged_keys = deque(key for key in self._unmerged_keys if key not in merged)
 
 
 class ObjectWriter:
@@ -173,8 +182,8 @@ class ObjectWriter:
     async def _put(self, batches: Sequence[LogBatch]) -> None:
         """Store a slot with retries. Raises FencedError, DiskFullError or OutcomeUnknownError."""
         key = Key(self.term, batches[0].sequence)
-        self.horizon.add(key)
         records = [batch.records for batch in batches]
+        self.horizon.add(key, sum(map(len, records)))
         is_in_run = self.merger.begin_slot(key)
         version = MERGING_VERSION if is_in_run else FORMAT_VERSION
         encode = partial(encode_data, self._slots.pchannel, key, self._opened.writer, records, version)
@@ -230,7 +239,8 @@ class _OpenState:
         if slot.is_fence:
             self.earlier_terms += slot.key != ROOT
             return
-        self.horizon.add(slot.key, is_merged=paths.parse_log_merged(slot.name) is not None)
+        # A batch has at least one record. An exact count would decode the slot once more.
+        self.horizon.add(slot.key, slot.batch_count, is_merged=paths.parse_log_merged(slot.name) is not None)
         if self.buffered_bytes + len(slot.data) <= self.buffered_bytes_max and slot.next > Key(*replay_from[:2]):
             self.buffered[slot.key] = slot
             self.buffered_bytes += len(slot.data)

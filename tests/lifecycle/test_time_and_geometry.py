@@ -120,6 +120,7 @@ def test_invalid_timestamps_are_rejected(client: MilvusClient) -> None:
         with pytest.raises(MilvusException) as caught:
             client.insert("wrong_times", [{"id": 1, "v": [0, 0], "t": text}])
         assert f"got invalid timestamptz string '{text}'" in caught.value.message
+        assert "or 'UTC'): invalid parameter; write a date" in caught.value.message
     with pytest.raises(MilvusException, match="unknown or invalid IANA Time Zone ID: Mars"):
         client.alter_collection_properties("wrong_times", properties={"timezone": "Mars"})
     with pytest.raises(MilvusException, match="unknown or invalid IANA Time Zone ID: Mars"):
@@ -130,7 +131,8 @@ def test_invalid_timestamps_are_rejected(client: MilvusClient) -> None:
     schema.add_field("t", DataType.TIMESTAMPTZ, nullable=True, default_value="soon")
     with pytest.raises(MilvusException, match=r"invalid timestamp string: 'soon'\. Does not match any known format"):
         client.create_collection("soon", schema=schema)
-    with pytest.raises(MilvusException, match=r"invalid default value of field, name: s, err: .*'soon'"):
+    refusal = r"invalid default value of field, name: s, err: .*'soon'.* format}\): invalid parameter; write a date"
+    with pytest.raises(MilvusException, match=refusal):
         client.add_collection_field("wrong_times", "s", DataType.TIMESTAMPTZ, nullable=True, default_value="soon")
 
 

@@ -143,9 +143,10 @@ def validate_added_field(
         return stored_default(field, zone)
     except (BadParameterError, RequestError) as error:
         # Milvus prints the error's Go form here.
-        reason = error.message.removesuffix(": invalid parameter")
+        reason, _, advice = error.message.partition(": invalid parameter")
         raise BadParameterError(
-            f"invalid default value of field, name: {field.name}, err: %!w(*errors.errorString=&{{{reason}}})"
+            f"invalid default value of field, name: {field.name}, err: %!w(*errors.errorString=&{{{reason}}})",
+            advice=advice,
         ) from None
 
 

@@ -67,7 +67,8 @@ def stored_timestamps(values: Any, valid: npt.NDArray[np.bool_] | None, zone: st
     if parsed.wrong >= 0:
         raise BadParameterError(
             f"got invalid timestamptz string '{values[parsed.wrong]}': invalid timezone name; "
-            f"must be a valid IANA Time Zone ID (e.g., 'Asia/Shanghai' or 'UTC'); {TIME_FORM}"
+            "must be a valid IANA Time Zone ID (e.g., 'Asia/Shanghai' or 'UTC')",
+            advice=f"; {TIME_FORM}",
         )
     return parsed.values
 
@@ -93,7 +94,7 @@ def stored_default(field: FieldSchema, zone: str) -> FieldSchema:
         parsed = time_zones.parse_texts(pa.array([default], pa.large_string()), None, zone)
         if parsed.wrong >= 0:
             raise BadParameterError(
-                f"invalid timestamp string: '{default}'. Does not match any known format; {TIME_FORM}"
+                f"invalid timestamp string: '{default}'. Does not match any known format", advice=f"; {TIME_FORM}"
             )
         default = int(parsed.values[0])
     elif isinstance(default, str) and field.data_type is DataType.GEOMETRY:

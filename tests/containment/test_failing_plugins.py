@@ -76,7 +76,7 @@ class Lengths:
 ENTRY_POINTS = {
     "elanus.indexes": {"SCAN": "failing:Scan"},
     "elanus.analyzers": {"words": "failing:Words"},
-    "elanus.embeddings": {"lengths": "failing:Lengths"},
+    "elanus.embeddings": {"lengths": "failing:Lengths", "absent": "no_such_module:Model"},
 }
 
 
@@ -96,7 +96,7 @@ def create(client: Any) -> None:
     matching = {"enable_analyzer": True, "enable_match": True, "analyzer_params": {"tokenizer": "words"}}
     schema.add_field("text", DataType.VARCHAR, max_length=99, **matching)
     schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
-    model = {"provider": "local", "model_name": "lengths"}
+    model = {"provider": "local", "model_name": "lengths", "revision": "main"}  # A plug-in ignores `revision`.
     schema.add_function(Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=model))
     for _ in range(2):
         client.create_collection("docs", schema=schema, consistency_level="Strong")
@@ -125,3 +125,21 @@ def test_each_failure_is_contained_and_named(tmp_path: Path, monkeypatch: pytest
         assert "index type SCAN, load: OSError: another format" in warnings["index_not_loaded"]
         with pytest.raises(MilvusException, match="its revision is 2, and the function's is 1"):
             client.search("docs", ["b"], limit=1)
+
+
+def test_a_collection_that_skips_the_check_needs_no_working_plugin(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    packages.install(tmp_path, {"failing": SOURCE}, ENTRY_POINTS)
+    monkeypatch.setenv("PYTHONPATH", packages.python_path(tmp_path))
+    with serve(tmp_path) as client:
+        schema = client.create_schema()
+        schema.add_field("id", DataType.INT64, is_primary=True)
+        schema.add_field("text", DataType.VARCHAR, max_length=99)
+        schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+        model = {"provider": "local", "model_name": "absent"}
+        schema.add_function(Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=model))
+        with pytest.raises(MilvusException, match="no_such_module"):
+            client.create_collection("docs", schema=schema)
+        client.create_collection("docs", schema=schema, properties={"disable_func_runtime_check": "true"})
+        assert client.list_collections() == ["docs"]

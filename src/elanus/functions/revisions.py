@@ -10,7 +10,15 @@ from elanus.functions.encoders.config import Encoding
 from elanus.functions.encoders.names import is_directory_name, is_hub_name
 from elanus.functions.parameters import Parameters, lowercase_keys
 from elanus.functions.providers.local import may_be_encoder
-from elanus.functions.providers.models import INGESTION_PROMPT, LOCAL, REVISION, SEARCH_PROMPT, Models, read_encoding
+from elanus.functions.providers.models import (
+    INGESTION_PROMPT,
+    LOCAL,
+    PLUGIN_REVISION,
+    REVISION,
+    SEARCH_PROMPT,
+    Models,
+    read_encoding,
+)
 from elanus.model import pooling
 from elanus.model.errors import RequestError
 from elanus.model.schema import FunctionSchema
@@ -39,19 +47,21 @@ def may_use_plugin(function: FunctionSchema) -> bool:
 async def pin_plugin_revision(
     function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models
 ) -> FunctionSchema:
-    """Return a function that `may_use_plugin` with the `revision` that its plug-in declares, if it does.
+    """Return a function that `may_use_plugin` with the revision that its plug-in declares, if it does.
 
     Like `pin_revision`, it keeps that of a namesake in `existing`, also if that has none.
     """
     name, params = _model_name(function), lowercase_keys(function.params)
-    if params.get(REVISION):
+    if params.get(PLUGIN_REVISION):
         return function
     namesakes = [other for other in existing if other.name == function.name and _model_name(other) == name]
     if namesakes:
-        revision = lowercase_keys(namesakes[0].params).get(REVISION, "")
+        revision = lowercase_keys(namesakes[0].params).get(PLUGIN_REVISION, "")
     else:
         revision = await models.local.read_plugin_revision(name)
-    return msgspec.structs.replace(function, params={**function.params, REVISION: revision}) if revision else function
+    if not revision:
+        return function
+    return msgspec.structs.replace(function, params={**function.params, PLUGIN_REVISION: revision})
 
 
 async def pin_revision(

@@ -26,7 +26,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.platform.interpreter import module_command
-from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, RpcSubprocess
+from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, CompanionError, RpcSubprocess
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
@@ -199,6 +199,7 @@ class LocalModels:
         read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]],
         revision: str = "",
         encoding: Encoding | None = None,
+        plugin_revision: str = "",
     ) -> npt.NDArray[Any]:
         """Run the model and return `read` applied to its output, a float32 or int8 array with a row per text.
 
@@ -208,7 +209,7 @@ class LocalModels:
         key, is_plugin = await self._resolve(_ModelKey(group, name, revision, encoding or Encoding()))
         try:
             if is_plugin:
-                return read(await self._call_plugin(key, task, revision))
+                return read(await self._call_plugin(key, task, plugin_revision))
             return read(_to_array(await self._call_encoder(key, task), task))
         except ValueError as error:
             raise FunctionUnavailableError(f"local model {key.name} gives a wrong answer: {error}") from None
@@ -260,12 +261,13 @@ class LocalModels:
         """Return the revision that an embedding plug-in declares; empty if it has none, or is no plug-in."""
         try:
             name, is_plugin = await self._runtime.compute.run_io(resolve_name, EMBEDDINGS, name)
-        except RequestError:  # The function's first call says so, unless the collection skips that check.
+            if not is_plugin:
+                return ""
+            key = _ModelKey(EMBEDDINGS, name, "")
+            return (await _request(self._plugin_process(key), key, Task([]))).revision
+        except (RequestError, CompanionError):
+            # It is unknown or does not load. The function's trial call says so, unless the collection skips that.
             return ""
-        if not is_plugin:
-            return ""
-        key = _ModelKey(EMBEDDINGS, name, "")
-        return (await _request(self._plugin_process(key), key, Task([]))).revision
 
     def _plugin_process(self, key: _ModelKey) -> RpcSubprocess:
         if key not in self._plugins:
@@ -280,8 +282,8 @@ class LocalModels:
             if revision and reply.revision not in ("", revision):
                 raise RequestError(
                     f"local model [{key.name}] cannot be used: its revision is {reply.revision}, and the function's is "
-                    f"{revision}. Install that again, or alter the function's parameter revision if the stored vectors "
-                    "still fit"
+                    f"{revision}. Install that again, or alter the function's parameter plugin_revision if the stored "
+                    "vectors still fit"
                 )
             arrays.append(_to_array(reply, part))
         return np.concatenate(arrays)

@@ -57,6 +57,8 @@ from elanus.model.types import DataType
 
 LOCAL: Final = "local"
 REVISION: Final = "revision"
+PLUGIN_REVISION: Final = "plugin_revision"
+"""Not `REVISION`, of which a plug-in's function of release 0.4.0 may have any value."""
 INGESTION_PROMPT: Final = "ingestion_prompt"
 SEARCH_PROMPT: Final = "search_prompt"
 EMBEDDING_PROVIDERS: Final = (*embedding.FORMS, LOCAL)
@@ -285,13 +287,14 @@ class Models:
         self, params: Mapping[str, str], field: FieldSchema
     ) -> Callable[[list[str], bool], Awaitable[Vectors]]:
         name, revision = Parameters(params).text("model_name"), Parameters(params).text(REVISION)
+        plugin_revision = Parameters(params).text(PLUGIN_REVISION)
         encoding = read_encoding(params) if pooling.is_recorded(params) else Encoding()
 
         async def call(texts: list[str], are_queries: bool) -> Vectors:
             prompt = lowercase_keys(params).get(SEARCH_PROMPT if are_queries else INGESTION_PROMPT)
             task = Task(texts, are_queries=are_queries, prompt=prompt, dimension=field.dimension)
             read = partial(validate_vectors, field=field)
-            return await self.local.call(EMBEDDINGS, name, task, read, revision, encoding)
+            return await self.local.call(EMBEDDINGS, name, task, read, revision, encoding, plugin_revision)
 
         return call
 

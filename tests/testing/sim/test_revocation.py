@@ -8,10 +8,14 @@ from typing import Any
 import pytest
 
 from elanus.app.server.roles import Roles
+from elanus.meta.records import NodeRecord
+from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.api import rbac
 from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
+from elanus.nodes.protocols.contracts import POLICY_TTL_S
 from elanus.nodes.proxy.access import PolicyCache
 from elanus.nodes.proxy.proxy import Proxy
+from elanus.testing.harness.standalone import World, play
 from elanus.testing.sim.revocation import play_revocation
 from elanus.testing.sim.run import make_cluster
 
@@ -29,6 +33,18 @@ def test_revoked_privilege_is_never_honoured(seeds: range) -> None:
     for seed in seeds:
         outcome = play_revocation(seed)
         assert not outcome.failure, (seed, outcome.failure)
+
+
+@pytest.mark.parametrize("sees_proxy", [False, True])
+def test_new_leader_waits_although_it_has_not_seen_its_own_record(sees_proxy: bool) -> None:
+    async def scenario(world: World) -> None:
+        runtime = world.process.runtime
+        records = {1: NodeRecord(role="proxy", node_id=1, address="a", controls_access=True)} if sees_proxy else {}
+        started_s = runtime.clock.monotonic_s()
+        await PolicyPropagator(runtime, Peers(records=records, is_cluster=True)).wait_for(1)
+        assert runtime.clock.monotonic_s() - started_s > POLICY_TTL_S
+
+    play(scenario)
 
 
 class Trusting(Roles):

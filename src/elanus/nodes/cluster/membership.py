@@ -90,6 +90,8 @@ class Peers:
     """Every process, coordinators included."""
     local_resources: NodeResources = field(default_factory=NodeResources)
     """Those of the nodes that have no record, because they are in the coordinator's process."""
+    is_cluster: bool = False
+    """Whether the roles are separate processes. `records` cannot tell, as it may lag behind the meta store."""
 
     def resources(self, node_id: int) -> NodeResources:
         """Return what a node has to work with."""
@@ -101,11 +103,6 @@ class Peers:
     def non_draining(self, nodes: Mapping[int, object]) -> list[int]:
         """Return the sorted ids of the nodes that are not draining."""
         return sorted(node_id for node_id in nodes if node_id not in self.draining)
-
-    @property
-    def is_cluster(self) -> bool:
-        """Whether the roles are separate processes. Only then are coordinators registered."""
-        return any(one.role == "coordinator" for one in self.records.values())
 
     def zones(self) -> dict[int, str]:
         """Return the zone of each node that has one."""
@@ -159,6 +156,7 @@ class Membership:
             records=self._records,
             draining=self._draining,
             monitors=self._monitors,
+            is_cluster=True,
         )
 
     async def start(self) -> None:

@@ -71,7 +71,9 @@ class PolicyPropagator:
 
     async def wait_for(self, version: int) -> None:
         """Like `wait_for_leases`, for the RBAC policy, which proxies use only with access control."""
-        if any(one.controls_access for one in self._peers.records.values()):
+        records = self._peers.records.values()
+        is_unknown = self._peers.is_cluster and not records
+        if is_unknown or any(record.controls_access for record in records):
             await self.wait_for_leases(version)
 
     async def wait_for_leases(self, version: int) -> None:
@@ -103,7 +105,7 @@ class PolicyPropagator:
     def _is_in_grace_period(self) -> bool:
         """Return whether a proxy may still use a policy from an earlier leader.
 
-        If coordinators are not registered as cluster members, the proxies end with their coordinator's process.
+        In a standalone server, the proxies end with their coordinator's process.
         """
         return self._peers.is_cluster and self._now_s() <= self._began_s + self._lasts_s
 

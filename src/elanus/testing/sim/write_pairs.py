@@ -39,6 +39,7 @@ from elanus.testing.sim.scenario import VirtualCluster, simulate
 ROUNDS: Final = 12
 SLOTS: Final = range(3)
 """The rows of a group. The last is deleted before the writes begin."""
+TENANT_COUNT: Final = 4
 OFFSET_S_MAX: Final = 0.03
 FLUSH_SHARE: Final = 0.3
 PRINCIPAL: Final = "ada"
@@ -165,7 +166,9 @@ async def _run(rng: random.Random, layout: Layout, kinds: Sequence[str], cluster
     numbers = itertools.count(1)
     for _ in range(ROUNDS):
         writes = [
-            _Write(rng.choice(kinds), client, field, rng.randint(1, 9), rng.choice((0, 0, 1)), rng.randrange(4))
+            _Write(
+                rng.choice(kinds), client, field, rng.randint(1, 9), rng.choice((0, 0, 1)), rng.randrange(TENANT_COUNT)
+            )
             for client, field in zip(clients, (_LEFT, _RIGHT), strict=True)
         ]
         groups = [await _insert_group(clients[0], next(numbers)) for _ in range(3)]
@@ -258,8 +261,16 @@ async def _check_rows(client: Client, groups: Sequence[_Group], race: str) -> No
 
 
 async def _read_slot(client: Client, group: _Group, slot: int) -> tuple[int, list[str]]:
-    """Return the number of a slot's rows, and the values of those that a query shows: one for each key."""
+    """Return the number of a slot's rows, and the values of those that a query shows: one for each key.
+
+    An insert can repeat a key in another partition. An update writes each partition's row on its own, so either row
+    may be the newest and hide the other. Such rows are read by tenant.
+    """
     filter_ = f"batch == {group.number} and slot == {slot}"
+    row_count = await client.count(filter_, principal=PRINCIPAL)
     rows = await client.rows(filter_, _COMPARED, principal=PRINCIPAL)
-    values = sorted(str({name: row[name] for name in _COMPARED}) for row in rows)
-    return await client.count(filter_, principal=PRINCIPAL), values
+    if row_count > len(rows) and any(field.is_partition_key for field in client.fields):
+        rows = []
+        for tenant in range(TENANT_COUNT):
+            rows += await client.rows(f"{filter_} and tenant == {tenant}", _COMPARED, principal=PRINCIPAL)
+    return row_count, sorted(str({name: row[name] for name in _COMPARED}) for row in rows)

@@ -36,8 +36,13 @@ def serve(directory: Path, memory: str = "4G", program: Sequence[str] = ELANUS) 
     (port,) = free_ports(1)
     flags = ("--port", str(port), "--memory", memory, "--set", "monitoring.slow_query_s=-1")
     command = [*program, *serve_words(directory, *flags)]
-    with Server(command, directory.with_suffix(".log"), {}, directory.parent) as process:
-        first_answer(Milvus(port), 120)
+    log = directory.with_suffix(".log")
+    with Server(command, log, {}, directory.parent) as process:
+        try:
+            first_answer(Milvus(port), 120)
+        except TimeoutError as error:
+            error.add_note(log.read_text(errors="replace"))  # A temporary directory takes the log with it.
+            raise
         with closing(MilvusClient(f"http://127.0.0.1:{port}")) as client:
             server = Elanus(process, port, client)
             server.wait_until_idle()

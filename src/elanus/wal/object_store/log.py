@@ -81,7 +81,7 @@ REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
 REPLAY_SLOTS_MAX: Final = 2048
 """A shard that pins more unmerged slots is flushed, which bounds the requests of a recovery."""
 REPLAY_RECORDS_MAX: Final = 16_384
-"""So is one whose slots, merged or not, are as many and hold more records, which bounds a recovery's CPU time."""
+"""Merged slots count as well once the pinned slots hold this many records, which bounds a recovery's CPU time."""
 HORIZON_STEP_SLOTS: Final = 256
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 0.5

@@ -41,7 +41,7 @@ def test_new_leader_waits_although_it_has_not_seen_its_own_record(sees_proxy: bo
         runtime = world.process.runtime
         records = {1: NodeRecord(role="proxy", node_id=1, address="a", controls_access=True)} if sees_proxy else {}
         started_s = runtime.clock.monotonic_s()
-        await PolicyPropagator(runtime, Peers(records=records, is_cluster=True)).wait_for(1)
+        await PolicyPropagator(runtime, Peers(records=records, follows_meta_store=True)).wait_for(1)
         assert runtime.clock.monotonic_s() - started_s > POLICY_TTL_S
 
     play(scenario)

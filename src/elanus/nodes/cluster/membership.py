@@ -90,8 +90,8 @@ class Peers:
     """Every process, coordinators included."""
     local_resources: NodeResources = field(default_factory=NodeResources)
     """Those of the nodes that have no record, because they are in the coordinator's process."""
-    is_cluster: bool = False
-    """Whether the roles are separate processes. `records` cannot tell, as it may lag behind the meta store."""
+    follows_meta_store: bool = False
+    """Whether `records` follows a cluster's meta store. It may then lag, and lack every coordinator."""
 
     def resources(self, node_id: int) -> NodeResources:
         """Return what a node has to work with."""
@@ -103,6 +103,11 @@ class Peers:
     def non_draining(self, nodes: Mapping[int, object]) -> list[int]:
         """Return the sorted ids of the nodes that are not draining."""
         return sorted(node_id for node_id in nodes if node_id not in self.draining)
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether the roles are separate processes. Only then are coordinators registered."""
+        return self.follows_meta_store or any(record.role == "coordinator" for record in self.records.values())
 
     def zones(self) -> dict[int, str]:
         """Return the zone of each node that has one."""
@@ -156,7 +161,7 @@ class Membership:
             records=self._records,
             draining=self._draining,
             monitors=self._monitors,
-            is_cluster=True,
+            follows_meta_store=True,
         )
 
     async def start(self) -> None:

@@ -24,9 +24,6 @@ from statistics import fmean, median
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
-# Before gRPC is imported: its fork handlers sometimes abort a server that is started after a client has been used.
-os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-
 import numpy as np
 from threadpoolctl import threadpool_limits
 

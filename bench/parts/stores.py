@@ -33,7 +33,7 @@ import psutil  # type: ignore[import-untyped]
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.support.environment import CACHE, ROOT, compile_kernel, virtual_environment
 from bench.support.results import print_table
-from bench.support.server_process import die_with_parent
+from bench.support.server_process import wrap_command
 from bench.support.workload import SEED, Dataset, K, load
 from bench.systems.servers import ELANUS, MILVUS, POSTGRES
 from bench.systems.stores import STORES, Elanus
@@ -110,13 +110,12 @@ class Contender:
         directory = self.work / f"{self.name}-{collection}"
         words = map(str, (self.name, self.work, directory, self.port, self.server_pid, self.list_count))
         with subprocess.Popen(
-            [self.python, "-m", "bench.compare.store_worker", *words],
+            wrap_command([self.python, "-m", "bench.compare.store_worker", *words]),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             cwd=ROOT,
             env=os.environ | {"ELANUS_EMBEDDED_IDLE_EXIT_S": "3"},
-            preexec_fn=die_with_parent,
         ) as process:
 
             def call(*words: Any) -> Any:

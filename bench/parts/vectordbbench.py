@@ -20,9 +20,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
-# Before gRPC is imported: its fork handlers sometimes abort a server that is started after a client has been used.
-os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -128,7 +125,6 @@ class Runner:
         }
         command = [str(self._python), "-P", str(ROOT / "bench/systems/vectordbbench_task.py"), json.dumps(task)]
         variables = os.environ | dict.fromkeys(("DATASET_LOCAL_DIR", "IR_DATASETS_HOME"), str(self._work / "datasets"))
-        del variables["GRPC_ENABLE_FORK_SUPPORT"]  # VectorDBBench forks its clients.
         ended = subprocess.run(
             command, cwd=self._work, env=variables, stdout=sys.stderr, timeout=CASE_S_MAX, check=False
         )

@@ -18,7 +18,6 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
-from typing import Any
 
 import psutil  # type: ignore[import-untyped]
 from tests.support.launcher import launch, stop
@@ -56,9 +55,16 @@ def ports_in_a_row(count: int) -> int:
     raise OSError(f"found no {count} free ports in a row")
 
 
-def as_user(name: str | None) -> dict[str, Any]:
-    """Return the `subprocess` options to run as this user; none for None."""
-    return {} if name is None else {"user": name, "group": pwd.getpwnam(name).pw_gid, "extra_groups": ()}
+def wrap_command(command: Sequence[str], user: str | None = None) -> list[str]:
+    """Return a command that runs as `user`, if there is one, and that the kernel kills when its parent exits.
+
+    The options of `subprocess` for this would make it fork, and gRPC's fork handlers sometimes abort the child of a
+    process that has used a client.
+    """
+    words = ["setpriv", "--pdeathsig", "KILL"]
+    if user is not None:
+        words += ["--reuid", user, "--regid", str(pwd.getpwnam(user).pw_gid), "--clear-groups"]
+    return [*words, "--", *command]
 
 
 def die_with_parent() -> None:
@@ -127,9 +133,7 @@ class Server:
         self._log_file = log.open("wb")
         self.started_at_s = time.perf_counter()
         self._program = command[0]
-        self._process = launch(
-            command, self._log_file, {**os.environ, **env}, cwd=cwd, preexec_fn=die_with_parent, **as_user(user)
-        )
+        self._process = launch(wrap_command(command, user), self._log_file, {**os.environ, **env}, cwd=cwd)
 
     def __enter__(self) -> Server:
         return self

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from bench.support.environment import conda_environment, conda_version, import_from, virtual_environment
-from bench.support.server_process import MIB, Launch, as_user, free_ports
+from bench.support.server_process import MIB, Launch, free_ports, wrap_command
 from bench.systems.client import COLLECTION, EF_CONSTRUCTION, FIELDS, Ask, K, M
 
 PROGRAMS = ("postgresql>=17", "pgvector>=0.8")
@@ -53,7 +53,7 @@ def launch(directory: Path) -> Launch:
         shutil.chown(directory, user)
     data = directory / "data"
     make = (str(programs / "initdb"), "-D", str(data), "-U", "bench", "-A", "trust", "-E", "UTF8", "--no-locale")
-    subprocess.run(make, check=True, cwd=directory, stdout=subprocess.DEVNULL, **as_user(user))
+    subprocess.run(wrap_command(make, user), check=True, cwd=directory, stdout=subprocess.DEVNULL)
     (port,) = free_ports(1)
     settings = [word for name, value in SETTINGS.items() for word in ("-c", f"{name}={value}")]
     return Launch((str(programs / "postgres"), "-D", str(data), "-p", str(port), *settings), port, directory, user=user)

@@ -18,8 +18,8 @@ from elanus.testing.client import Client, rows
 from elanus.testing.sim.healing import HealingPlan, plan_healing, play_healing
 from elanus.testing.sim.lasting_faults import LastingFault, list_hosts
 from elanus.testing.sim.scenario import VirtualCluster, simulate
+from tests.support.lowest_priority import AT_LOWEST_PRIORITY
 from tests.testing.sim.outages import leader, other, streaming
-from tests.testing.sim.test_seeds import giving_way
 
 PERIOD_S = 6.0
 """That of a scenario's checks."""
@@ -31,7 +31,7 @@ PERIOD_S = 6.0
 def test_many_lasting_faults_are_worked_around(count: int) -> None:
     faulthandler.cancel_dump_traceback_later()  # Each run is bounded in virtual time.
     command = [sys.executable, "-m", "elanus.testing.sim", "heal", "1", "--count", str(count)]
-    done = subprocess.run(command, capture_output=True, text=True, preexec_fn=giving_way())
+    done = subprocess.run([*AT_LOWEST_PRIORITY, *command], capture_output=True, text=True)
     assert done.stdout.endswith(f"{count} runs, 0 failed\n"), done.stdout + done.stderr
 
 

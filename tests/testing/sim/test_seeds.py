@@ -9,44 +9,25 @@ from __future__ import annotations
 
 import faulthandler
 import os
-import signal
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from elanus.base.process.parent_death import end_with_parent
 from elanus.testing.sim.plan import SHAPES
 from elanus.testing.sim.report import table
+from tests.support.lowest_priority import AT_LOWEST_PRIORITY
 
 PROCESSES = 2
-LEAST_PRIORITY = 19
 ALL_SEEDS = 1000
 CPU_S_PER_SEED_MAX = 10.0
 """Four times what a seed takes on a slow machine. A process that needs more stops early, which fails the test."""
 OPEN: dict[int, str] = {}
 """Seeds with known, unfixed faults. The test fails if one of these passes or any other seed fails."""
-
-
-def giving_way() -> Callable[[], None]:
-    """Return a function that gives a new process the lowest CPU priority."""
-    end = end_with_parent(signal.SIGKILL)
-
-    def give_way() -> None:
-        end()
-        os.nice(LEAST_PRIORITY)
-        if sys.platform == "linux":  # Linux divides CPU time among sessions first, then among their processes.
-            os.setsid()
-            with suppress(OSError):
-                Path("/proc/self/autogroup").write_text(str(LEAST_PRIORITY))
-
-    return give_way
 
 
 def play_seeds(number: int, count: int, report: Path) -> subprocess.Popen[bytes]:
@@ -55,7 +36,7 @@ def play_seeds(number: int, count: int, report: Path) -> subprocess.Popen[bytes]
     command += ["--first", str(1 + number), "--step", str(PROCESSES)]
     command += ["--count", str(count), "--cpu", str(CPU_S_PER_SEED_MAX * count)]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
-    return subprocess.Popen(command, env=environment, preexec_fn=giving_way())
+    return subprocess.Popen([*AT_LOWEST_PRIORITY, *command], env=environment)
 
 
 @pytest.mark.extended

@@ -14,6 +14,7 @@ from pathlib import Path
 from elanus.app import embedded_link
 from tests.support import forked
 from tests.support.launcher import ELANUS, LocalCluster, kill, launch, serve_words, stop
+from tests.support.services import free_port
 
 ANNOUNCE_S_MAX = 60.0
 COMMAND_S_MAX = 120.0
@@ -34,7 +35,7 @@ class StartRefusedError(Exception):
 
 
 class LocalServer:
-    """An `elanus serve` process on a directory or a bucket URL, on port 0 unless the flags say otherwise.
+    """An `elanus serve` process on a directory or a bucket URL, on a new port unless the flags say otherwise.
 
     It comes from the fork server unless `spawn` is set or it runs behind a `prefix` command.
     """
@@ -43,6 +44,10 @@ class LocalServer:
         self.folder = Path(directory)
         self.started_s = time.monotonic()
         self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
+        if "--port" not in flags:
+            # Port 0 may be that of an earlier server. While an old client waits to reconnect to it, gRPC fails the
+            # calls of every new client of that address in this process.
+            flags = (*flags, "--port", str(free_port()))
         words = serve_words(directory, *flags)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
         self.process: subprocess.Popen[str] | forked.Forked

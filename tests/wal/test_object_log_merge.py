@@ -269,8 +269,11 @@ def test_horizon_counts_the_records_of_concurrent_writers(
         for number in range(150):
             await writer.append([record(number)] * records_per_slot)
             await runtime.clock.sleep(1)  # For the merges.
-        pinned_slots = writer.end.sequence - log.replay_horizon(PCHANNEL).sequence
-        assert slots_max - 4 <= pinned_slots < slots_max
+        successor = ObjectLog(runtime, store)
+        await successor.open(PCHANNEL, 2, ORIGIN, confirmed)
+        for owner in (log, successor):
+            pinned_slots = writer.end.sequence - owner.replay_horizon(PCHANNEL).sequence
+            assert slots_max - 4 <= pinned_slots < slots_max
 
     scenario(story)
 

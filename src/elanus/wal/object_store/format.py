@@ -88,6 +88,10 @@ class Slot:
             return Key(self.fence_term, 0)
         return Key(self.key.term, self.key.sequence + self.batch_count)
 
+    def count_records(self) -> int:
+        """Count the records by the headers of the batches. Damage lowers the count, and `records` reports it."""
+        return sum(frame.record_count for frame in frames(self.data, HEADER_BYTES, self.seed, verify=False))
+
     def records(self) -> list[tuple[Position, memoryview]]:
         """Verify and return all records with their positions. Raises CorruptedError."""
         found: list[tuple[Position, memoryview]] = []

@@ -239,8 +239,7 @@ class _OpenState:
         if slot.is_fence:
             self.earlier_terms += slot.key != ROOT
             return
-        # A batch has at least one record. An exact count would decode the slot once more.
-        self.horizon.add(slot.key, slot.batch_count, is_merged=paths.parse_log_merged(slot.name) is not None)
+        self.horizon.add(slot.key, slot.count_records(), is_merged=paths.parse_log_merged(slot.name) is not None)
         if self.buffered_bytes + len(slot.data) <= self.buffered_bytes_max and slot.next > Key(*replay_from[:2]):
             self.buffered[slot.key] = slot
             self.buffered_bytes += len(slot.data)

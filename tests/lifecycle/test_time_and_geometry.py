@@ -125,6 +125,8 @@ def test_invalid_timestamps_are_rejected(client: MilvusClient) -> None:
         client.alter_collection_properties("wrong_times", properties={"timezone": "Mars"})
     with pytest.raises(MilvusException, match="unknown or invalid IANA Time Zone ID: Mars"):
         client.query("wrong_times", filter="id > 0", timezone="Mars")
+    with pytest.raises(MilvusException, match="any known format: invalid parameter; write a date"):
+        client.query("wrong_times", filter="t > ISO 'soon'")
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)

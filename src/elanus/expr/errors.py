@@ -19,6 +19,11 @@ class FilterError(ElanusError):
         super().__init__(reason + advice)
         self.advice = advice
 
+    @property
+    def reason(self) -> str:
+        """The message without the advice."""
+        return self.message.removesuffix(self.advice)
+
 
 class UnknownFunctionError(FilterError):
     """The filter calls an unknown function. Milvus detects this at execution time, not at parse time."""

@@ -204,8 +204,8 @@ def _bound(request: _Request) -> Filter:
     except UnknownFunctionError as error:
         raise UnknownFunctionError(error.message, hint(text, error.message)) from error
     except FilterError as error:
-        reason = f"cannot parse expression: {_printable(text)}, error: {error.message}"
-        raise FilterError(reason, hint(text, error.message)) from error
+        reason = f"cannot parse expression: {_printable(text)}, error: {error.reason}"
+        raise FilterError(reason, error.advice or hint(text, error.reason)) from error
     predicate = _predicate(term, text)
     read = () if predicate.tree is None else operands(predicate.tree)
     key = identity if predicate.sample is None else None

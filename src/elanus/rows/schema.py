@@ -143,10 +143,10 @@ def validate_added_field(
         return stored_default(field, zone)
     except (BadParameterError, RequestError) as error:
         # Milvus prints the error's Go form here.
-        reason, _, advice = error.message.partition(": invalid parameter")
+        reason, *tail = error.message.rsplit(": invalid parameter", 1)
         raise BadParameterError(
             f"invalid default value of field, name: {field.name}, err: %!w(*errors.errorString=&{{{reason}}})",
-            advice=advice,
+            advice="".join(tail),
         ) from None
 
 

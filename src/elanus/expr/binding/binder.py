@@ -253,7 +253,7 @@ class _Binder:
 
     def _parse_time(self, value: object) -> int:
         if not isinstance(value, str):
-            raise FilterError(f"a template for a timestamptz field must be a string: {TIME_FORM}")
+            raise FilterError("a template for a timestamptz field must be a string", f"; {TIME_FORM}")
         return iso_microseconds(value, self._zone)
 
     def _between(self, node: parse_tree.Between) -> Term:

@@ -54,7 +54,7 @@ def iso_microseconds(text: str, zone: tzinfo) -> int:
 
     A local time that is skipped or repeated takes the offset nearer to UTC, as in `time_zones`.
     """
-    unknown = FilterError(f"invalid timestamp string: '{text}'. Does not match any known format; {TIME_FORM}")
+    unknown = FilterError(f"invalid timestamp string: '{text}'. Does not match any known format", f"; {TIME_FORM}")
     match = _FORM.fullmatch(text)
     if match is None:
         raise unknown

@@ -50,8 +50,7 @@ async def checked_filter_offloaded(
 def _refusal(error: FilterError, plan: str) -> ElanusError:
     if isinstance(error, UnknownFunctionError):
         return RequestError(f"failed to query: Create retrieve plan by expr failed: {error.message}")
-    reason = error.message.removesuffix(error.advice)
-    return BadParameterError(f"failed to create {plan} plan: {reason}", advice=error.advice)
+    return BadParameterError(f"failed to create {plan} plan: {error.reason}", advice=error.advice)
 
 
 def check_searched_elements(plan: SearchPlan, bound: Filter) -> None:

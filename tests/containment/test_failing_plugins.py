@@ -72,11 +72,24 @@ class Lengths:
 
     def __call__(self, texts):
         return np.array([[len(text), 1] for text in texts], np.float32)
+
+class Unversioned(Lengths):
+    revision = None
+
+    @property
+    def version(self):
+        raise RuntimeError("no metadata")
+
+unversioned = Unversioned()
 """
 ENTRY_POINTS = {
     "elanus.indexes": {"SCAN": "failing:Scan"},
     "elanus.analyzers": {"words": "failing:Words"},
-    "elanus.embeddings": {"lengths": "failing:Lengths", "absent": "no_such_module:Model"},
+    "elanus.embeddings": {
+        "lengths": "failing:Lengths",
+        "absent": "no_such_module:Model",
+        "unversioned": "failing:unversioned",
+    },
 }
 
 
@@ -127,19 +140,26 @@ def test_each_failure_is_contained_and_named(tmp_path: Path, monkeypatch: pytest
             client.search("docs", ["b"], limit=1)
 
 
-def test_a_collection_that_skips_the_check_needs_no_working_plugin(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def create_with_model(client: Any, model_name: str, **properties: str) -> str | None:
+    """Create a collection that embeds with a plug-in, and return the revision that its function records."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=99)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    model = {"provider": "local", "model_name": model_name}
+    schema.add_function(Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=model))
+    client.drop_collection("docs")
+    client.create_collection("docs", schema=schema, properties=properties)
+    return client.describe_collection("docs")["functions"][0]["params"].get("plugin_revision")
+
+
+def test_a_revision_is_recorded_only_if_declared_and_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     packages.install(tmp_path, {"failing": SOURCE}, ENTRY_POINTS)
     monkeypatch.setenv("PYTHONPATH", packages.python_path(tmp_path))
     with serve(tmp_path) as client:
-        schema = client.create_schema()
-        schema.add_field("id", DataType.INT64, is_primary=True)
-        schema.add_field("text", DataType.VARCHAR, max_length=99)
-        schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
-        model = {"provider": "local", "model_name": "absent"}
-        schema.add_function(Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=model))
+        assert create_with_model(client, "lengths") == "1"
+        assert create_with_model(client, "unversioned") is None
         with pytest.raises(MilvusException, match="no_such_module"):
-            client.create_collection("docs", schema=schema)
-        client.create_collection("docs", schema=schema, properties={"disable_func_runtime_check": "true"})
-        assert client.list_collections() == ["docs"]
+            create_with_model(client, "absent")
+        for model_name in ("lengths", "absent"):
+            assert create_with_model(client, model_name, disable_func_runtime_check="true") is None

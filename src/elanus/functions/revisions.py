@@ -45,19 +45,21 @@ def may_use_plugin(function: FunctionSchema) -> bool:
 
 
 async def pin_plugin_revision(
-    function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models
+    function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models, *, may_record: bool
 ) -> FunctionSchema:
     """Return a function that `may_use_plugin` with the revision that its plug-in declares, if it does.
 
-    Like `pin_revision`, it keeps that of a namesake in `existing`, also if that has none.
+    Like `pin_revision`, it keeps that of a namesake in `existing`, also if that has none. Without `may_record`, a new
+    function gets none, and the plug-in is not loaded.
     """
     name, params = _model_name(function), lowercase_keys(function.params)
     if params.get(PLUGIN_REVISION):
         return function
     namesakes = [other for other in existing if other.name == function.name and _model_name(other) == name]
+    revision = ""
     if namesakes:
         revision = lowercase_keys(namesakes[0].params).get(PLUGIN_REVISION, "")
-    else:
+    elif may_record:
         revision = await models.local.read_plugin_revision(name)
     if not revision:
         return function

@@ -266,7 +266,7 @@ class LocalModels:
             key = _ModelKey(EMBEDDINGS, name, "")
             return (await _request(self._plugin_process(key), key, Task([]))).revision
         except (RequestError, CompanionError):
-            # It is unknown or does not load. The function's trial call says so, unless the collection skips that.
+            # It is unknown or does not load. The function's trial call says so.
             return ""
 
     def _plugin_process(self, key: _ModelKey) -> RpcSubprocess:

@@ -9,6 +9,7 @@ import os
 import sys
 from dataclasses import replace
 from functools import cached_property
+from inspect import getattr_static
 from typing import Any
 
 import msgspec
@@ -61,8 +62,8 @@ class ModelWorker:
 
     @property
     def _plugin_revision(self) -> str:
-        """What the class declares, which is known without loading its weights."""
-        declared = (getattr(self._entry_point, name, None) for name in ("revision", "version"))
+        """What the class declares, which is known without loading its weights or running a property."""
+        declared = (getattr_static(self._entry_point, name, None) for name in ("revision", "version"))
         return next((str(value) for value in declared if isinstance(value, str | int)), "")
 
     @cached_property

@@ -67,6 +67,8 @@ DRAWS_SHORT_KEYS: Final = 5
 """From this version, every coordinator has the counter of short automatic keys, and every proxy obeys its floor."""
 EXTENDS_TEXT_LENGTH: Final = 5
 """From this version, every node obeys a function's `max_tokens` that exceeds its local model's own length."""
+RECORDS_PLUGIN_REVISION: Final = 5
+"""From this version, every proxy keeps a function's `plugin_revision` when the function is sent again without it."""
 KEEPS_SUPPLIED_VALUES: Final = 5
 """From this version, every proxy obeys a write's options to keep its automatic keys and function outputs."""
 LISTS_LAKES: Final = 5

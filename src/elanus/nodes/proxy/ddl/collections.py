@@ -41,6 +41,7 @@ from elanus.nodes.cluster.protocol_version import (
     EXTENDS_TEXT_LENGTH,
     KEEPS_COMBINING_MARKS,
     LOADS_CUSTOM_MODELS,
+    RECORDS_PLUGIN_REVISION,
     RECORDS_POOLING,
     ClusterProtocol,
 )
@@ -121,12 +122,18 @@ class CollectionDdl:
             existing = entry.schema.functions
         except CollectionNotFoundError:
             existing = ()
-        functions = tuple([await self._pin_model(function, existing) for function in schema.functions])
+        functions = tuple(
+            [await self._pin_model(function, request.properties, existing) for function in schema.functions]
+        )
         return msgspec.structs.replace(request, schema=msgspec.structs.replace(schema, functions=functions))
 
-    async def _pin_model(self, function: FunctionSchema, existing: Sequence[FunctionSchema] = ()) -> FunctionSchema:
+    async def _pin_model(
+        self, function: FunctionSchema, properties: Mapping[str, str], existing: Sequence[FunctionSchema] = ()
+    ) -> FunctionSchema:
         if may_use_plugin(function):
-            function = await pin_plugin_revision(function, existing, self._services.models)
+            is_upgraded = self._protocol is None or self._protocol.active >= RECORDS_PLUGIN_REVISION
+            may_record = is_upgraded and not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY)
+            function = await pin_plugin_revision(function, existing, self._services.models, may_record=may_record)
         if not uses_custom_model(function):
             return function
         if self._protocol is not None:
@@ -198,12 +205,13 @@ class CollectionDdl:
     async def change_function(self, request: ChangeFunctionRequest) -> None:
         check_collection(request)
         entry = await self._cache.fetch(request)
+        properties = entry.view.description.properties
         if request.function is not None:
-            function = await self._pin_model(request.function, entry.schema.functions)
+            function = await self._pin_model(request.function, properties, entry.schema.functions)
             request = msgspec.structs.replace(request, function=function)
         changed = with_changed_function(entry.schema, request, entry.indexes.keys())
         if request.function is not None:
-            await self._try_functions(changed, entry.view.description.properties)
+            await self._try_functions(changed, properties)
         await self._coordinator.change_function(resolve_database(request))
         # Only sealed rows are backfilled, and a streaming node of the previous release does not flush for that.
         await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
@@ -211,17 +219,19 @@ class CollectionDdl:
     async def change_schema(self, request: ChangeSchemaRequest) -> None:
         check_collection(request)
         entry = await self._cache.fetch(request)
+        properties = entry.view.description.properties
         if isinstance(request.change, AddIndexedField):
             change = msgspec.structs.replace(request.change, field=await self._resolve_field(request.change.field))
             request = msgspec.structs.replace(request, change=change)
         if isinstance(request.change, AddFunctionField):
-            pinned = msgspec.structs.replace(request.change, function=await self._pin_model(request.change.function))
+            function = await self._pin_model(request.change.function, properties)
+            pinned = msgspec.structs.replace(request.change, function=function)
             request = msgspec.structs.replace(request, change=pinned)
         checked = checked_change(entry, request)
-        schema = changed_schema(entry.schema, checked.change, entry.view.description.properties, entry.limits)
+        schema = changed_schema(entry.schema, checked.change, properties, entry.limits)
         comes = isinstance(checked.change, AddFunctionField)
         if comes:
-            await self._try_functions(schema, entry.view.description.properties)
+            await self._try_functions(schema, properties)
         await self._coordinator.change_schema(resolve_database(checked))
         if comes:  # as in `change_function`
             await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))

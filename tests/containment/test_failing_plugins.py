@@ -17,7 +17,7 @@ from tests.support.servers import LocalServer
 pytestmark = [pytest.mark.slow, pytest.mark.extended]
 
 SOURCE = """
-import ctypes, os, re
+import ctypes, enum, os, re
 import numpy as np
 from elanus.index.contract import BestRows
 from elanus.index.declaration import FLOAT_TYPES, Declaration
@@ -81,6 +81,15 @@ class Unversioned(Lengths):
         raise RuntimeError("no metadata")
 
 unversioned = Unversioned()
+
+class LazyProxy:
+    @property
+    def __class__(self):
+        raise RuntimeError("not configured")
+
+class Enumerated(Lengths):
+    revision = LazyProxy()
+    version = enum.Enum("Weights", {"CURRENT": "r3"}, type=str).CURRENT
 """
 ENTRY_POINTS = {
     "elanus.indexes": {"SCAN": "failing:Scan"},
@@ -88,6 +97,7 @@ ENTRY_POINTS = {
     "elanus.embeddings": {
         "lengths": "failing:Lengths",
         "absent": "no_such_module:Model",
+        "enumerated": "failing:Enumerated",
         "unversioned": "failing:unversioned",
     },
 }
@@ -158,6 +168,7 @@ def test_a_revision_is_recorded_only_if_declared_and_checked(tmp_path: Path, mon
     monkeypatch.setenv("PYTHONPATH", packages.python_path(tmp_path))
     with serve(tmp_path) as client:
         assert create_with_model(client, "lengths") == "1"
+        assert create_with_model(client, "enumerated") == "r3"
         assert create_with_model(client, "unversioned") is None
         with pytest.raises(MilvusException, match="no_such_module"):
             create_with_model(client, "absent")

@@ -136,6 +136,10 @@ def test_invalid_timestamps_are_rejected(client: MilvusClient) -> None:
     refusal = r"invalid default value of field, name: s, err: .*'soon'.* format}\): invalid parameter; write a date"
     with pytest.raises(MilvusException, match=refusal):
         client.add_collection_field("wrong_times", "s", DataType.TIMESTAMPTZ, nullable=True, default_value="soon")
+    default = "x: invalid parameter y"  # The refusal quotes it whole, although it looks like the refusal's own end.
+    for data_type in (DataType.TIMESTAMPTZ, DataType.GEOMETRY):
+        with pytest.raises(MilvusException, match=default):
+            client.add_collection_field("wrong_times", "s", data_type, nullable=True, default_value=default)
 
 
 def test_time_zone_is_inherited_from_database(client: MilvusClient) -> None:

@@ -142,11 +142,13 @@ def validate_added_field(
     try:
         return stored_default(field, zone)
     except (BadParameterError, RequestError) as error:
+        reason, advice = error.message, ""
+        if isinstance(error, BadParameterError):
+            reason, _, advice = reason.rpartition(": invalid parameter")
         # Milvus prints the error's Go form here.
-        reason, *tail = error.message.rsplit(": invalid parameter", 1)
         raise BadParameterError(
             f"invalid default value of field, name: {field.name}, err: %!w(*errors.errorString=&{{{reason}}})",
-            advice="".join(tail),
+            advice=advice,
         ) from None
 
 

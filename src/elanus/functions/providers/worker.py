@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sys
 from dataclasses import replace
+from enum import Enum
 from functools import cached_property
 from inspect import getattr_static
 from typing import Any
@@ -63,8 +64,13 @@ class ModelWorker:
     @property
     def _plugin_revision(self) -> str:
         """What the class declares, which is known without loading its weights or running a property."""
-        declared = (getattr_static(self._entry_point, name, None) for name in ("revision", "version"))
-        return next((str(value) for value in declared if isinstance(value, str | int)), "")
+        for name in ("revision", "version"):
+            declared: Any = getattr_static(self._entry_point, name, None)
+            if issubclass(type(declared), Enum):  # `isinstance` would evaluate a lazy proxy.
+                declared = declared.value
+            if issubclass(type(declared), str | int):
+                return str(declared)
+        return ""
 
     @cached_property
     def _files(self) -> ModelFiles:

@@ -91,15 +91,17 @@ def read_sections(page: Path) -> dict[str, str]:
 
 
 def describe_build(page: Path, build: str) -> str:
-    """Return the line that names the build and the machine, and any sections that were not measured on it."""
+    """Return the line that names the build and the machine, and the builds of any other sections."""
     model = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
     line = (
         f"Measured on build `{build}`: {model[1] if model else platform.machine()}, {os.cpu_count()} cores, "
         f"{psutil.virtual_memory().total / 2**30:.0f} GiB, Python {platform.python_version()}."
     )
-    sections = read_sections(page).items()
-    older = [title for title, text in sections if any(one["build"] != build for one in BLOCK.finditer(text))]
-    return f"{line} These sections have no figures of it: {', '.join(older)}." if older else line
+    older: dict[str, list[str]] = {}
+    for title, text in read_sections(page).items():
+        for other in sorted({block["build"] or "unknown" for block in BLOCK.finditer(text)} - {build}):
+            older.setdefault(other, []).append(title)
+    return "\n".join([line, *(f"From build `{other}`: {', '.join(titles)}." for other, titles in older.items())])
 
 
 def main() -> None:

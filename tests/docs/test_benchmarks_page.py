@@ -31,9 +31,9 @@ def test_publishing_resumes_and_names_the_sections_that_are_older(
         return failed, [read_row(text, "time")["a"] for text in publish.read_sections(page).values()]
 
     assert run(2, "int(sys.argv[1])") == (["part 1"], ["2", "2", "1"])
-    assert "no figures of it: Failed." in page.read_text()
+    assert "From build `unknown`: Failed." in page.read_text()
     assert run(3, "0") == ([], ["2", "2", "3"])
-    assert "no figures" not in page.read_text()
+    assert "From build" not in page.read_text()
     assert "Goal" not in page.read_text()
 
 

@@ -16,13 +16,15 @@ from elanus.base.errors import StorageError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.objects.conditional_put_check import probe
-from elanus.objects.remote import RemoteObjectStore, StoreRefusesError
+from elanus.objects.remote import RemoteObjectStore, StoreRefusesError, StoreTimeouts
 from elanus.objects.store import ObjectInfo, ObjectNotFoundError, ObjectStore, delete_all
 from tests.objects.slow_s3 import BUCKET, SlowS3, slow_s3
 from tests.objects.test_slow_link import play
 from tests.support import certificates
 
 pytestmark = pytest.mark.slow
+TIMEOUTS = StoreTimeouts(attempt_s=30)
+"""Each refusal is sent once, so a request that timed out on a busy machine would succeed when it is repeated."""
 PERMANENT = {
     (400, "ExpiredToken"): "ExpiredToken: The reason; renew",
     (403, "RequestTimeTooSkewed"): "RequestTimeTooSkewed.*clock",
@@ -51,7 +53,7 @@ def test_only_transient_errors_are_retried() -> None:
 
     with slow_s3() as server:
         server.refusal = lambda _: replies.pop(0) if replies else None
-        play(server, scenario)
+        play(server, scenario, TIMEOUTS)
 
 
 def test_requests_adapt_to_object_lock_and_missing_batch_deletes() -> None:
@@ -72,7 +74,7 @@ def test_requests_adapt_to_object_lock_and_missing_batch_deletes() -> None:
 
     with slow_s3() as server:
         server.refusal = refuse
-        play(server, scenario)
+        play(server, scenario, TIMEOUTS)
 
 
 @pytest.mark.parametrize("is_probed", [True, False])
@@ -108,7 +110,7 @@ def test_only_the_store_says_that_an_object_is_missing(missing_body: str, is_pro
     with slow_s3() as server:
         server.missing_body = missing_body
         server.refusal = lambda _: outage.pop() if outage else None
-        play(server, scenario)
+        play(server, scenario, TIMEOUTS)
 
 
 def test_probe_does_not_learn_the_wording_of_a_gateway() -> None:
@@ -123,7 +125,7 @@ def test_probe_does_not_learn_the_wording_of_a_gateway() -> None:
 
     with slow_s3() as server:
         server.missing_body = "no such object."
-        play(server, scenario)
+        play(server, scenario, TIMEOUTS)
 
 
 def open_and_use(

@@ -36,12 +36,16 @@ def server() -> Iterator[SlowS3]:
         yield server
 
 
-def play(server: SlowS3, scenario: Callable[[Runtime, RemoteObjectStore], Awaitable[None]]) -> None:
+def play(
+    server: SlowS3,
+    scenario: Callable[[Runtime, RemoteObjectStore], Awaitable[None]],
+    timeouts: StoreTimeouts = TIMEOUTS,
+) -> None:
     async def main() -> None:
         failures: list[object] = []
         runtime = real_runtime(lambda *failure: failures.append(failure))
         try:
-            store = await open_remote(runtime, server.location, TIMEOUTS)
+            store = await open_remote(runtime, server.location, timeouts)
             await asyncio.wait_for(scenario(runtime, store), 60)
         finally:
             await runtime.stop_tasks()

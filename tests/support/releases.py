@@ -13,7 +13,7 @@ from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src/elanus"
-PREVIOUS_COMMIT = "0db1b732"
+PREVIOUS_COMMIT = "2414ec61"
 
 
 def previous_release(directory: Path, parent: str = "src") -> Path:

@@ -285,7 +285,7 @@ def test_a_search_without_index_is_exact_and_a_foreign_index_is_refused() -> Non
 
 
 def test_many_wide_searches_are_split_into_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("elanus.index.planner.WIDTH_ENTRIES_MAX", 100)
+    monkeypatch.setattr("elanus.index.post_filter.WIDTH_ENTRIES_MAX", 100)
     vectors, queries = data()
     index = PerfectIndex(vectors, Metric.IP)
     mask = RowMask.of(mask_for("random", 0.5, Metric.IP))

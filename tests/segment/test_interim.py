@@ -303,7 +303,7 @@ def test_a_range_search_scans_the_codes(grown: Grown, monkeypatch: pytest.Monkey
     index, vectors, query = grown.segment.reader().index(101), grown.vectors(), values_of(1, 999)
     exact = search_exact(vectors, query, 2 * K, Metric.L2)
     params = {"radius": 1e9, "range_filter": float(exact.scores[0, 2:4].mean())}
-    monkeypatch.delattr("elanus.index.planner.score_all")
+    monkeypatch.delattr("elanus.index.range_plans.score_all")
     hits = search_planned(index, vectors, VectorSearch(query, K, Metric.L2, params), None)
     assert np.array_equal(hits.rows, exact.rows[:, 3 : 3 + K])
 

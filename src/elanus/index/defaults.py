@@ -12,6 +12,8 @@ EXACT: Final = "exact"
 """The search parameter that requests exact results, bypassing any approximate index."""
 BACKGROUND: Final = "background"
 """An internal search parameter that marks a measurement, for which no client waits."""
+EFFORT: Final = "effort"
+"""An internal search parameter: the multiple of each segment's calibrated parameters to search with."""
 NO_EFFORT: Final = frozenset((EXACT, BACKGROUND, TARGET_RECALL, "radius", "range_filter"))
 """Search parameters that do not tune the index's recall; all others do."""
 

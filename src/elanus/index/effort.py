@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import ExactIndex, IndexType, RowMask, SearchParams, VectorIndex
+from elanus.index.contract import IndexType, RowMask, SearchParams, VectorIndex
 from elanus.index.defaults import BACKGROUND as BACKGROUND
+from elanus.index.defaults import EFFORT as EFFORT
 from elanus.index.native.graph import WALK_EFFORT
-from elanus.index.planner import EXACT, Scorer, VectorSearch, VectorSearchPlan, plan_vector_search
+from elanus.index.planner import Scorer, VectorSearch, VectorSearchPlan
+from elanus.index.plans import Estimator
 from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
-EFFORT: Final = "effort"
-"""An internal search parameter: the multiple of each segment's calibrated parameters to search with."""
 EXHAUSTIVE_TYPES: Final = ("FLAT", "BIN_FLAT")
 """The index types that compare a query with every row."""
 _WIDENING: Final = ("ef", "nprobe", "search_list")
@@ -35,22 +35,20 @@ def chosen_efforts(params: SearchParams) -> list[str]:
 def plan_search(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan:
-    """Plan like `planner.plan_vector_search`, for a search that may have the parameters `EFFORT` and `BACKGROUND`."""
+    """Plan like `planner.plan_vector_search`, for a search that may have an effort."""
     return plan_with_effort(Scorer(index, vectors), request, mask)
 
 
-def plan_with_effort(scorer: Scorer, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
-    """Plan like `plan_search`, with a scorer that may have served earlier searches."""
-    index, params = scorer.index, request.params
-    if BACKGROUND in params and params.get(EXACT) and not isinstance(index, ExactIndex):
-        # The graph kernel's own scores are good enough for a measurement, and do not page in the vectors.
-        by_kernel = None if "radius" in params else scorer.plan_kernel(request, mask)
-        return by_kernel or plan_vector_search(None, scorer.vectors, request, mask)
-    if index is None or EFFORT not in params:
-        return scorer.plan(request, mask)
-    params = scaled_params(index, request.k, params)
-    plan = scorer.plan(VectorSearch(request.queries, request.k, request.metric, params), mask)
-    return VectorSearchPlan(plan.cost_us, lambda one: plan.run(VectorSearch(one.queries, one.k, one.metric, params)))
+def plan_with_effort(
+    scorer: Scorer, request: VectorSearch, mask: RowMask | None, estimator: Estimator | None = None
+) -> VectorSearchPlan:
+    """Plan like `plan_search`, with a scorer that may have served earlier searches, or with its `estimator`."""
+    planner = scorer if estimator is None else estimator
+    if scorer.index is None or request.effort is None:
+        return planner.plan(request, mask)
+    params = scaled_params(scorer.index, request.k, {**request.params, EFFORT: request.effort})
+    plan = planner.plan(request.with_params(params), mask)
+    return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.with_params(params)))
 
 
 def scaled_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:

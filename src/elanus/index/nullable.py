@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import (
     BestRows,
     Bools,
@@ -25,9 +26,10 @@ from elanus.index.contract import (
     VectorIndex,
 )
 from elanus.index.file import INNER_BYTES, Trailer, read_array, read_trailer, split_nested, write_nested
-from elanus.index.inverted_file.ivf import IvfIndex
+from elanus.index.plans import IndexPlanner, PlanningIndex
+from elanus.index.post_filter import PostFilter, as_planning
 from elanus.index.scan.brute_force import empty_best_rows
-from elanus.index.vectors import OwnVectors
+from elanus.index.vectors import OwnVectors, Vectors
 from elanus.model.types import Metric
 
 NON_NULL: Final = "given"
@@ -62,7 +64,7 @@ def is_nullable_index(trailer: Trailer) -> bool:
     return INNER_BYTES in trailer.params and NON_NULL in trailer.sections
 
 
-class NullableIndex:
+class NullableIndex(PlanningIndex):
     """A memory-mapped index over the non-null rows of a column."""
 
     def __init__(self, data: memoryview, open_inner: Callable[[memoryview], VectorIndex]) -> None:
@@ -78,6 +80,9 @@ class NullableIndex:
         self.dimension = self._inner.dimension
         self.size_bytes = len(data)
         self.scores_exactly = self._inner.scores_exactly
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        return PostFilter(self, vectors, bounds_fetches=True)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the inner index and map its hits back to row numbers."""
@@ -100,7 +105,7 @@ class NullableIndex:
 
     def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
         """Estimate the wait for the object store of this many queries."""
-        return self._inner.fetch_us(k, params, query_count) if isinstance(self._inner, IvfIndex) else 0.0
+        return as_planning(self._inner).fetch_us(k, params, query_count)
 
     def _among_non_null(self, count: int) -> int:
         """Return the expected number of non-null rows among `count` rows."""

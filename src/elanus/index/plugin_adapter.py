@@ -15,6 +15,7 @@ import numpy as np
 from elanus.base.errors import ElanusError
 from elanus.index.contract import BestRows, ExactIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.errors import IndexPluginError
+from elanus.index.plans import PlanningIndex
 
 
 def own_array(values: Any) -> Any:
@@ -28,9 +29,8 @@ def load_plugin_index(name: str, load: Callable[[], VectorIndex]) -> VectorIndex
     """Call a plug-in's `load` or `open_blocks`, and adapt the index. Raises IndexPluginError."""
     with _naming_plugin(name, "load"):
         index = load()
-        modules = {kind.__module__ for kind in type(index).__mro__} - {ExactIndex.__module__}
-        if any(module.startswith("elanus.index.") for module in modules):
-            return index  # The planner knows the built-in classes by their type.
+        if isinstance(index, PlanningIndex):  # One of the built-in classes.
+            return index
         return _ExactPluginIndex(name, index) if isinstance(index, ExactIndex) else _PluginIndex(name, index)
 
 

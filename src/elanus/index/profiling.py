@@ -7,7 +7,6 @@ from typing import Final
 
 from elanus.base.telemetry.profile import Span, open_span
 from elanus.index.contract import ExactIndex, RowMask, SearchParams, VectorIndex
-from elanus.index.scan.interim import InterimIndex
 
 GRAPH: Final = "graph"
 IVF: Final = "ivf"
@@ -40,7 +39,7 @@ def note_scan(strategy: str, query_count: int, vectors: Sized, mask: RowMask | N
 
 
 def _strategy_of(index: VectorIndex) -> str:
-    if isinstance(index, InterimIndex):
+    if index.index_type == "INTERIM" and not isinstance(index, ExactIndex):
         return INTERIM
     other = "exact index" if isinstance(index, ExactIndex) else "index"
     return next((family for word, family in _FAMILIES.items() if word in index.index_type), other)

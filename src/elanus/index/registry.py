@@ -39,7 +39,7 @@ from elanus.index.file import read_trailer, split_nested, verify_trailer
 from elanus.index.framing import FramedIndexType, strip_frame
 from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.graphs.diskann import DiskAnn
-from elanus.index.graphs.hnsw import Hnsw, HnswIndex
+from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
 from elanus.index.inverted_file.ivf import IvfType
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
@@ -51,6 +51,7 @@ from elanus.index.inverted_index.text_format import COMPRESSED_VERSION
 from elanus.index.nullable import NullableIndex, build_nullable, is_nullable_index
 from elanus.index.parameters import NumberParameter
 from elanus.index.plugin_adapter import load_plugin_index
+from elanus.index.post_filter import as_planning
 from elanus.index.scalar_types import SCALAR_TYPES
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scalars.text_index import WORDS
@@ -398,9 +399,7 @@ def open_as_missing(data: memoryview) -> VectorIndex | None:
 
 def reads_whole_column(index: VectorIndex | ScalarIndex | ColdForm) -> bool:
     """Return whether the index is fastest once all of its field's vectors are verified, since it then may read any."""
-    if isinstance(index, ColdGraph):
-        return True
-    return isinstance(index, HnswIndex) and index.kernel_graph is not None and not index.scores_exactly
+    return isinstance(index, ColdGraph) or as_planning(index).reads_whole_column
 
 
 def is_disk_index(index_type: str) -> bool:

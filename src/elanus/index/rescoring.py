@@ -1,7 +1,7 @@
 """Rescoring across segments, for vectors that are on disk while their index's codes are in memory.
 
 Rescoring each segment's candidates would read from disk in proportion to the number of segments. Instead, each segment
-only estimates scores from its codes (`CodedVectors`), and `rescore` reads the candidates that can be in the overall top
+only estimates scores from its codes (`Estimator`), and `rescore` reads the candidates that can be in the overall top
 k. How far an estimate may be off is measured on the rows read so far, so poor codes cost reads instead of recall.
 """
 
@@ -14,9 +14,8 @@ from typing import Final
 import numpy as np
 
 from elanus.base.cache_miss import map_gathering_misses
-from elanus.index.contract import BestRows, Floats, RowMask, Rows
-from elanus.index.inverted_file.ivf import NPROBE, IvfIndex
-from elanus.index.scan.brute_force import best_of, score_all, search_rows
+from elanus.index.contract import BestRows, Floats, Rows
+from elanus.index.scan.brute_force import best_of, score_all
 from elanus.index.vectors import BLOCK_FLOATS, Vectors
 from elanus.model.types import Metric
 
@@ -25,41 +24,6 @@ READ_ROW_US: Final = 20.0
 FIRST_ROWS_PER_HIT: Final = 2
 FIRST_ROWS_MIN: Final = 32
 """Enough rows that their largest error is rarely exceeded."""
-_ALL_LISTS: Final = {NPROBE.name: 1 << 16}
-
-
-class CodedVectors(Vectors):
-    """A dense column as its index's codes approximate it. A search of it returns estimated scores."""
-
-    index: IvfIndex
-    stored: Vectors
-
-    def __init__(self, index: IvfIndex, stored: Vectors) -> None:
-        self.__dict__.update(index=index, stored=stored)  # Vectors is frozen
-
-    def __len__(self) -> int:
-        return len(self.stored)
-
-    @property
-    def is_local(self) -> bool:
-        return self.stored.is_local
-
-    def _rows_us(self, row_count: int) -> float:
-        return READ_ROW_US * row_count + self.stored.fetch_us(row_count)
-
-    def _lists_us(self) -> float:
-        return self.index.cost_us(1, _ALL_LISTS) + self.index.fetch_us(1, _ALL_LISTS, 1)
-
-    def scan_us(self, mask: RowMask | None) -> float:
-        """Estimate the cost of `scan` for one query."""
-        return min(self._lists_us(), self._rows_us(len(self) if mask is None else mask.count))
-
-    def scan(self, queries: Floats, k: int, mask: RowMask | None) -> BestRows:
-        """Return the top k of all passing rows: by their codes, or by their vectors if they are few."""
-        if mask is None or self._lists_us() < self._rows_us(mask.count):
-            return self.index.search(queries, k, mask, _ALL_LISTS)
-        self.stored.prefetch(mask.rows)
-        return search_rows(self.stored, queries, k, self.index.metric, mask.rows)
 
 
 def rescore(

@@ -14,7 +14,7 @@ from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.expr import Filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.expr.row_policies import restrict
-from elanus.index.inverted_file.ivf import IvfIndex
+from elanus.index.post_filter import as_planning
 from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.fulltext.bm25_stats import corpus_visibility, statistics_read
@@ -122,4 +122,4 @@ def has_cold_lists(readers: Sequence[SegmentReader], field_id: int) -> bool:
     if len(readers) < 2 or not isinstance(segment := readers[0], SealedSegment):
         return False
     file = segment.indexes.get(field_id)
-    return isinstance(file, CachedFile) and isinstance(file.value, IvfIndex) and file.absent_bytes > 0
+    return isinstance(file, CachedFile) and file.absent_bytes > 0 and as_planning(file.value).fetches_by_query

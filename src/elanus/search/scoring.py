@@ -13,11 +13,9 @@ import msgspec
 from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import RowMask, VectorIndex
-from elanus.index.inverted_file.ivf import IvfIndex
-from elanus.index.inverted_index.posting_search import InvertedIndex
 from elanus.index.planner import Scorer
-from elanus.index.rescoring import CodedVectors
-from elanus.index.vectors import Vectors
+from elanus.index.plans import Estimator
+from elanus.index.post_filter import as_planning
 from elanus.model.columns import Mask
 from elanus.model.reads import VectorQuery
 from elanus.model.types import Metric
@@ -40,7 +38,7 @@ class SegmentScorer(msgspec.Struct, frozen=True):
     planner: Scorer
     non_null: Mask | None = None
     lists: MultiVectors | None = None
-    codes: CodedVectors | None = None
+    codes: Estimator | None = None
 
     def is_current(self, index: VectorIndex | None, row_count: int) -> bool:
         """Return whether the scorer was built for this index and this many rows."""
@@ -56,13 +54,14 @@ class SegmentScorer(msgspec.Struct, frozen=True):
 def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key: str) -> SegmentScorer | None:
     """Return the segment's scorer for the searches that have this `key`, or None if all its vectors are null."""
     index = reader.index(vector.field_id)
-    if isinstance(index, InvertedIndex) and index.metric is metric:
-        # A null is in no posting list, and there is nothing to prepare. BM25's parameters change with each write.
-        return SegmentScorer(index, reader.row_count, Scorer(index, index.unread_vectors))
     scorers: dict[str, SegmentScorer] = reader.prepared.get((_SCORERS, vector.field_id)) or {}
     scorer = scorers.get(key)
     if scorer is not None and scorer.is_current(index, reader.row_count):
         return scorer
+    unread = as_planning(index).unread_vectors
+    if unread is not None and index is not None and index.metric is metric:
+        # A null is in no posting list, and there is nothing to prepare. BM25's parameters change with each write.
+        return SegmentScorer(index, reader.row_count, Scorer(index, unread))
     scorer = build_scorer(reader, index, vector, metric)
     if scorer is not None:
         current = {name: other for name, other in scorers.items() if other.is_current(index, reader.row_count)}
@@ -83,8 +82,5 @@ def build_scorer(
     usable = index if index is not None and index.metric is metric else None
     if isinstance(column, MultiVectors) and not metric.compares_lists:
         return SegmentScorer(index, reader.row_count, Scorer(usable, column.elements), non_null, column)
-    vectors = column_for_metric(column, metric, vector.params)
-    codes = None
-    if isinstance(usable, IvfIndex) and not usable.scores_exactly and isinstance(vectors, Vectors):
-        codes = CodedVectors(usable, vectors)
-    return SegmentScorer(index, reader.row_count, Scorer(usable, vectors), non_null, None, codes)
+    planner = Scorer(usable, column_for_metric(column, metric, vector.params))
+    return SegmentScorer(index, reader.row_count, planner, non_null, None, planner.index_planner.estimator())

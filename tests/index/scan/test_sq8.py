@@ -72,7 +72,7 @@ def test_exact_search_scans_the_codes_of_a_graph(metric: Metric, monkeypatch: py
         scanned.append(len(queries))
         return search_exact(vectors, queries, *more)
 
-    monkeypatch.setattr(planner, "search_exact", record)
+    monkeypatch.setattr("elanus.index.plans.search_exact", record)
     queries = vectors[[5, 100, 7]] + np.float32(0.1)
     for mask in (None, RowMask.of(np.arange(len(vectors)) % 9 > 0)):
         request = planner.VectorSearch(queries, 10, metric, {planner.EXACT: True})

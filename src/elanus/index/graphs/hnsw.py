@@ -38,6 +38,7 @@ from elanus.index.calibrate import (
     in_threads,
     sample_dense,
 )
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
 from elanus.index.errors import SearchParameterError
@@ -55,6 +56,7 @@ from elanus.index.file import (
 from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph, has_lost_recall
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
+from elanus.index.graphs.kernel_plans import KernelPlanner
 from elanus.index.graphs.slack import calibrate_slack, first_ef, slack_for
 from elanus.index.graphs.sq8_fitness import sq8_ranks_well
 from elanus.index.native.builder import build_graph
@@ -69,6 +71,8 @@ from elanus.index.native.graph import (
     Widths,
 )
 from elanus.index.parameters import INT32_MAX, IntegerParameter, Parameter, Setting
+from elanus.index.plans import IndexPlanner, PlanningIndex
+from elanus.index.post_filter import PostFilter
 from elanus.index.scan.brute_force import best_among
 from elanus.index.scan.faiss_kernels import (
     LONG_BYTES,
@@ -140,7 +144,7 @@ class FloatGraph:
         return KernelGraph.of(graph, self._index.refine_index, self._metric, self, norm_max)
 
 
-class HnswIndex(KernelSearchable):
+class HnswIndex(KernelSearchable, PlanningIndex):
     """A memory-mapped index of any HNSW type."""
 
     def __init__(self, kind: HnswType, data: memoryview) -> None:
@@ -163,7 +167,13 @@ class HnswIndex(KernelSearchable):
             described = self._graph.for_kernel(float(trailer.params.get(NORM_MAX, math.inf)))
             copies = read_array(data, trailer, COPIES) if COPIES in trailer.sections else None
             self.kernel_graph = described and described.skipping(copies)
+            self.reads_whole_column = self.kernel_graph is not None and not self.scores_exactly
             KERNEL.request()
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        if self.kernel_graph is None or not isinstance(vectors, Vectors):
+            return PostFilter(self, vectors)
+        return KernelPlanner(self, vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""

@@ -32,15 +32,18 @@ from elanus.index.calibrate import (
     reuse_or_calibrate,
     sample_dense,
 )
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
 from elanus.index.file import Trailer, map_faiss, read_trailer, write
+from elanus.index.inverted_file.list_plans import ListPlanner
 from elanus.index.inverted_file.list_ranges import UnverifiedLists
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
+from elanus.index.plans import IndexPlanner, PlanningIndex
 from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, training_rows
-from elanus.index.vectors import FETCHED_BYTE_US, prepare
+from elanus.index.vectors import FETCHED_BYTE_US, Vectors, prepare
 from elanus.model.types import Metric
 
 NPROBE_DEFAULT: Final = 8
@@ -199,8 +202,10 @@ class Probes(NamedTuple):
         return max(effort_for(self.efforts, rank, self.list_count) * NPROBE_MARGIN, rows_read)
 
 
-class IvfIndex:
+class IvfIndex(PlanningIndex):
     """A memory-mapped index of any IVF type."""
+
+    fetches_by_query = True
 
     def __init__(self, kind: IvfType, data: memoryview) -> None:
         trailer = read_trailer(data)
@@ -216,6 +221,9 @@ class IvfIndex:
         self.size_bytes = len(data)
         self.unverified: UnverifiedLists | None = None
         """Set by a loader that has verified only the rest of the file."""
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        return ListPlanner(self, vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the nearest lists, applying the mask within them."""

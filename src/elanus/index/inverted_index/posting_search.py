@@ -9,10 +9,13 @@ import numpy as np
 
 from elanus.base.errors import check
 from elanus.index.columns.sparse import Dimensions, UnreadSparseVectors, query_terms
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, ExactIndex, Floats, RowMask, Rows, SearchParams
 from elanus.index.file import Trailer
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B, Saturation
+from elanus.index.plans import ExhaustivePlanner, IndexPlanner, PlanningIndex
 from elanus.index.scan.brute_force import best_of, empty_best_rows
+from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 L = TypeVar("L")
@@ -73,7 +76,7 @@ class HiddenRowStatistics(NamedTuple):
     holder_counts: np.ndarray
 
 
-class InvertedIndex(ExactIndex, Generic[L]):
+class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
     """Posting lists by dimension. `L` is a query's lists. `hidden` is a cache that `term_statistics` owns."""
 
     def __init__(self, trailer: Trailer, size_bytes: int, term_count: int) -> None:
@@ -82,7 +85,7 @@ class InvertedIndex(ExactIndex, Generic[L]):
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = size_bytes
-        self.unread_vectors = UnreadSparseVectors(self.row_count)
+        self.unread_vectors: UnreadSparseVectors = UnreadSparseVectors(self.row_count)
         self._term_count = term_count
         self._last: tuple[bytes, L] | None = None
         self.hidden = HiddenRowStatistics(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(term_count, np.int32))
@@ -101,6 +104,9 @@ class InvertedIndex(ExactIndex, Generic[L]):
     def token_count(self) -> int:
         """For BM25, the token count of all rows."""
         raise NotImplementedError
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        return ExhaustivePlanner(self, vectors, prunes_by_radius=True)
 
     def holders(self, dimensions: Dimensions) -> tuple[Rows, Rows]:
         """Return each dimension's position in the index (-1 if absent) and its document frequency."""

@@ -15,14 +15,16 @@ import numpy as np
 
 from elanus.base.errors import check
 from elanus.index.columns.sparse import SparseVectors
-from elanus.index.columns.whole_query_scan import scored_cost_us
+from elanus.index.columns.whole_query_scan import ScoredVectors, scored_cost_us
 from elanus.index.contract import BestRows, ExactIndex, Floats, ResolvedIndex, RowMask, Rows, SearchParams
 from elanus.index.inverted_index.bm25 import Bm25Column
 from elanus.index.inverted_index.posting_search import InvertedIndex, SparseScoringParams
 from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted
 from elanus.index.inverted_index.text_format import encode_term_vectors
 from elanus.index.inverted_index.text_postings import TextPostings
+from elanus.index.plans import ExhaustivePlanner, IndexPlanner, PlanningIndex
 from elanus.index.scan.brute_force import best_of, empty_best_rows
+from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 TAIL_SHARE_MIN: Final = 0.5
@@ -105,7 +107,7 @@ def _slice_mask(mask: RowMask | None, part: SparsePart) -> RowMask | None:
     return None if own.count == own.row_count else own
 
 
-class SparseInterim(ExactIndex):
+class SparseInterim(ExactIndex, PlanningIndex):
     """Postings for a column's first rows, plus a scan of the rest."""
 
     index_type = "INTERIM"
@@ -144,6 +146,9 @@ class SparseInterim(ExactIndex):
         if last is None or last[0] is not mask:
             last = self._last_split = mask, [(part, _slice_mask(mask, part)) for part in self._parts]
         return last[1]
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        return ExhaustivePlanner(self, vectors, prunes_by_radius=True)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the chunks and the tail, and merge the results."""

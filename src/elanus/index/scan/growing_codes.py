@@ -16,9 +16,12 @@ import numpy as np
 
 from elanus.base.errors import check
 from elanus.base.limits import MIB
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Bytes, Floats, RowMask, SearchParams
 from elanus.index.declaration import FLOAT_METRICS
+from elanus.index.graphs.kernel_plans import KernelPlanner
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN, KernelGraph, KernelSearchable
+from elanus.index.plans import IndexPlanner, PlanningIndex
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.vectors import BLOCK_FLOATS, SAFE_SQUARE_MAX, Vectors, prepare
 from elanus.model.types import Metric
@@ -153,7 +156,7 @@ def _prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Fl
         yield prepare(vectors.block(first, first + step), metric)
 
 
-class CodeScan(KernelSearchable):
+class CodeScan(KernelSearchable, PlanningIndex):
     """The codes of `vectors` as an index without links, which only the kernel's scan uses."""
 
     index_type = "INTERIM"
@@ -168,6 +171,9 @@ class CodeScan(KernelSearchable):
         self.size_bytes = codes.size_bytes
         rows, norm_max = codes.buffer[: self.row_count], math.sqrt(codes.largest_square)
         self.kernel_graph = KernelGraph.of_codes(rows, codes.middle, codes.step, vectors, codes.metric, norm_max)
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        return KernelPlanner(self, self._vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         return search_exact(self._vectors, queries, k, self.metric, mask)

@@ -16,7 +16,10 @@ import numpy as np
 
 from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.errors import check
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Floats, RowMask, SearchParams
+from elanus.index.plans import IndexPlanner, PlanningIndex
+from elanus.index.post_filter import PostFilter
 from elanus.index.scan.brute_force import best_among, cost_us, rows_near, search_exact
 from elanus.index.scan.two_bit import TYPICAL_K, TwoBitCodes, can_be_coarse
 from elanus.index.vectors import Vectors
@@ -78,7 +81,7 @@ def _scan_us(vectors: Vectors, row_count: int) -> float:
     return cost_us(vectors, len(vectors), 1) * row_count / max(1, len(vectors))
 
 
-class InterimIndex:
+class InterimIndex(PlanningIndex):
     """An index that uses `head` for the first rows of `vectors` and scans the rest."""
 
     index_type = "INTERIM"
@@ -97,6 +100,9 @@ class InterimIndex:
     def _tail(self) -> Vectors:
         start = self._head.row_count
         return Vectors(self._vectors.values[start:], self._vectors.squares[start:])
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        return PostFilter(self, vectors, has_parameters=False)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the head and the tail. With a mask it uses brute force; the planner does not pass one."""

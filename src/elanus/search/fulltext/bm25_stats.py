@@ -24,8 +24,8 @@ from elanus.base.errors import check
 from elanus.index.columns.sparse import PADDING, Dimensions, SparseVectors
 from elanus.index.contract import RowMask
 from elanus.index.inverted_index.bm25 import MEAN_LENGTH, term_weights
-from elanus.index.inverted_index.posting_search import InvertedIndex
 from elanus.index.inverted_index.term_statistics import statistics_cost_us, term_statistics
+from elanus.index.post_filter import as_planning
 from elanus.model.reads import Corpus, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
 from elanus.model.types import ConsistencyLevel, Metric
 from elanus.search.plan.drivers import Step
@@ -40,7 +40,9 @@ TERM_US: Final = 3.0
 def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None) -> Step:
     """Return the step that counts one segment's statistics over its masked rows."""
     index = reader.index(request.field_id)
-    texts = index.unread_vectors if isinstance(index, InvertedIndex) else _texts_of(reader, request.field_id)
+    texts = as_planning(index).unread_vectors
+    if texts is None:
+        texts = _texts_of(reader, request.field_id)
     cost_us = COUNTING_US + TERM_US * len(request.terms) + statistics_cost_us(index, texts, mask)
     return cost_us, partial(term_statistics, index, texts, request.terms, mask)
 

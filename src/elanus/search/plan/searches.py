@@ -19,10 +19,9 @@ from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
 from elanus.index.contract import BestRows, RowMask
-from elanus.index.effort import BACKGROUND, EFFORT, plan_with_effort, scaled_params
-from elanus.index.inverted_index.posting_search import InvertedIndex
-from elanus.index.inverted_index.sparse_interim import SparseInterim
-from elanus.index.planner import EXACT, VectorSearch, plan_estimates
+from elanus.index.effort import BACKGROUND, plan_with_effort
+from elanus.index.planner import EXACT, VectorSearch
+from elanus.index.post_filter import as_planning
 from elanus.index.rescoring import READ_ROW_US
 from elanus.model.columns import Column, Rows
 from elanus.model.read_shape import check_plan
@@ -163,7 +162,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         scorer = find_scorer(reader, self.vector, metric, self.shape)
         if scorer is None:
             return None
-        if self.checks_plans and not isinstance(scorer.vector_index, InvertedIndex):
+        if self.checks_plans and as_planning(scorer.vector_index).unread_vectors is None:
             check_plan(_describe(scorer), _describe(build_scorer(reader, scorer.vector_index, self.vector, metric)))
         if scorer.non_null is not None:
             mask = scorer.without_nulls(mask)
@@ -180,11 +179,11 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         """Return the source's `request.k` nearest rows, and one more if a tie would have to be broken by key."""
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         k = min(request.k + may_repeat_keys, source.passing)
-        is_sparse = isinstance(source.scorer.planner.index, InvertedIndex | SparseInterim)
+        is_sparse = source.scorer.planner.index_planner.prunes_by_radius
         if is_sparse and self._floor > self.params.get("radius", -np.inf):
             request = VectorSearch(request.queries, k, request.metric, {**request.params, "radius": self._floor})
         elif k != request.k:
-            request = VectorSearch(request.queries, k, request.metric, request.params)
+            request = request.for_queries(request.queries, k)
         nearest = yield from self._find_nearest(source, request, budget)
         if is_sparse and not may_repeat_keys:
             self._raise_floor(nearest)
@@ -207,7 +206,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if span is not None:
                 note_vector_search(span, self.readers[source.position], self.vector)
             if self.vector.is_merged:  # A scan is cheaper for many queries, and would find other rows than an index.
-                single = VectorSearch(queries[:1], request.k, request.metric, request.params)
+                single = request.for_queries(queries[:1], request.k)
                 kernel = plan_with_effort(planner, single, source.mask)
                 kernel_us = kernel.cost_us * len(queries)
             else:
@@ -219,22 +218,16 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if cost_us <= INLINE_US_MAX or self.threads < 2 or len(queries) < PARALLEL_QUERIES_MIN:
                 nearest: BestRows = yield cost_us, partial(kernel.run, request)
                 return nearest
-            k, metric, params = request.k, request.metric, request.params
-            blocks = [VectorSearch(one, k, metric, params) for one in np.array_split(queries, self.threads)]
+            blocks = [request.for_queries(block, request.k) for block in np.array_split(queries, self.threads)]
             found = yield cost_us, [partial(plan_with_effort(planner, one, source.mask).run, one) for one in blocks]
             return BestRows(*map(np.concatenate, zip(*found, strict=True)))
 
     def _estimate(self, source: Source, request: VectorSearch) -> Steps[BestRows]:
         """Return the rows that may be among the source's k nearest, with scores from their codes."""
-        codes = source.scorer.codes
-        assert codes is not None
-        if EFFORT in request.params:
-            params = scaled_params(codes.index, request.k, request.params)
-            request = VectorSearch(request.queries, request.k, request.metric, params)
         with stage("vector_search", k=request.k) as span:
             if span is not None:
                 note_vector_search(span, self.readers[source.position], self.vector)
-            kernel = plan_estimates(codes, request, source.mask)
+            kernel = plan_with_effort(source.scorer.planner, request, source.mask, source.scorer.codes)
             estimates: BestRows = yield SEGMENT_US + kernel.cost_us, partial(kernel.run, request)
         return estimates
 

@@ -13,7 +13,8 @@ import numpy as np
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, SearchParams, VectorIndex
-from elanus.index.planner import NEARLY_ALL, VectorSearch, search_planned
+from elanus.index.planner import VectorSearch, search_planned
+from elanus.index.plans import NEARLY_ALL
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 from elanus.testing.conformance.datasets import Data, GroundTruth, assert_well_formed, recalls_by_score

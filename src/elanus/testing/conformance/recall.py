@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import numpy as np
 
-from elanus.index import planner
+from elanus.index import planner, plans
 from elanus.index.autoindex import HNSW_PARAMS
 from elanus.index.contract import BestRows, RowMask, SearchParams, VectorIndex
 from elanus.index.effort import EFFORT, scaled_params
@@ -66,7 +66,7 @@ def search_counting(
 
     requests = [VectorSearch(query[None], K, index.metric, params) for query in data.queries]
     counting = {name: partial(count_kernel, name) for name in entries}
-    with patch.object(KERNEL, "entries", counting), patch.object(planner, "note_scan", count_scan):
+    with patch.object(KERNEL, "entries", counting), patch.object(plans, "note_scan", count_scan):
         results = list(map(planner.plan_vector_search(index, data.column, requests[0], mask).run, requests))
     found = BestRows(*map(np.concatenate, zip(*results, strict=True)))
     truth = data.truth(index.metric)

@@ -1,0 +1,173 @@
+"""Plans the searches of the graph kernel (`index.native`), which has both a filtered walk and a scan.
+
+The walk widens itself until it is as wide as the rank of its k-th passing row and its slack require, and the scan reads
+the index's codes. A walk that would cost more than the scan gives up, and its query is scanned.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from elanus.index.contract import BestRows, RowMask, SearchParams
+from elanus.index.native.graph import KERNEL, SLACK_EF_MAX, WALK_EFFORT, KernelGraph, KernelSearch, Widths
+from elanus.index.plans import (
+    MEMO_ENTRIES_MAX,
+    NEARLY_ALL,
+    IndexPlanner,
+    VectorSearch,
+    VectorSearchPlan,
+    estimate_scan_us,
+)
+from elanus.index.post_filter import PostFilter, plans_each_query
+from elanus.index.profiling import SQ8_SCAN, note_index_search, note_scan
+from elanus.index.vectors import Vectors
+
+KERNEL_WIDENING_MAX: Final = 32
+"""The most by which the graph kernel widens a walk beyond what the mask's selectivity suggests."""
+NUMPY_SETUP_US: Final = 50.0
+"""What a brute-force search of a few rows costs beyond its estimate, unlike a scan by the kernel."""
+USUAL_RANK_FACTOR: Final = 1.5
+"""`Widths.usual_rank` over the expected rank of the k-th passing row."""
+FIRST_WIDTH_SHARE: Final = 0.75
+"""A filtered walk starts with this share of the widening that the mask's selectivity suggests."""
+
+
+class _WalkSize(NamedTuple):
+    """The fields of `Widths` that do not depend on the cost of a scan, and the width at which a walk should end."""
+
+    ef: int
+    ef_per_rank: float
+    usual_rank: int
+    first_ef: int
+    slack: float
+    expected_ef: int
+
+
+class KernelPlanner(IndexPlanner):
+    """Chooses between the walk and the scan of a graph. While the kernel cannot serve, it post-filters."""
+
+    vectors: Vectors
+
+    def __init__(self, index: Any, vectors: Vectors) -> None:
+        """`index` is a `VectorIndex` that is `KernelSearchable`, and has a `kernel_graph`."""
+        self.index = index
+        self.vectors = vectors
+        self._graph: KernelGraph | None = None
+        self._row_count = len(vectors)
+        self._all_rows_us = 0.0
+        self._efs: dict[tuple[int, int | None], int] = {}
+
+    def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        passing = self._row_count if mask is None else mask.count
+        if passing <= request.k:
+            return None
+        graph = self._graph or self._describe_graph()
+        if graph is None:
+            return self._plan_without_kernel(request, mask)
+        k, count = request.k, len(request.queries)
+        rank = k * self._row_count / passing
+        coded_us = graph.scan_us(k, passing)
+        narrowest_us = graph.walk_us(k, int(rank))
+        if count * coded_us < min(NUMPY_SETUP_US, count * narrowest_us):  # Nothing can cost less.
+            return self._plan_kernel_scan(graph, request, mask, count * coded_us, math.inf)
+        is_filtered = passing <= NEARLY_ALL * self._row_count
+        exact_us = estimate_scan_us(self.vectors, passing, 1) if is_filtered else self._all_rows_us
+        alone_us = min(coded_us, exact_us)
+        if count > 1:
+            exact_us = estimate_scan_us(self.vectors, passing, count)
+        if not request.is_exact and narrowest_us < alone_us:
+            size = self._size_walk(k, rank, request.params, is_filtered=is_filtered)
+            walk_us = graph.walk_us(k, size.expected_ef)
+            is_alone = count == 1 or plans_each_query(request, mask)
+            if walk_us < alone_us and (is_alone or count * walk_us < exact_us):
+                return VectorSearchPlan(count * walk_us, self._prepare_walk(graph, request, mask, size, alone_us))
+        return self._plan_kernel_scan(graph, request, mask, count * coded_us, exact_us)
+
+    def plan_code_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        return self.plan(request, mask)
+
+    def _describe_graph(self) -> KernelGraph | None:
+        """Return the graph with exact scores, or None if the kernel cannot search it yet."""
+        index, vectors = self.index, self.vectors
+        if not KERNEL.is_possible or not (index.scores_exactly or vectors.is_verified):
+            return None  # The kernel may read any vector, whereas post-filtering reads only the candidates'.
+        self._all_rows_us = estimate_scan_us(vectors, self._row_count, 1)
+        self._graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
+        return self._graph
+
+    def _plan_without_kernel(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        return None if request.is_exact else PostFilter(self.index, self.vectors).plan(request, mask)
+
+    def _size_walk(self, k: int, rank: float, params: SearchParams, *, is_filtered: bool) -> _WalkSize:
+        """Size the walk for k rows, of which the last is expected at this rank among all."""
+        unfiltered_ef = self._ef_for(k, None, params)
+        ef, per_rank = unfiltered_ef, 1.0
+        if is_filtered:  # The calibration as a line through two ranks.
+            ef, far = self._ef_for(k, k, params), max(2 * k, math.ceil(rank))
+            per_rank = max(1.0, (self._ef_for(k, far, params) - ef) / (far - k))
+        widening = int(per_rank * (rank - k))
+        first_ef = max(unfiltered_ef, ef + int(FIRST_WIDTH_SHARE * widening))  # A filter never narrows the walk.
+        slack = self.index.slack_for(k, math.ceil(rank) if is_filtered else None, params)
+        expected_ef = max(unfiltered_ef, ef + widening, slack.typical_ef)
+        return _WalkSize(ef, per_rank, math.ceil(USUAL_RANK_FACTOR * rank), first_ef, slack.value, expected_ef)
+
+    def _prepare_walk(
+        self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None, size: _WalkSize, scan_us: float
+    ) -> Callable[[VectorSearch], BestRows]:
+        """Return a walk that gives up at about the cost of one query's scan."""
+        shown = request.params
+        if mask is None and not size.slack:
+            widths = Widths.fixed(size.ef)
+        else:
+            widest = max(KERNEL_WIDENING_MAX * size.expected_ef, SLACK_EF_MAX if size.slack else 0)
+            ef_max = max(2 * size.expected_ef, min(graph.ef_within(scan_us), widest))
+            widths = Widths(size.ef, size.ef_per_rank, size.usual_rank, size.first_ef, ef_max, size.slack)
+            shown = {name: value for name, value in shown.items() if name != WALK_EFFORT} | {"ef": size.expected_ef}
+            if size.slack:
+                shown["slack"] = round(size.slack, 3)
+        return partial(self._run, graph, graph.walk(request.k, mask, widths), mask, shown)
+
+    def _ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
+        ef = self._efs.get((k, rank))
+        if ef is None:
+            if len(self._efs) >= MEMO_ENTRIES_MAX:
+                self._efs = {}
+            ef = self._efs[k, rank] = self.index.ef_for(k, rank, params)
+        return ef
+
+    def _plan_kernel_scan(
+        self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None, coded_us: float, exact_us: float
+    ) -> VectorSearchPlan | None:
+        """Plan a scan of the passing rows' codes, unless that of their vectors is cheaper."""
+        if exact_us + NUMPY_SETUP_US <= coded_us:
+            return None
+        return VectorSearchPlan(coded_us, partial(self._run, graph, graph.scan(request.k, mask), mask, None))
+
+    def _run(
+        self,
+        graph: KernelGraph,
+        search: KernelSearch,
+        mask: RowMask | None,
+        walked: SearchParams | None,
+        request: VectorSearch,
+    ) -> BestRows:
+        """Search, without the kernel while that is being compiled. `walked` has the parameters of a walk."""
+        if not KERNEL.entries:
+            return (self._plan_without_kernel(request, mask) or self.plan_scan(request, mask)).run(request)
+        if walked is None:
+            note_scan(SQ8_SCAN, len(request.queries), self.vectors, mask)
+        else:
+            note_index_search(self.index, len(request.queries), request.k, walked)
+        best, short = search.run(request.queries)
+        if short:
+            positions = np.flatnonzero(best.rows[:, -1] < 0)
+            rest = request.for_queries(request.queries[positions], request.k)
+            coded_us = len(positions) * graph.scan_us(rest.k, self._row_count if mask is None else mask.count)
+            scan = self._plan_kernel_scan(graph, rest, mask, coded_us, self.scan_us(rest, mask))
+            best.scores[positions], best.rows[positions] = (scan or self.plan_scan(rest, mask)).run(rest)
+        return best

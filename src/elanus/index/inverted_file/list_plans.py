@@ -1,0 +1,102 @@
+"""Plans the searches of inverted lists, with the vectors or by their codes alone."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from elanus.index.columns.whole_query_scan import ScoredVectors
+from elanus.index.contract import BestRows, Floats, RowMask, VectorIndex
+from elanus.index.plans import (
+    Estimator,
+    VectorSearch,
+    VectorSearchPlan,
+    is_nearly_all,
+)
+from elanus.index.post_filter import PostFilter, as_planning
+from elanus.index.profiling import SCAN, note_scan
+from elanus.index.rescoring import READ_ROW_US
+from elanus.index.scan.brute_force import (
+    search_rows,
+)
+from elanus.index.vectors import Vectors
+
+_ALL_LISTS: Final = {"nprobe": 1 << 16}
+
+
+class CodedVectors(Vectors):
+    """A dense column as its index's codes approximate it. It implements `Estimator`."""
+
+    index: VectorIndex
+    stored: Vectors
+
+    def __init__(self, index: VectorIndex, stored: Vectors) -> None:
+        self.__dict__.update(index=index, stored=stored)  # Vectors is frozen
+
+    def __len__(self) -> int:
+        return len(self.stored)
+
+    @property
+    def is_local(self) -> bool:
+        return self.stored.is_local
+
+    def _rows_us(self, row_count: int) -> float:
+        return READ_ROW_US * row_count + self.stored.fetch_us(row_count)
+
+    def _lists_us(self) -> float:
+        return self.index.cost_us(1, _ALL_LISTS) + as_planning(self.index).fetch_us(1, _ALL_LISTS, 1)
+
+    def scan_us(self, mask: RowMask | None) -> float:
+        """Estimate the cost of `scan` for one query."""
+        return min(self._lists_us(), self._rows_us(len(self) if mask is None else mask.count))
+
+    def scan(self, queries: Floats, k: int, mask: RowMask | None) -> BestRows:
+        """Return the top k of all passing rows: by their codes, or by their vectors if they are few."""
+        if mask is None or self._lists_us() < self._rows_us(mask.count):
+            return self.index.search(queries, k, mask, _ALL_LISTS)
+        self.stored.prefetch(mask.rows)
+        return search_rows(self.stored, queries, k, self.index.metric, mask.rows)
+
+    def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+        index, planner, k = self.index, _CodePlanner(self), request.k
+        if is_nearly_all(mask):
+            params = planner.choose_first_attempt(request, mask).params
+            request = request.with_params(params)
+        else:
+            params = index.params_for(k, k, request.params)
+        count = min(index.candidates(k, params), len(self) if mask is None else mask.count)
+        request = request.for_queries(request.queries, count)
+        plan = planner.plan(request, mask) or planner.plan_scan(request, mask)
+        return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.for_queries(search.queries, count)))
+
+
+class ListPlanner(PostFilter):
+    """The planner of an IVF index."""
+
+    def __init__(self, index: VectorIndex, vectors: Vectors | ScoredVectors) -> None:
+        super().__init__(index, vectors, bounds_fetches=True)
+
+    def estimator(self) -> Estimator | None:
+        if self.index.scores_exactly or not isinstance(self.vectors, Vectors):
+            return None
+        return CodedVectors(self.index, self.vectors)
+
+
+class _CodePlanner(ListPlanner):
+    """Takes the codes' scores for final."""
+
+    vectors: CodedVectors
+
+    def __init__(self, codes: CodedVectors) -> None:
+        super().__init__(codes.index, codes)
+        self._rescores = False
+
+    def plan_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+        return VectorSearchPlan(self.scan_us(request, mask), partial(self.scan, mask))
+
+    def scan(self, mask: RowMask | None, request: VectorSearch) -> BestRows:
+        note_scan(SCAN, len(request.queries), self.vectors, mask)
+        return self.vectors.scan(request.queries, request.k, mask)
+
+    def scan_us(self, request: VectorSearch, mask: RowMask | None) -> float:
+        return self.vectors.scan_us(mask) * len(request.queries)

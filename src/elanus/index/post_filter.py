@@ -1,0 +1,250 @@
+"""Post-filtering: the plan of every approximate index that has none of its own, such as a plug-in's.
+
+It fetches the `width` nearest rows from the index without the filter, using calibrated search parameters that find
+them, and keeps the rows that pass. If k pass, they are the k nearest passing rows, because every nearer row was seen.
+Each query thus verifies its own result, and no estimate of the mask's correlation is needed. If fewer pass, their
+fraction is a local selectivity estimate that sets the next width. A quantized index is asked for more candidates than
+the width, again by its calibration, and these are rescored from the raw vectors.
+
+A width that proves too small is increased step by step, but only while that is estimated to be cheaper than brute
+force, so a search costs at most a small multiple of brute force. If the index returns too few rows (a graph may have
+unreachable nodes), brute force is the fallback.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among
+from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.defaults import NO_EFFORT, default_params
+from elanus.index.plans import (
+    ExhaustivePlanner,
+    IndexPlanner,
+    PlanningIndex,
+    VectorSearch,
+    VectorSearchPlan,
+    is_nearly_all,
+)
+from elanus.index.profiling import note_index_search
+from elanus.index.scan.brute_force import (
+    best_among,
+    empty_best_rows,
+    pairs_cost_us,
+)
+from elanus.index.vectors import Vectors
+from elanus.model.types import Metric
+
+ATTEMPTS_MAX: Final = 3
+WIDENING_MAX: Final = 4
+"""The maximum growth of the width per attempt, however few rows passed.
+
+A handful of rows is a poor estimate, and overshooting costs more than one extra attempt.
+"""
+WIDTH_ENTRIES_MAX: Final = 4 << 20
+"""The maximum size (queries x width) of an unfiltered result held in memory at once."""
+FEW_SCORES: Final = 64
+"""Up to this many scores, a Python set detects ties faster than NumPy."""
+
+
+class Attempt(NamedTuple):
+    """One post-filtering attempt: fetch the `width` nearest rows with `params`.
+
+    The parameters are calibrated for the average number of rows needed for k to pass; if not `is_calibrated`, they are
+    the user's, unchanged. The rest of the width is a margin that makes k rows pass nearly always. If a row in the
+    margin is missed, the next one takes its place.
+    """
+
+    width: int
+    params: SearchParams
+    is_calibrated: bool = True
+
+
+class PostFilter(IndexPlanner):
+    """Plans with nothing but the methods of `VectorIndex`."""
+
+    def __init__(
+        self,
+        index: VectorIndex,
+        vectors: Vectors | ScoredVectors,
+        *,
+        has_parameters: bool = True,
+        bounds_fetches: bool = False,
+    ) -> None:
+        """An index that `bounds_fetches` keeps Milvus's defaults where its calibration would wait for the store."""
+        self.index = index
+        self.vectors = vectors
+        self._has_parameters = has_parameters
+        self._bounds_fetches = bounds_fetches
+        self._rescores = not index.scores_exactly
+
+    def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        passing = len(self.vectors) if mask is None else mask.count
+        if passing <= request.k:
+            return None
+        attempt, query_count = self.choose_first_attempt(request, mask), len(request.queries)
+        index_us = self._attempt_us(attempt, query_count)
+        if query_count > 1 and self._has_parameters and plans_each_query(request, mask):
+            scan_us = query_count * self.scan_us(request.for_queries(request.queries[:1], request.k), mask)
+        else:
+            scan_us = self.scan_us(request, mask)
+        if index_us >= scan_us:
+            return None
+        if mask is None:
+            return VectorSearchPlan(index_us, partial(self._search_all, attempt.params))
+        return VectorSearchPlan(index_us, partial(self._search_filtered, mask, attempt))
+
+    def choose_first_attempt(self, request: VectorSearch, mask: RowMask | None) -> Attempt:
+        """Choose the first attempt, assuming that the mask is independent of the query."""
+        index, k, params = self.index, request.k, request.params
+        share = 1.0 if mask is None else max(mask.count, 1) / mask.row_count
+        width = k if mask is None else _width(k, share)
+        if not is_nearly_all(mask):
+            return Attempt(width, index.params_for(k, math.ceil(k / share), params))
+        # A MAX_SIM index has no calibration of its own, and applies that of its elements' index.
+        if params.keys() <= NO_EFFORT and not request.metric.compares_lists:
+            calibrated = Attempt(width, default_params(index, k, params))
+            if not (self._bounds_fetches and self._fetch_us(calibrated, len(request.queries))):
+                return calibrated
+        return Attempt(width, params, is_calibrated=False)
+
+    def find_nearest(self, request: VectorSearch, width: int, params: SearchParams) -> BestRows:
+        """Return the `width` nearest rows that the index finds, with the scores of the vectors."""
+        index, vectors, queries = self.index, self.vectors, request.queries
+        if not self._rescores:
+            note_index_search(index, len(queries), width, params)
+            return index.search(queries, width, None, params)
+        count = min(index.row_count, index.candidates(width, params))
+        note_index_search(index, len(queries), count, params)
+        rows = index.search(queries, count, None, params).rows
+        if isinstance(vectors, Vectors):
+            return best_among(vectors, queries, width, request.metric, rows)
+        return best_scored_among(vectors, queries, width, request.metric, rows)
+
+    def _search_all(self, params: SearchParams, request: VectorSearch) -> BestRows:
+        best = self.find_nearest(request, request.k, {**request.params, **params})
+        if not best.is_full:
+            self.scan_into(best, np.flatnonzero(best.rows[:, -1] < 0), request, None)
+        return _order_ties(best, request.metric)
+
+    def _search_filtered(self, mask: RowMask, attempt: Attempt, request: VectorSearch) -> BestRows:
+        step = max(1, WIDTH_ENTRIES_MAX // attempt.width)
+        if len(request.queries) <= step:
+            return self._filter_nearest(request, mask, attempt)
+        blocks = [request.queries[start : start + step] for start in range(0, len(request.queries), step)]
+        parts = [self._filter_nearest(request.for_queries(block, request.k), mask, attempt) for block in blocks]
+        return BestRows(*map(np.concatenate, zip(*parts, strict=True)))
+
+    def _filter_nearest(self, request: VectorSearch, mask: RowMask, attempt: Attempt) -> BestRows:
+        """Filter each query's nearest rows. Widen the search for queries with too few, then use brute force."""
+        result = empty_best_rows(len(request.queries), request.k, request.metric)
+        left, pending = request, np.arange(len(request.queries))
+        for _ in range(ATTEMPTS_MAX):
+            near = self.find_nearest(left, attempt.width, attempt.params)
+            passing = mask.contains(near.rows) & (near.rows >= 0)
+            counts = passing.sum(axis=1)
+            done = counts >= request.k
+            _take_first(result, pending[done], BestRows(near.scores[done], near.rows[done]), passing[done])
+            pending = pending[~done]
+            if not len(pending):
+                return _order_ties(result, request.metric)
+            left = request.for_queries(request.queries[pending], request.k)
+            attempt = self._widen(attempt, request, float(counts[~done].mean()))
+            costs_more = self._attempt_us(attempt, len(pending)) >= self.scan_us(left, mask)
+            if costs_more or len(pending) * attempt.width > 2 * WIDTH_ENTRIES_MAX:
+                break
+        self.scan_into(result, pending, request, mask)
+        return _order_ties(result, request.metric)
+
+    def _widen(self, attempt: Attempt, request: VectorSearch, passed: float) -> Attempt:
+        """Choose the attempt after one where only `passed` rows passed. Passing rows may all be at the far end."""
+        needed = _width(request.k, (passed + 0.5) / attempt.width)
+        width = min(max(needed, 2 * attempt.width), WIDENING_MAX * attempt.width)
+        return Attempt(width, self.index.params_for(request.k, width, request.params))
+
+    def _fetch_us(self, attempt: Attempt, query_count: int) -> float:
+        """Estimate an attempt's wait for the object store.
+
+        Beside complete vectors the index counts as present, or scans would win every time and it would never arrive.
+        """
+        index, vectors = self.index, self.vectors
+        if not isinstance(vectors, Vectors) or vectors.is_local:
+            return 0.0
+        wait_us = as_planning(index).fetch_us(attempt.width, attempt.params, query_count)
+        if not index.scores_exactly:
+            wait_us += vectors.fetch_us(query_count * index.candidates(attempt.width, attempt.params))
+        return wait_us
+
+    def _attempt_us(self, attempt: Attempt, query_count: int) -> float:
+        """Estimate an attempt's cost with rescoring; infinite if the width is most of the index or is unreachable."""
+        index, vectors = self.index, self.vectors
+        count = index.candidates(attempt.width, attempt.params)
+        if attempt.is_calibrated and (2 * attempt.width > index.row_count or count > index.row_count):
+            return math.inf
+        fetch_us = self._fetch_us(attempt, query_count)
+        if not self._rescores:
+            return index.cost_us(attempt.width, attempt.params) * query_count + fetch_us
+        rescoring_us = pairs_cost_us(vectors, count) if isinstance(vectors, Vectors) else 0.0
+        return (index.cost_us(count, attempt.params) + rescoring_us) * query_count + fetch_us
+
+
+class _PlainIndex(PlanningIndex):
+    """Plans for an index that implements only the plug-in contract, or for none."""
+
+    def __init__(self, index: Any) -> None:
+        self._index = index
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        if self._index is None:
+            return IndexPlanner(vectors)
+        if isinstance(self._index, ExactIndex):
+            return ExhaustivePlanner(self._index, vectors)
+        return PostFilter(self._index, vectors)
+
+
+def as_planning(index: object) -> PlanningIndex:
+    """Return an index (None: no index) with the default plans, unless it has its own."""
+    return index if isinstance(index, PlanningIndex) else _PlainIndex(index)
+
+
+def plans_each_query(request: VectorSearch, mask: RowMask | None) -> bool:
+    """Return whether each query of a batch must get the plan that it would get alone.
+
+    A batched scan is far cheaper per query. But a user who sets search parameters has usually measured recall with
+    large batches, and should get the same rows from single queries.
+    """
+    return not request.params.keys() <= NO_EFFORT and is_nearly_all(mask)
+
+
+def _width(k: int, share: float) -> int:
+    """Return the width at which k rows pass at selectivity `share`: the mean plus 1.5 standard deviations."""
+    return math.ceil((k + 1.5 * math.sqrt(k) + 1) / share)
+
+
+def _take_first(result: BestRows, positions: Rows, near: BestRows, passing: Bools) -> None:
+    """Write the first k kept rows of each line of `near` to the lines `positions` of `result`."""
+    k = result.rows.shape[1]
+    if len(passing) == 1:
+        first = np.flatnonzero(passing[0])[:k]
+        result.scores[positions], result.rows[positions] = near.scores[:, first], near.rows[:, first]
+        return
+    chosen = passing & (np.cumsum(passing, axis=1) <= k)
+    result.scores[positions] = near.scores[chosen].reshape(-1, k)
+    result.rows[positions] = near.rows[chosen].reshape(-1, k)
+
+
+def _order_ties(best: BestRows, metric: Metric) -> BestRows:
+    """Order equal scores by row; indexes return them in visit order."""
+    if best.scores.size <= FEW_SCORES and len(set(best.scores.ravel().tolist())) == best.scores.size:
+        return best
+    tied = best.scores[:, 1:] == best.scores[:, :-1]
+    if not (tied & (best.rows[:, 1:] < best.rows[:, :-1])).any():
+        return best
+    badness = -best.scores if metric.larger_is_better else best.scores
+    rows = np.where(best.rows < 0, np.iinfo(np.int64).max, best.rows)
+    order = np.lexsort((rows, badness), axis=-1)
+    return BestRows(np.take_along_axis(best.scores, order, axis=1), np.take_along_axis(best.rows, order, axis=1))

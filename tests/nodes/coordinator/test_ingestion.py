@@ -9,8 +9,10 @@ import numpy as np
 import pytest
 
 from elanus.model.requests import AlterPropertiesRequest
+from elanus.model.segment import IndexFile
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.data.node import DataNode
+from elanus.nodes.protocols.contracts import BuildTask
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import Client, row, run
 
@@ -68,3 +70,30 @@ def test_a_shard_that_expects_rows_is_asked_ever_more_rarely() -> None:
         assert 0 < questions.call_count <= 12
 
     run(scenario, Options(growing_bytes_max=16384, growing_idle_s=600))
+
+
+@pytest.mark.parametrize("build_s", [0, 3, 7, 12])
+@pytest.mark.parametrize("batch_count", [6, 12])
+def test_a_row_is_indexed_at_most_twice_when_builds_lag(batch_count: int, build_s: float) -> None:
+    built_rows, build = [], DataNode.build
+
+    async def scenario(world: World) -> None:
+        async def build_slowly(node: DataNode, task: BuildTask) -> IndexFile:
+            built_rows.append(task.entry.row_count)
+            await world.sleep(build_s * task.entry.row_count / 1100)
+            return await build(node, task)
+
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT")
+        properties = {"default_indexes.enabled": "false"}
+        await world.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties=properties))
+        with mock.patch.object(DataNode, "build", build_slowly):
+            for start in range(0, 1100 * batch_count, 1100):
+                await client.insert([row(start + offset, vector=VECTORS[offset]) for offset in range(1100)])
+                await world.sleep(2)
+            await client.flush()
+            await world.sleep(60 + 3 * batch_count * build_s)
+
+    run(scenario, Options(growing_bytes_max=16384, segment_bytes_max=250_000))
+    assert max(built_rows) > 3 * 1100, "the segments were not merged"
+    assert sum(built_rows) <= 2 * 1100 * batch_count, built_rows

@@ -93,14 +93,24 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
 
 
 def _is_premature(group: Sequence[SegmentEntry], policy: CompactionPolicy) -> bool:
-    """Return whether merging these segments now would have their rows indexed a third time.
+    """Return whether merging these segments now would have some of their rows indexed a third time.
 
     Large, indexed segments wait until they fill a segment, which is never merged again.
     """
     total_bytes = sum(entry.size_bytes for entry in group)
-    indexed_bytes = sum(entry.size_bytes for entry in group if list_requested_indexes(entry))
     fitting_count = bytes_allowed(group[0], policy.segment_bytes_max) * len(group) // total_bytes
-    return len(group) < fitting_count <= WAITING_SEGMENTS_MAX and 2 * indexed_bytes > total_bytes
+    return len(group) < fitting_count <= WAITING_SEGMENTS_MAX and any(map(list_requested_indexes, group))
+
+
+def awaits_busy_segment(
+    group: Sequence[SegmentEntry], busy: Sequence[SegmentEntry], merging: Iterable[Set[int]], policy: CompactionPolicy
+) -> bool:
+    """Return whether a merge is premature because one of the `busy` segments, or its running merge, could join it."""
+    if len(group) < 2 or not _is_premature(group, policy):
+        return False
+    room_bytes = bytes_allowed(group[0], policy.segment_bytes_max) - sum(entry.size_bytes for entry in group)
+    neighbours = (entry for entry in busy if entry.partition_id == group[0].partition_id)
+    return any(unit.size_bytes <= room_bytes for unit in _units(neighbours, merging))
 
 
 def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: CompactionPolicy) -> set[int]:

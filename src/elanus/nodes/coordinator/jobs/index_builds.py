@@ -19,17 +19,8 @@ from elanus.model.index import IndexDefinition
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest, SegmentEntry
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.coordinator.jobs.background_tasks import (
-    BackgroundTask,
-    BackgroundTasks,
-    TaskKind,
-)
-from elanus.nodes.coordinator.jobs.compaction_policy import (
-    add_index,
-    needs_index,
-    plan_builds,
-    should_delay_build,
-)
+from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTask, BackgroundTasks, TaskKind
+from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_index, plan_builds, should_delay_build
 from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
 from elanus.nodes.task_cost import build_cores, build_s
 
@@ -152,7 +143,7 @@ class IndexBuilds:
 
         field = _field(planned, definition)
         try:
-            return await self._tasks.slots.build(
+            file = await self._tasks.slots.build(
                 vchannel,
                 build_s(entry, field),
                 definition,
@@ -165,6 +156,15 @@ class IndexBuilds:
             # The segment is searched without the index, and DescribeIndex reports the failure.
             self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
             return None
+        if file is not None:
+            self._events.info(
+                "index.written",
+                shard=vchannel,
+                segment=entry.segment_id,
+                index_type=file.resolved_type,
+                rows=entry.row_count,
+            )
+        return file
 
     async def _add_index(self, collection_id: int, vchannel: str, segment_id: int, file: IndexFile) -> None:
         collection = self._tasks.collection(collection_id)

@@ -27,16 +27,12 @@ from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import expire_before, expiry_of_rows, ttl_ms
 from elanus.model.types import CompactionStatus
 from elanus.nodes.coordinator.allocators import IdAllocator
-from elanus.nodes.coordinator.jobs.background_tasks import (
-    RETRY_S,
-    BackgroundTask,
-    BackgroundTasks,
-    TaskKind,
-)
+from elanus.nodes.coordinator.jobs.background_tasks import RETRY_S, BackgroundTask, BackgroundTasks, TaskKind
 from elanus.nodes.coordinator.jobs.clustering_compaction import order_by, plan_pass
 from elanus.nodes.coordinator.jobs.compaction_policy import (
     CompactionPolicy,
     LiveDefinitions,
+    awaits_busy_segment,
     bytes_allowed,
     has_new_deletes,
     limit_segments,
@@ -136,11 +132,15 @@ class Merges:
         replaced |= self.manual.in_passes(manifest)
         builds = self._tasks.of(collection.collection_id, TaskKind.BUILD)
         building = {segment_id for task in builds for segment_id in task.segment_ids}
-        free = without_segments(manifest, replaced | building)
+        busy_ids = replaced | building
+        free = without_segments(manifest, busy_ids)
         few = msgspec.structs.replace(policy, merge_count_min=2, expects_flushes=False)
         compacts = self._tasks.compacts(collection)
         eventual = policy if is_ingesting else few
         plans = plan_compactions(free, eventual if is_idle else policy) if compacts else []
+        busy = [entry for entry in manifest.segments if entry.segment_id in busy_ids]
+        postponed = [inputs for inputs in plans if awaits_busy_segment(inputs, busy, merging, policy)]
+        plans = [inputs for inputs in plans if inputs not in postponed]
         unplanned = without_segments(free, {entry.segment_id for inputs in plans for entry in inputs})
         limit_bytes = self._tasks.merge_limit_bytes(collection.collection_id)
         for inputs in plans + self._plan_erasure(collection, unplanned, policy):
@@ -155,6 +155,7 @@ class Merges:
             return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
         waits = bool(plan_compactions(without_segments(free, replaced), few))
         soon = merged_soon(manifest, merging, eventual) - replaced
+        soon -= {entry.segment_id for inputs in postponed for entry in inputs}  # A first build does not wait for them.
         if merging:
             soon &= {entry.segment_id for entry in manifest.segments if self._may_await_merge(collection, entry)}
             waits |= bool(soon)

@@ -49,8 +49,8 @@ MEDIAN_MS_MAX: Final = 35.0
 class Blends:
     """Generates the same unit vectors whenever the arguments are the same."""
 
-    def __init__(self, path: Path) -> None:
-        data = load(path, None, WARM_UP_QUERIES + QUERIES)
+    def __init__(self, path: Path, query_count: int = WARM_UP_QUERIES + QUERIES) -> None:
+        data = load(path, None, query_count)
         self._embeddings, self._held_out = data.vectors, data.queries
         self._neighbours: Ints | None = None
 

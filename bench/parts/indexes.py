@@ -35,6 +35,7 @@ from elanus.index.columns.binary import BinaryVectors
 from elanus.index.contract import RowMask, VectorIndex
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.scan.faiss_kernels import library
+from elanus.index.segment_build import BuiltIndex, build_for_segment
 from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -235,13 +236,17 @@ def measure(entry: Entry, world: World) -> Figures:
     resolved = registry.resolve(registry.validate_definition(provided, field), field)
     faiss.omp_set_num_threads(CORES)
     began_s = time.process_time()
-    parts = registry.build(resolved, world.values, CORES) if resolved.needs_file else []
+    built = (
+        build_for_segment(resolved, world.values, CORES, data_type=data_type)
+        if resolved.needs_file
+        else BuiltIndex([], 0)
+    )
     build_s = time.process_time() - began_s
-    size = sum(len(part) for part in parts)
+    size = built.searched_bytes
     with TemporaryFile(dir=ROOT / "bench") as file:
-        file.writelines(parts)
+        file.writelines(built.parts)
         file.flush()
-        del parts
+        del built
         gc.collect()
         faiss.omp_set_num_threads(1)
         before = _resident_bytes()

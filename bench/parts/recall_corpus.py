@@ -6,19 +6,25 @@ An index cannot foresee the queries marked †. A server learns their parameters
 
 The second table has the distributions of real embeddings, with the recall and the distances computed per query. Its
 last column gives all queries the calibrated `ef`, as faiss needs. `--embeddings --rows 100000` prints it alone.
+
+`--models` instead embeds the descriptions with other models, and prints the recall in memory and beyond it.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
+import subprocess
 import time
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 
 import numpy as np
 import pyarrow.parquet as pq
 
 from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.support.environment import CACHE, virtual_environment
 from bench.support.results import print_row, print_table
 from elanus.index import registry
 from elanus.index.autoindex import HNSW_PARAMS
@@ -27,10 +33,13 @@ from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
 from elanus.index.native.graph import KERNEL
 from elanus.index.planner import VectorSearch, plan_vector_search
 from elanus.index.scan.faiss_kernels import initialize_thread
+from elanus.index.segment_build import build_for_segment
+from elanus.index.vectors import Residency
+from elanus.model.types import Metric
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
 from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
-from elanus.testing.conformance.recall import build_faiss_graph, search_counting
+from elanus.testing.conformance.recall import build_faiss_graph, measure_served_recall, search_counting
 
 ROWS, QUERIES, DIMENSION = 20_000, 500, 64
 ROUNDS = 3
@@ -38,6 +47,12 @@ HEADER = ["Distribution", "Default", "Filtered", f"`ef` {EF_MIN_DEFAULT}", f"fai
 SHARES = (0.5, 0.1)
 EMBEDDING_QUERIES = 300
 BLENDED_WEIGHT = 0.7
+MODELS = {"intfloat/e5-small-v2": ("passage: ", "query: "), "sentence-transformers/all-mpnet-base-v2": ("", "")}
+"""With their prompts for rows and for queries. The first one's vectors share a large mean."""
+_EMBED = """
+import json, sys, numpy, sentence_transformers
+numpy.save(sys.argv[2], sentence_transformers.SentenceTransformer(sys.argv[1]).encode(json.load(sys.stdin)))
+"""
 
 
 def measure(
@@ -62,7 +77,7 @@ def compare(one: Distribution, row_count: int) -> list[str]:
     """Build both graphs, and return the distribution's row of the table."""
     data, metric = one.draw(row_count, QUERIES, DIMENSION), one.metric
     begun_s = time.process_time()
-    file = b"".join(registry.build(ResolvedIndex("HNSW", metric, dict(HNSW_PARAMS), True), data.stored, 1))
+    file = b"".join(build_for_segment(ResolvedIndex("HNSW", metric, dict(HNSW_PARAMS), True), data.stored, 1).parts)
     built_s = time.process_time()
     graph = build_faiss_graph(data, metric)
     builds = f"{built_s - begun_s:.1f} ({time.process_time() - built_s:.1f})"
@@ -95,8 +110,8 @@ def read_embeddings(path: Path, count: int) -> np.ndarray:
 def count_distances(distribution: Distribution, real: np.ndarray, row_count: int, dimension: int) -> list[str]:
     """Build a graph as a data node does, and return the distribution's row of the second table."""
     data = distribution.draw(row_count, EMBEDDING_QUERIES, dimension, real=real)
-    resolved = ResolvedIndex("HNSW", distribution.metric, dict(HNSW_PARAMS), True, has_column=True)
-    index = registry.load(memoryview(b"".join(registry.build(resolved, data.stored, 1))))
+    resolved = ResolvedIndex("HNSW", distribution.metric, dict(HNSW_PARAMS), True)
+    index = registry.load(memoryview(b"".join(build_for_segment(resolved, data.stored, 1).parts)))
     masks = [None, *(RowMask.of(np.random.default_rng(1).random(row_count) < share) for share in SHARES)]
     cells = [search_counting(index, data, {}, mask) for mask in masks]
     calibrated_ef = index.params_for(K, K, {})["ef"]
@@ -105,16 +120,48 @@ def count_distances(distribution: Distribution, real: np.ndarray, row_count: int
     return [distribution.label, *(f"{recall:.3f}, {distances:,.0f}" for recall, distances in cells)]
 
 
+def embed_descriptions(path: Path, model: str, row_count: int) -> Data:
+    """Return the embeddings of random descriptions, and those of others as queries. They are computed once."""
+    file = CACHE / f"{path.stem}-{model.partition('/')[2]}-{row_count}.npy"
+    if not file.exists():
+        texts = pq.read_table(path, columns=["description"])["description"].to_pylist()
+        chosen = np.random.default_rng(0).permutation(len(texts))[: EMBEDDING_QUERIES + row_count].tolist()
+        prompted = [MODELS[model][number < EMBEDDING_QUERIES] + texts[row] for number, row in enumerate(chosen)]
+        python = virtual_environment("transformers", "sentence-transformers") / "bin/python"
+        subprocess.run([python, "-c", _EMBED, model, file], input=json.dumps(prompted), text=True, check=True)
+    queries, rows = np.split(np.load(file), [EMBEDDING_QUERIES])
+    return Data(rows, queries)
+
+
+def compare_residencies(path: Path, row_count: int) -> None:
+    """Print each model's recall with the vectors in memory and on disk."""
+    searches = list(product((1, *SHARES), (K, 100)))
+    print_table(["Recall in memory; beyond", "Codes", *(f"Top {k} of {share:.0%}" for share, k in searches)])
+    for model, metric in product(MODELS, (Metric.COSINE, Metric.L2)):
+        data = embed_descriptions(path, model, row_count)
+        built = build_for_segment(ResolvedIndex("HNSW", metric, dict(HNSW_PARAMS), True), data.stored, 1)
+        index, cells = registry.load(memoryview(b"".join(built.parts))), []
+        for share, k in searches:
+            mask = RowMask.of(np.random.default_rng(1).random(index.row_count) < share)
+            recalls = [measure_served_recall(index, data, k, mask, way) for way in (Residency.MEMORY, Residency.DISK)]
+            cells.append("; ".join(f"{recall:.3f}" for recall in recalls))
+        print_row(f"{model.partition('/')[2]}, {metric}", "2 bits" if built.two_bit_bytes else "SQ8", *cells)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=ROWS)
     parser.add_argument("--embeddings", nargs="*", metavar="NAME", help="only the second table, or these rows of it")
     parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
     parser.add_argument("--dimension", type=int, help="reduce the embeddings to so many")
+    parser.add_argument("--models", action="store_true", help="installs PyTorch, and downloads the models")
     options = parser.parse_args()
     if not KERNEL.wait():
         raise SystemExit("the graph kernel cannot be compiled here")
     initialize_thread(1)
+    if options.models:
+        compare_residencies(options.data, options.rows)
+        return
     if options.embeddings is None:
         print_table([*HEADER, "Build, s (faiss)"])
         for one in CORPUS:

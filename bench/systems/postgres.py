@@ -41,7 +41,7 @@ def version() -> str:
 
 
 def launch(directory: Path) -> Launch:
-    """Create an empty database. PostgreSQL refuses to run as root, so it then runs as `nobody`."""
+    """Create a database unless it exists. PostgreSQL refuses to run as root, so it then runs as `nobody`."""
     programs = conda_environment("postgres", *PROGRAMS) / "bin"
     user = "nobody" if os.getuid() == 0 else None
     if user:
@@ -53,7 +53,8 @@ def launch(directory: Path) -> Launch:
         shutil.chown(directory, user)
     data = directory / "data"
     make = (str(programs / "initdb"), "-D", str(data), "-U", "bench", "-A", "trust", "-E", "UTF8", "--no-locale")
-    subprocess.run(wrap_command(make, user), check=True, cwd=directory, stdout=subprocess.DEVNULL)
+    if not data.exists():
+        subprocess.run(wrap_command(make, user), check=True, cwd=directory, stdout=subprocess.DEVNULL)
     (port,) = free_ports(1)
     settings = [word for name, value in SETTINGS.items() for word in ("-c", f"{name}={value}")]
     return Launch((str(programs / "postgres"), "-D", str(data), "-p", str(port), *settings), port, directory, user=user)

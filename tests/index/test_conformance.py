@@ -17,6 +17,7 @@ from elanus.testing.conformance.index import (
     check_file,
     check_masks,
     check_planned,
+    check_segment_index,
     check_small,
     check_time,
     index_cases,
@@ -45,7 +46,11 @@ The planner sees only scores, and float vectors cover all metrics.
 
 
 def is_sampled(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
-    if check in (check_planned, check_correlated) and case.metric is not FILTERED.get(case.data_type, case.metric):
+    if check is check_segment_index and case.index_type != "HNSW":
+        return True
+    if check in (check_planned, check_correlated, check_segment_index) and case.metric is not FILTERED.get(
+        case.data_type, case.metric
+    ):
         return True
     return check is check_time or not (case.data_type is FieldType.FLOAT_VECTOR or case.index_type in ALL_TYPES)
 

@@ -5,21 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import lru_cache
+from itertools import product
 from typing import Any
 
+import numpy as np
 import pytest
 
 from elanus.index import registry
 from elanus.index.autoindex import HNSW_PARAMS
-from elanus.index.contract import BestRows, ResolvedIndex
+from elanus.index.contract import BestRows, ResolvedIndex, RowMask
 from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
 from elanus.index.native.graph import KERNEL
+from elanus.index.segment_build import build_for_segment
+from elanus.index.vectors import Residency
 from elanus.model.types import DataType
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
 from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
 from elanus.testing.conformance.index import file_of, index_cases
-from elanus.testing.conformance.recall import build_faiss_graph, check_recall, measure_recalls
+from elanus.testing.conformance.recall import build_faiss_graph, check_recall, measure_recalls, measure_served_recall
 from tests.support.embeddings import read_demo_embeddings
 
 CASES = {case.index_type: case for case in index_cases() if case.data_type is DataType.FLOAT_VECTOR}
@@ -107,3 +111,20 @@ def test_recall_guarantees_hold_on_real_embeddings(index_type: str, distribution
     # Only the kernel's walk adapts to each query.
     is_foreseen = distribution.name != "another modality" or (index_type == "HNSW" and bool(KERNEL.entries))
     check_recall(index, distribution._replace(is_foreseeable=is_foreseen), data)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("size", ["small", pytest.param("large", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("distribution", [*CORPUS, *EMBEDDING_CORPUS], ids=lambda distribution: distribution.label)
+def test_the_default_index_keeps_its_recall_in_memory_and_beyond(distribution: Distribution, size: str) -> None:
+    """The small graphs have too few dimensions for two-bit codes, unless they are of real embeddings."""
+    data = draw(distribution, size)
+    if distribution in EMBEDDING_CORPUS:
+        data = distribution.draw(
+            *((2500, 100, 72) if size == "small" else (6800, 200, 384)), real=read_demo_embeddings()
+        )
+    built = build_for_segment(ResolvedIndex("HNSW", distribution.metric, dict(HNSW_PARAMS), True), data.stored, 1)
+    index = registry.load(memoryview(b"".join(built.parts)))
+    masks = None, RowMask.of(np.random.default_rng(1).random(index.row_count) < 0.3)
+    for k, mask, residency in product((10, 100), masks, (Residency.MEMORY, Residency.DISK)):
+        assert measure_served_recall(index, data, k, mask, residency) >= 0.95, (k, mask is None, residency)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from elanus.base.thresholds import Thresholds
 from elanus.index.scalars.default_indexes import ROWS_MIN
 from tests.model.config import choose_config
 from tests.model.run import run_model
@@ -45,6 +46,16 @@ def test_segments_with_and_without_default_indexes_agree_with_the_model(tmp_path
     properties = config.properties | {"default_indexes.enabled": is_enabled}
     large = replace(config, row_count=2 * ROWS_MIN, shard_count=1, has_partition_key=False, settings={})
     run_model(tmp_path, 0, 40, replace(large, properties=properties))
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))])
+@pytest.mark.parametrize("page_cache_bytes", [0, pytest.param(1 << 60, marks=pytest.mark.soak)])
+def test_graphs_in_memory_and_beyond_agree_with_the_model(tmp_path: Path, seed: int, page_cache_bytes: int) -> None:
+    thresholds = Thresholds(
+        resident_vector_bytes_max=page_cache_bytes, whole_file_bytes_max=0, eager_column_bytes_max=0
+    )
+    config = replace(choose_config(seed), index_type="AUTOINDEX", thresholds=thresholds, settings={})
+    run_model(tmp_path, seed, 25, replace(config, row_count=5000, shard_count=1, has_partition_key=False))
 
 
 def test_a_difference_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,7 +40,7 @@ class Thresholds(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     segment_visit_us: float = 100.0
     """The fixed cost of reading one segment, which a bundle saves."""
     resident_vector_bytes_max: int = 1 << 60
-    """More loaded vectors than this count as on disk, as do more than the memory holds."""
+    """Limits the page cache that a query node counts on for its vectors and their indexes."""
     derived_bytes_max: int = 1 << 60
     """Limits the cache of derived data below its share of the memory."""
     listed_rows_max: int = 512

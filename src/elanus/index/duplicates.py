@@ -6,6 +6,7 @@ row with each vector. They also tie, so a measurement of recall must accept any 
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 import numpy as np
@@ -15,11 +16,18 @@ from elanus.index.contract import Floats, Rows
 from elanus.index.vectors import BLOCK_FLOATS
 
 HASH_SEED: Final = 20_190_908
+DIMENSIONS_MAX: Final = 16
+"""The dimensions whose factors are cached."""
+
+
+@lru_cache(DIMENSIONS_MAX)
+def _draw_factors(dimension: int) -> npt.NDArray[np.uint64]:
+    return np.random.default_rng(HASH_SEED).integers(1, 1 << 63, dimension, dtype=np.uint64) | np.uint64(1)
 
 
 def hash_rows(vectors: Floats) -> npt.NDArray[np.uint64]:
     """Return a hash (n,) of each vector, which is the same for equal ones."""
-    factors = np.random.default_rng(HASH_SEED).integers(1, 1 << 63, vectors.shape[1], dtype=np.uint64) | np.uint64(1)
+    factors = _draw_factors(vectors.shape[1])
     step = max(1, BLOCK_FLOATS // max(1, vectors.shape[1]))
     hashes = np.empty(len(vectors), np.uint64)
     for start in range(0, len(vectors), step):

@@ -10,7 +10,6 @@ from elanus.index.defaults import BACKGROUND as BACKGROUND
 from elanus.index.defaults import EFFORT as EFFORT
 from elanus.index.native.graph import WALK_EFFORT
 from elanus.index.planner import Scorer, VectorSearch, VectorSearchPlan
-from elanus.index.plans import Estimator
 from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
@@ -39,16 +38,20 @@ def plan_search(
     return plan_with_effort(Scorer(index, vectors), request, mask)
 
 
-def plan_with_effort(
-    scorer: Scorer, request: VectorSearch, mask: RowMask | None, estimator: Estimator | None = None
-) -> VectorSearchPlan:
-    """Plan like `plan_search`, with a scorer that may have served earlier searches, or with its `estimator`."""
-    planner = scorer if estimator is None else estimator
-    if scorer.index is None or request.effort is None:
-        return planner.plan(request, mask)
-    params = scaled_params(scorer.index, request.k, {**request.params, EFFORT: request.effort})
-    plan = planner.plan(request.with_params(params), mask)
-    return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.with_params(params)))
+def plan_with_effort(scorer: Scorer, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+    """Plan like `plan_search`, with a scorer that may have served earlier searches."""
+    if request.effort is None:
+        return scorer.plan(request, mask)
+    scaled = apply_effort(scorer.index, request)
+    plan = scorer.plan(scaled, mask)
+    return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.with_params(scaled.params)))
+
+
+def apply_effort(index: VectorIndex | None, request: VectorSearch) -> VectorSearch:
+    """Return the search with the index's own parameters in place of its effort."""
+    if index is None or request.effort is None:
+        return request
+    return request.with_params(scaled_params(index, request.k, {**request.params, EFFORT: request.effort}))
 
 
 def scaled_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:

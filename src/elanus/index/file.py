@@ -78,6 +78,8 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """For the graph kernel's walks. faiss, and releases that do not know this field, search by `efforts`."""
     reused_rows: int = 0
     """The rows that a graph took over with their links."""
+    two_bit_efforts: tuple[Effort, ...] = ()
+    """The candidates of a walk on `graphs.walk_codes`."""
 
 
 class Sectioned(Protocol):
@@ -128,7 +130,7 @@ def append_array(
     size = sum(part.nbytes for part in file[:-1])
     padding = -size % array.itemsize
     sections = {**trailer.sections, name: Section(array.dtype.str, array.shape, size + padding)}
-    body = [*file[:-1], memoryview(bytes(padding)), array.view(np.uint8).data]
+    body = [*file[:-1], memoryview(bytes(padding)), array.reshape(-1).view(np.uint8).data]
     return write_parts(body, msgspec.structs.replace(trailer, sections=sections))
 
 

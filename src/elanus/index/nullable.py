@@ -44,15 +44,15 @@ def build_nullable(
     rows: Rows = np.flatnonzero(non_null)
     if not len(rows):  # An index needs one vector. Its row is null, so no search returns it.
         rows, vectors = np.zeros(1, np.int64), np.zeros_like(vectors[:1])
-    inner = kind.build(
-        resolved, _move_rows(vectors, rows) if isinstance(vectors, OwnVectors) else vectors[rows], threads
-    )
+    inner = kind.build(resolved, take_non_null(vectors, rows), threads)
     metric = resolved.metric or Metric.COSINE
     return write_nested(inner, {NON_NULL: rows}, Trailer(resolved.index_type, metric, len(non_null), vectors.shape[1]))
 
 
-def _move_rows(vectors: OwnVectors, rows: Rows) -> OwnVectors:
-    """Move these ascending rows to the front of `vectors` in place, and return that prefix."""
+def take_non_null(vectors: Any, rows: Rows) -> Any:
+    """Return these ascending rows. `OwnVectors` move them to their front in place."""
+    if not isinstance(vectors, OwnVectors):
+        return vectors[rows]
     for start in range(0, len(rows), MOVED_ROWS):
         chunk = rows[start : start + MOVED_ROWS]
         vectors[start : start + len(chunk)] = vectors[chunk]
@@ -80,6 +80,7 @@ class NullableIndex(PlanningIndex):
         self.dimension = self._inner.dimension
         self.size_bytes = len(data)
         self.scores_exactly = self._inner.scores_exactly
+        self.walked_parts = as_planning(self._inner).walked_parts
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
         return PostFilter(self, vectors, bounds_fetches=True)

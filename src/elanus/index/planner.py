@@ -29,20 +29,13 @@ from elanus.index.columns.whole_query_scan import ScoredVectors, scored_cost_us,
 from elanus.index.contract import BestRows, RowMask, SearchParams, VectorIndex
 from elanus.index.defaults import EXACT as EXACT
 from elanus.index.inverted_index.sparse_index import as_scored
-from elanus.index.plans import (
-    MEMO_ENTRIES_MAX,
-    IndexPlanner,
-)
+from elanus.index.plans import IndexPlanner, PlanCache
 from elanus.index.plans import VectorSearch as VectorSearch
 from elanus.index.plans import VectorSearchPlan as VectorSearchPlan
 from elanus.index.post_filter import PostFilter, as_planning
 from elanus.index.profiling import SCAN, note_scan
 from elanus.index.range_plans import plan_range_search
-from elanus.index.scan.brute_force import (
-    are_apart,
-    best_among,
-    pairs_cost_us,
-)
+from elanus.index.scan.brute_force import are_apart, best_among, pairs_cost_us
 from elanus.index.vectors import Vectors
 
 SPARE_CANDIDATES: Final = 8
@@ -76,7 +69,7 @@ class Scorer:
     What depends on neither the queries nor the rows is prepared once, so a new mask costs only the choice of a plan.
     """
 
-    __slots__ = ("_masked", "_unmasked", "index", "index_planner", "row_count", "vectors")
+    __slots__ = ("_plans", "index", "index_planner", "row_count", "vectors")
 
     def __init__(self, index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> None:
         self.index = index
@@ -85,10 +78,7 @@ class Scorer:
         if index is not None:
             check(index.row_count == self.row_count, "the index does not match the vectors or the metric")
         self.index_planner = as_planning(index).planner(vectors)
-        self._unmasked: dict[tuple[int, int], VectorSearchPlan] = {}
-        """The plans of all rows, by k and the number of queries."""
-        self._masked: tuple[RowMask, tuple[int, int], VectorSearchPlan] | None = None
-        """The last plan of some rows. A repeated filter's mask comes again, and so does that of the live rows."""
+        self._plans = PlanCache()
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan the search of the rows in `mask` (None: all)."""
@@ -106,24 +96,18 @@ class Scorer:
                 cost_us = scored_cost_us(vectors, request.queries)
                 return VectorSearchPlan(cost_us, partial(_search_column, vectors, mask))
             return self._plan_uncached(request, mask)
-        key = request.k, len(request.queries)
-        if mask is not None:
-            last = self._masked
-            if last is None or last[0] is not mask or last[1] != key:
-                last = self._masked = mask, key, self._plan_uncached(request, mask)
-            return last[2]
-        plan = self._unmasked.get(key)
+        plan = self._plans.find(request, mask)
         if plan is None:
-            plan = self._plan_uncached(request, None)
-            if len(self._unmasked) < MEMO_ENTRIES_MAX:
-                self._unmasked[key] = plan
+            plan = self._plan_uncached(request, mask)
+            if not self.index_planner.is_provisional:
+                self._plans.add(request, mask, plan)
         return plan
 
     def _plan_uncached(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         planner = self.index_planner
         by_index = self._plan_exact(request, mask) if request.is_exact else planner.plan(request, mask)
-        top_k = by_index or planner.plan_scan(request, mask)
-        return plan_range_search(planner, top_k, request, mask) if "radius" in request.params else top_k
+        unbounded = by_index or planner.plan_scan(request, mask)
+        return plan_range_search(planner, unbounded, request, mask) if "radius" in request.params else unbounded
 
     def _plan_exact(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         """Plan an exact search whose candidates come from the index's codes; return None unless that is cheaper.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Final, NamedTuple, Protocol
@@ -11,7 +11,7 @@ import numpy as np
 
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors, scored_cost_us, search_scored
-from elanus.index.contract import BestRows, Floats, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Bytes, Floats, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.defaults import BACKGROUND, EFFORT, EXACT
 from elanus.index.profiling import SCAN, note_index_search, note_scan
 from elanus.index.scan.brute_force import (
@@ -82,6 +82,32 @@ class VectorSearchPlan(NamedTuple):
     run: Callable[[VectorSearch], BestRows]
 
 
+class PlanCache:
+    """The plans of searches that have the same parameters, by their rows, k and number of queries."""
+
+    __slots__ = ("_masked", "_unmasked")
+
+    def __init__(self) -> None:
+        self._unmasked: dict[tuple[int, int], VectorSearchPlan] = {}
+        self._masked: tuple[RowMask | None, dict[tuple[int, int], VectorSearchPlan]] = None, {}
+        """The plans of the last mask. A repeated filter's mask comes again, and so does that of the live rows."""
+
+    def find(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        last_mask, plans = (None, self._unmasked) if mask is None else self._masked
+        return plans.get((request.k, len(request.queries))) if last_mask is mask else None
+
+    def add(self, request: VectorSearch, mask: RowMask | None, plan: VectorSearchPlan) -> VectorSearchPlan:
+        """Retain a plan, and return it."""
+        last_mask, plans = (None, self._unmasked) if mask is None else self._masked
+        if last_mask is not mask:
+            plans = {}
+            self._masked = mask, plans
+        if len(plans) >= MEMO_ENTRIES_MAX:
+            plans.clear()
+        plans[request.k, len(request.queries)] = plan
+        return plan
+
+
 class Estimator(Protocol):
     """Finds candidates without reading the `stored` vectors, and leaves them to `rescoring`."""
 
@@ -90,6 +116,13 @@ class Estimator(Protocol):
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan a search for the rows that may be among the top k. They are best first, by estimated scores."""
+        ...
+
+    def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> BestRows | None:
+        """Search again, because the last candidate may still be a hit. Return None if that would gain nothing.
+
+        The result has the candidates for the top `depth`. For None the codes have failed, and it has the top k itself.
+        """
         ...
 
 
@@ -103,6 +136,10 @@ class IndexPlanner:
     """Whether `plan` always gives the true top k within the range, at a cost that depends on the queries."""
     prunes_by_radius = False
     """Whether a radius makes a search cheaper."""
+    is_cheaper_for_fewer = False
+    """Whether the cost of a search follows k, so that it pays to ask for less at first."""
+    is_provisional = False
+    """Whether a better plan may be possible soon, so that none is to be cached."""
 
     def __init__(self, vectors: Vectors | ScoredVectors) -> None:
         self.vectors = vectors
@@ -114,6 +151,10 @@ class IndexPlanner:
     def plan_code_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         """Like `plan`, for the true top k. The scores may differ from those of `plan_scan` by rounding."""
         return None
+
+    def prepare_unfiltered(self, request: VectorSearch) -> Callable[[VectorSearch], BestRows]:
+        """Return a search of all rows that uses the index however cheap a scan is, for a measurement on a sample."""
+        return (self.plan(request, None) or self.plan_scan(request, None)).run
 
     def estimator(self) -> Estimator | None:
         """Return what searches the index alone, if it has codes for that."""
@@ -173,6 +214,8 @@ class PlanningIndex:
     """Stands in for the column if searches never read that."""
     reads_whole_column = False
     """Whether searches are fastest once all vectors are verified, since they may then read any."""
+    walked_parts: Sequence[Bytes] = ()
+    """The parts of the file of which even a search beyond memory reads some at random."""
     fetches_by_query = False
     """Whether a search of a partly cached file fetches the parts that its queries need."""
 

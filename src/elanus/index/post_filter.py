@@ -14,6 +14,7 @@ unreachable nodes), brute force is the fallback.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -31,11 +32,7 @@ from elanus.index.plans import (
     is_nearly_all,
 )
 from elanus.index.profiling import note_index_search
-from elanus.index.scan.brute_force import (
-    best_among,
-    empty_best_rows,
-    pairs_cost_us,
-)
+from elanus.index.scan.brute_force import best_among, empty_best_rows, pairs_cost_us
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -97,6 +94,9 @@ class PostFilter(IndexPlanner):
         if mask is None:
             return VectorSearchPlan(index_us, partial(self._search_all, attempt.params))
         return VectorSearchPlan(index_us, partial(self._search_filtered, mask, attempt))
+
+    def prepare_unfiltered(self, request: VectorSearch) -> Callable[[VectorSearch], BestRows]:
+        return partial(self.find_nearest, width=request.k, params=request.params)
 
     def choose_first_attempt(self, request: VectorSearch, mask: RowMask | None) -> Attempt:
         """Choose the first attempt, assuming that the mask is independent of the query."""

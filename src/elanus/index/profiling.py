@@ -14,19 +14,24 @@ INTERIM: Final = "interim index"
 POSTINGS: Final = "postings"
 SCAN: Final = "scan"
 SQ8_SCAN: Final = "sq8 scan"
+TWO_BIT_SCAN: Final = "two-bit scan"
 THEN: Final = ", then "
 """Joins the strategies of a search that fell back from one to another."""
 _FAMILIES: Final = {"HNSW": GRAPH, "DISKANN": GRAPH, "IVF": IVF, "SCANN": IVF, "SPARSE": POSTINGS}
 _QUERY_VALUES: Final = ("radius", "range_filter")
 
 
-def note_index_search(index: VectorIndex, query_count: int, candidates: int, params: SearchParams) -> None:
-    """Note that the index was asked for this many candidates for each query."""
+def note_index_search(
+    index: VectorIndex, query_count: int, candidates: int, params: SearchParams, walked: str = ""
+) -> None:
+    """Note that the index was asked for this many candidates for each query, and what a graph has `walked`."""
     if (span := open_span()) is None:
         return
     _note_strategy(span, _strategy_of(index))
     numbers = {name: value for name, value in params.items() if type(value) in (int, float)}
     span.note(index=index.index_type, params={name: numbers[name] for name in numbers if name not in _QUERY_VALUES})
+    if walked:
+        span.note(walked=walked)
     span.count("candidates", query_count * candidates)
     span.count("attempts", 1)
 

@@ -10,17 +10,9 @@ import numpy as np
 
 from elanus.index.columns.whole_query_scan import search_scored
 from elanus.index.contract import BestRows, Bools, RowMask
-from elanus.index.plans import (
-    IndexPlanner,
-    VectorSearch,
-    VectorSearchPlan,
-)
+from elanus.index.plans import IndexPlanner, VectorSearch, VectorSearchPlan
 from elanus.index.profiling import SCAN, note_scan
-from elanus.index.scan.brute_force import (
-    best_of,
-    empty_best_rows,
-    score_all,
-)
+from elanus.index.scan.brute_force import best_of, empty_best_rows, score_all
 from elanus.index.scan.range_search import in_range
 from elanus.index.vectors import Vectors
 
@@ -29,12 +21,12 @@ RANGE_FACTORS: Final = (4, 32)
 
 
 def plan_range_search(
-    planner: IndexPlanner, top_k: VectorSearchPlan, request: VectorSearch, mask: RowMask | None
+    planner: IndexPlanner, unbounded: VectorSearchPlan, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan:
     """Plan a search that has a radius, given the plan that ignores it."""
     if "range_filter" not in request.params:
-        return VectorSearchPlan(top_k.cost_us, partial(_search_radius, top_k))
-    return VectorSearchPlan(top_k.cost_us, partial(_search_ring, planner, mask))
+        return VectorSearchPlan(unbounded.cost_us, partial(_search_radius, unbounded))
+    return VectorSearchPlan(unbounded.cost_us, partial(_search_ring, planner, mask))
 
 
 def _search_radius(best: VectorSearchPlan, request: VectorSearch) -> BestRows:

@@ -38,6 +38,7 @@ from elanus.index.faiss_factory import FaissFactoryIndex
 from elanus.index.file import read_trailer, split_nested, verify_trailer
 from elanus.index.framing import FramedIndexType, strip_frame
 from elanus.index.graphs.cold_graph import ColdGraph
+from elanus.index.graphs.column_graph import COLUMN_GRAPH_TYPES, COLUMN_GRAPH_VERSION
 from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
@@ -280,6 +281,8 @@ def is_readable(file: IndexFile) -> bool:
     It cannot if the file has another format version, older or newer, or its plug-in is missing. The segment is then
     searched without the index until it is rebuilt.
     """
+    if file.version == COLUMN_GRAPH_VERSION and file.resolved_type in COLUMN_GRAPH_TYPES:
+        return True
     version = file_version(file.resolved_type)
     return file.version in (version, version + NULLABLE_VERSION_OFFSET) or has_compressed_postings(file)
 

@@ -19,8 +19,11 @@ from elanus.base.limits import GIB
 from elanus.index import registry
 from elanus.index.contract import BestRows, Floats, SearchParams, VectorIndex
 from elanus.index.effort import EFFORT, scaled_params
-from elanus.index.planner import VectorSearch, nearest, search_planned
+from elanus.index.native.graph import KERNEL
+from elanus.index.planner import VectorSearch, search_planned
+from elanus.index.post_filter import as_planning
 from elanus.index.scan.faiss_kernels import threads_set
+from elanus.index.segment_build import build_for_segment
 from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
@@ -49,7 +52,9 @@ class Point(msgspec.Struct, frozen=True, kw_only=True):
 class Trial(msgspec.Struct, frozen=True, kw_only=True):
     """A candidate's build parameters and estimated memory for all rows, and its points by rising effort.
 
-    `build_s` is the CPU time of the build on the sample.
+    `memory_bytes` is what searches read of the index, and `vector_bytes` the size of the vectors that rescore its
+    candidates. Those may stay on disk, and then a graph needs only `walked_bytes`. `build_s` is the CPU time of the
+    build on the sample.
     """
 
     index_type: str
@@ -57,6 +62,13 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int
     build_s: float
     points: tuple[Point, ...]
+    vector_bytes: int = 0
+    walked_bytes: int = 0
+
+    @property
+    def least_bytes(self) -> int:
+        """The memory with which searches read only their candidates' vectors from disk."""
+        return min(self.walked_bytes or self.memory_bytes, self.memory_bytes)
 
     def at_recall(self, recall: float) -> Point | None:
         """Return the fastest point that reaches the recall, interpolated from the point before it."""
@@ -91,7 +103,7 @@ class Goal(msgspec.Struct, frozen=True, kw_only=True):
             for trial in trials
             if (point := self.point_of(trial)) is not None
             and point.latency_ms <= (self.latency_ms or math.inf)
-            and trial.memory_bytes <= (self.memory_bytes or math.inf)
+            and trial.least_bytes <= (self.memory_bytes or math.inf)
         ]
 
         def badness(pair: tuple[Trial, Point]) -> tuple[float, float]:
@@ -161,18 +173,22 @@ class Tuner:
         definition = registry.validate_definition(
             {name: str(value) for name, value in index_params.items()}, sample.field
         )
+        if _is_graph(index_type):
+            KERNEL.wait()  # A server's large builds do too.
         started_s = self._cpu_s()
-        parts = registry.build(registry.resolve(definition, sample.field), sample.vectors, self._threads)
+        built = build_for_segment(registry.resolve(definition, sample.field), sample.vectors, self._threads)
         build_s = self._cpu_s() - started_s
-        index = registry.load(memoryview(b"".join(parts)), in_memory=True)
+        index = registry.load(memoryview(b"".join(built.parts)), in_memory=True)
         growth, dimension = self._growth / self._segment_count, sample.field.dimension
         slowdown = math.log(count * growth, count) if _is_graph(index_type) else math.sqrt(growth)
-        rows_bytes = index.size_bytes - _trained_bytes(index_type, build_params(index_type, count), dimension)
+        rows_bytes = built.searched_bytes - _trained_bytes(index_type, build_params(index_type, count), dimension)
         segment_bytes = rows_bytes * growth + _trained_bytes(index_type, params, dimension)
         return Trial(
             index_type=index_type,
             params=params,
             memory_bytes=round(segment_bytes * self._segment_count),
+            vector_bytes=0 if index.scores_exactly else sample.vector_bytes,
+            walked_bytes=round(built.walked_bytes * self._growth),
             build_s=build_s,
             points=self._points(index, slowdown * self._segment_count),
         )
@@ -184,8 +200,8 @@ class Tuner:
         for effort in EFFORTS:
             params = scaled_params(index, k, {EFFORT: effort})
             if params != before:
-                # Not through the planner, which would scan a sample that is small enough.
-                point = self._point(lambda one, search=params: nearest(index, self._column, one, k, search), slowdown)
+                request = VectorSearch(self._sample.queries, k, self._sample.metric, params)
+                point = self._point(as_planning(index).planner(self._column).prepare_unfiltered(request), slowdown)
                 if not points or point.recall > points[-1].recall:
                     points.append(point)
                 if point.recall >= RECALL_MAX:

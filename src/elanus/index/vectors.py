@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from enum import StrEnum
 from functools import cached_property
 from typing import Any, Final
 
@@ -33,7 +34,19 @@ WIDENING_NS: Final = {"f": {4: 0.0, 2: 0.7}, "u": {2: 0.4}, "i": {1: 0.2}}
 _HALF_BIAS: Final = np.float32(2.0**112)
 _HALF_BITS: Final = np.int32(-0x70002000)
 
+SCATTERED_SHARE_MAX: Final = 1 / 8
+"""A disk delivers a larger share of a column's rows faster in one pass over all."""
+
 Stored = npt.NDArray[Any]
+
+
+class Residency(StrEnum):
+    """Where a read of a mapped file finds its pages."""
+
+    MEMORY = "memory"
+    UNCERTAIN = "uncertain"
+    """The page cache has room for all files, but the vectors exceed the server's own budget or its disk cache."""
+    DISK = "disk"
 
 
 def squared_norms(vectors: Floats) -> Floats:
@@ -137,6 +150,7 @@ class Vectors:
 
     values: Stored
     known_squares: Floats | None = None
+    residency = Residency.MEMORY
 
     def __post_init__(self) -> None:
         # The kernels read raw memory: a wrong layout would not fail, but silently give wrong results.
@@ -179,15 +193,42 @@ class Vectors:
         """Whether a kernel may read any row of `values`, without a fetch or a verification of all."""
         return self.is_local
 
+    @property
+    def unverified(self) -> Vectors:
+        """The same column without its checks, for a reader that has its own. It must be `is_local`."""
+        return self
+
+    def verify_all(self) -> None:
+        """Make `is_verified` true. Raises CacheMissError and CorruptedError."""
+
+    def note_residency(self, residency: Residency) -> None:
+        """Tell later reads where they will find the rows. It changes no value."""
+        self.__dict__["residency"] = residency
+
+    @property
+    def scattered_values(self) -> Stored:
+        """`values` for a kernel that reads single rows. Unless they are in memory, a page fault reads only its page."""
+        return self.values if self.residency is Residency.MEMORY else self._values_without_read_ahead
+
+    @cached_property
+    def _values_without_read_ahead(self) -> Stored:
+        values = self.values
+        view = None if values.flags.writeable else SYSTEM.map_again_for_random_reads(values.ctypes.data, values.nbytes)
+        return values if view is None else np.frombuffer(view, values.dtype).reshape(values.shape)
+
     def fetch_us(self, row_count: float) -> float:
         """Estimate the wait for the object store if this many scattered rows are read."""
         return 0.0
 
     def require(self, rows: Rows) -> None:
-        """Raise one CacheMissError for all of these rows that are absent."""
+        """Raise one CacheMissError for all of these rows that are absent, and start reading those on disk."""
+        if self.residency is Residency.DISK and len(rows) <= SCATTERED_SHARE_MAX * len(self):
+            self.prefetch(rows)
 
     def view_for(self, rows: Rows) -> Floats | None:
         """Return the column for a kernel that reads only these rows, or None if it must `take` them."""
+        if self.residency is Residency.DISK:
+            self.require(rows)
         return self.values if self.values.dtype == np.float32 else None
 
     def prefetch(self, rows: Rows) -> None:

@@ -67,6 +67,15 @@ class IndexFile(msgspec.Struct, frozen=True, omit_defaults=True):
     match_field_id: int | None = None
     code_bytes: int = 0
     """The size of the codes in a graph's file that serve searches until the rest of it is cached."""
+    two_bit_bytes: int = 0
+    """The size of the codes that a graph walks only when the node's files exceed its memory."""
+    walked_bytes: int = 0
+    """If a graph leaves its vectors to the column, the size of the links and codes that it then reads."""
+
+    @property
+    def searched_bytes(self) -> int:
+        """The size of what searches in memory read of the file."""
+        return self.file.size_bytes - self.code_bytes - self.two_bit_bytes
 
 
 class ValueRange(msgspec.Struct, frozen=True, array_like=True):
@@ -226,11 +235,11 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
         return field_id in self.unfilled or field_id not in self.vectors
 
     def rescoring_file(self, index: IndexFile) -> FileRef | None:
-        """Return the vector file that every search of a graph reads, if the graph is too small to hold a copy."""
-        vectors = self.vectors.get(index.field_id) if index.resolved_type == "HNSW" else None
-        return (
-            vectors if vectors is not None and index.file.size_bytes - index.code_bytes < vectors.size_bytes else None
-        )
+        """Return the vector file that every search of a graph reads, unless the graph holds a copy."""
+        vectors = self.vectors.get(index.field_id)
+        if vectors is None or index.walked_bytes:
+            return vectors
+        return vectors if index.resolved_type == "HNSW" and index.searched_bytes < vectors.size_bytes else None
 
     def staged_rows(self, field_id: int) -> int:
         """Return the number of rows that a function's staged outputs cover."""

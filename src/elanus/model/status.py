@@ -159,6 +159,8 @@ class NodeSummary(StatusValue, frozen=True, kw_only=True):
     cores: int = 0
     machine_memory_bytes: int = 0
     unfit: Unfitness | None = None
+    vectors_on_disk: bool = False
+    """Whether its files exceed the memory, so that searches walk codes and read a few vectors from disk."""
 
 
 class ChannelSummary(StatusValue, frozen=True, kw_only=True):

@@ -2,7 +2,8 @@
 
 The k-th best score of all candidates is the *cutoff*, and only those within it need their keys. Of equal keys the best
 counts, and equal scores are ordered by key. A segment in key order has no repeated key, so its k nearest rows settle
-both. Any other source states a *frontier*, and is searched deeper if its unseen rows could change the hits.
+both. Any other source, and one that was searched for its share of k (`shares`), states a *frontier*. It is searched
+deeper for the queries whose hits its unseen rows could change.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ import numpy as np
 
 from elanus.base.runtime.offload import HIT_US
 from elanus.index.contract import BestRows, Floats, RowMask
-from elanus.index.rescoring import rescore
+from elanus.index.plans import VectorSearch
+from elanus.index.rescoring import EstimatedRows, rescore_queries
+from elanus.index.scan.brute_force import empty_best_rows
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Hits
-from elanus.model.types import Metric
 from elanus.search.locations import LOCATIONS_ID, ROW_BITS, VISIT_US, LocatedRows
 from elanus.search.merging.reduce import best_of_one, best_rows, hit_ranks, rank_keys
 from elanus.search.scoring import SegmentScorer
@@ -43,7 +45,7 @@ class Candidates(msgspec.Struct, frozen=True):
     """The `depth` nearest rows of each query, as matrices with a line for each. The location -1 is padding.
 
     If `sources` have more rows that might count, none of them has a better score than the query's `frontier`, which is
-    NaN where no row is left. `are_rescored` marks the candidates of `rescore_estimates`, which are in no order.
+    NaN where no row is left. `are_rescored` marks the candidates of `rescore_sources`, which are in no order.
     """
 
     depth: int
@@ -64,32 +66,56 @@ class Candidates(msgspec.Struct, frozen=True):
             frontier=None if self.frontier is None else self.frontier[queries],
         )
 
+    def replace_queries(self, queries: Rows, deeper: Candidates) -> Candidates:
+        """Return these candidates, which have a frontier, with the `deeper` ones for some of the queries."""
+        if len(queries) == len(self.scores):
+            return deeper
+        assert self.frontier is not None
+        width = max(self.scores.shape[1], deeper.scores.shape[1])
 
-def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool) -> Candidates:
-    """Convert a segment's nearest rows, or elements, to candidates."""
+        def combine(own: np.ndarray, other: np.ndarray | None) -> np.ndarray:
+            both = np.full((len(own), width), -1, own.dtype)
+            both[:, : own.shape[1]] = own
+            both[queries] = -1
+            both[queries, : deeper.scores.shape[1]] = other
+            return both
+
+        frontier = self.frontier.copy()
+        frontier[queries] = np.nan if deeper.frontier is None else deeper.frontier
+        return msgspec.structs.replace(
+            self,
+            depth=deeper.depth,
+            scores=combine(self.scores, deeper.scores),
+            locations=combine(self.locations, deeper.locations),
+            elements=None if self.elements is None else combine(self.elements, deeper.elements),
+            frontier=frontier,
+        )
+
+
+def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: int = 0) -> Candidates:
+    """Convert a segment's nearest rows, or elements, to candidates for the top k."""
     scores, rows = nearest
     elements, lists, depth = None, source.scorer.lists, rows.shape[1]
     if lists is not None:
         owners = lists.rows_of(rows.clip(0).ravel()).reshape(rows.shape)
         rows, elements = np.where(rows < 0, -1, owners), rows - lists.bounds[owners]
     locations = rows.astype(np.int64, copy=False) | source.position << ROW_BITS  # The padding has all bits set.
-    if not may_repeat_keys or depth >= source.passing:
+    if (depth >= k and not may_repeat_keys) or depth >= source.passing:
         return Candidates(depth, scores, locations, elements)
     frontier = scores[:, -1].copy()
     frontier[rows[:, -1] < 0] = np.nan
     return Candidates(depth, scores, locations, elements, (source,), frontier)
 
 
-def rescore_estimates(
-    sources: Sequence[Source], estimates: Sequence[BestRows], queries: Floats, depth: int, metric: Metric
-) -> Candidates:
-    """Return the `depth` nearest rows of all these sources, and their ties, by exact scores. Runs on any thread."""
-    columns = [codes.stored for source in sources if (codes := source.scorer.codes) is not None]
-    found = rescore(columns, estimates, queries, depth, metric)
-    if not found:
-        return Candidates(depth, np.zeros((len(queries), 1), np.float32), np.full((len(queries), 1), -1))
-    scores = np.concatenate([one.scores for one in found.values()], axis=1)
-    locations = np.concatenate([one.rows | sources[at].position << ROW_BITS for at, one in found.items()], axis=1)
+def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch) -> Candidates:
+    """Return the nearest `request.k` rows of all these sources, and their ties, by exact scores. Runs on any thread."""
+    depth, metric = request.k, request.metric
+    rescored = rescore_queries(estimates, request.queries, depth, metric)
+    scores, locations = empty_best_rows(len(rescored), max(1, *(len(line.rows) for line in rescored)), metric)
+    positions = np.array([source.position for source in sources], np.int64)
+    for number, line in enumerate(rescored):
+        scores[number, : len(line.rows)] = line.scores
+        locations[number, : len(line.rows)] = line.rows | positions[line.owners] << ROW_BITS
     if depth >= sum(source.passing for source in sources):
         return Candidates(depth, scores, locations, are_rescored=True)
     sign = np.float32(-1 if metric.larger_is_better else 1)
@@ -147,13 +173,21 @@ def choose_hits(
         fields={LOCATIONS_ID: Column(near[chosen])},
         elements=None if elements is None else elements[is_near][chosen],
     )
-    open_, last = [], None
-    for number, one in enumerate(found):
-        if one.frontier is not None:
-            if last is None:
-                last, is_full = np.empty(len(costs), np.float32), counts == k
-                last[:] = _WORST
-                last[is_full] = costs[is_near][chosen[counts.cumsum()[is_full] - 1]]
-            if True in ((-one.frontier if larger_is_better else one.frontier) <= last).tolist():
-                open_.append(number)
-    return hits, open_
+    return hits, list(find_open_queries(found, hits, k, larger_is_better))
+
+
+def find_open_queries(found: Sequence[Candidates], hits: Hits, k: int, larger_is_better: bool) -> dict[int, Rows]:
+    """Return, by the index of the candidates, the queries for which their unseen rows could be among these hits."""
+    frontiers = {
+        number: candidates.frontier for number, candidates in enumerate(found) if candidates.frontier is not None
+    }
+    if not frontiers:
+        return {}
+    stacked = np.array(list(frontiers.values()))  # (candidates, q)
+    is_full = hits.counts == k
+    cutoffs = np.full(len(is_full), -_WORST if larger_is_better else _WORST)
+    cutoffs[is_full] = hits.scores[hits.counts.cumsum()[is_full] - 1]
+    is_open = stacked >= cutoffs if larger_is_better else stacked <= cutoffs
+    if not np.count_nonzero(is_open):
+        return {}
+    return {number: line.nonzero()[0] for number, line in zip(frontiers, is_open, strict=True) if line.any()}

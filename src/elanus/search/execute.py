@@ -27,7 +27,7 @@ from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.cache.file_cache import CachedFile
 from elanus.segment.reader import SegmentReader, Visibility
-from elanus.segment.sealed import SealedSegment
+from elanus.segment.sealed import SealedSegment, is_on_disk
 
 
 class SegmentExecutor:
@@ -55,7 +55,7 @@ class SegmentExecutor:
         self.masks = DerivedCache(thresholds.derived_bytes_max)
         self.masking = MaskContext(self.masks, rng, thresholds)
         self.vectors_exceed_memory = False
-        """Whether reading a vector probably reads the disk. The query node keeps it up to date."""
+        """Whether reading a vector may read the disk. The query node keeps it up to date."""
 
     def plan(
         self,
@@ -87,6 +87,7 @@ class SegmentExecutor:
             threads=self.threads,
             checks_plans=self.checks_plans,
             are_vectors_on_disk=self.vectors_exceed_memory or has_cold_lists(readers, vector.field_id),
+            waits_for_disk=self.vectors_exceed_memory and any(map(is_on_disk, readers)),
         )
         if read.corpus is not None:
             visibility = corpus_visibility(visibility, read.corpus)

@@ -16,6 +16,7 @@ from elanus.model.columns import Column, Rows, concatenate, take_across
 from elanus.model.reads import ShardRead
 from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
 from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import is_on_disk
 
 LOCATIONS_ID: Final = -2
 """The id under which a partial result has its rows' locations among its fields."""
@@ -87,6 +88,12 @@ class LocatedRows:
             columns = list(map(methodcaller("pop", field_id), parts))
             fields[field_id] = concatenate(columns) if self._order is None else take_across(columns, self._order)
         return fields
+
+    def prefetch_and_take(self, field_ids: Sequence[int], read: ShardRead | None = None) -> dict[int, Column]:
+        """Like `take`, with overlapping reads of the rows that are on disk."""
+        on_disk = [(reader, rows) for reader, rows in self.groups if is_on_disk(reader)]
+        map_gathering_misses(lambda group: group[0].prefetch(field_ids, group[1]), on_disk)
+        return self.take(field_ids, read)
 
     def compute(self, function: Callable[[SegmentReader, Rows], Column]) -> Column:
         """Return a column that is computed for each segment's rows, in the order of the locations."""

@@ -8,7 +8,7 @@ from elanus.index.planner import EXACT
 from elanus.model.reads import VectorQuery
 from elanus.segment.bundle import BundleReader
 from elanus.segment.reader import SegmentReader
-from elanus.segment.sealed import SealedSegment
+from elanus.segment.sealed import SealedSegment, is_on_disk
 
 
 def note_segment(span: Span | None, reader: SegmentReader) -> None:
@@ -24,6 +24,8 @@ def note_vector_search(span: Span | None, reader: SegmentReader, vector: VectorQ
     """Note the segment's index, which the planner may or may not use, and whether the search rules it out."""
     if span is None:
         return
+    if is_on_disk(reader):
+        span.note(vectors="on disk")
     if vector.params.get(EXACT):
         span.note(exact=True)
     elif (index := reader.index(vector.field_id)) is not None:

@@ -23,6 +23,7 @@ from elanus.segment.reader import SegmentReader
 
 SCORERS_MAX: Final = 16
 """For each segment and field. The bounds of a range search are among the parameters, and may never come again."""
+NON_NULL_MASKS_MAX: Final = 2
 _SCORERS: Final = "scorers"
 
 
@@ -39,6 +40,8 @@ class SegmentScorer(msgspec.Struct, frozen=True):
     non_null: Mask | None = None
     lists: MultiVectors | None = None
     codes: Estimator | None = None
+    _non_null_masks: dict[RowMask | None, RowMask] = {}
+    """The last results of `without_nulls`, since plans are cached by the identity of their mask."""
 
     def is_current(self, index: VectorIndex | None, row_count: int) -> bool:
         """Return whether the scorer was built for this index and this many rows."""
@@ -48,7 +51,12 @@ class SegmentScorer(msgspec.Struct, frozen=True):
         """Return the rows in `mask` (None: all) that have a vector."""
         if self.non_null is None:
             return mask
-        return RowMask.of(self.non_null) if mask is None else mask.intersect(self.non_null)
+        masks = self._non_null_masks
+        if mask not in masks:
+            if len(masks) >= NON_NULL_MASKS_MAX:
+                masks.clear()
+            masks[mask] = RowMask.of(self.non_null) if mask is None else mask.intersect(self.non_null)
+        return masks[mask]
 
 
 def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key: str) -> SegmentScorer | None:

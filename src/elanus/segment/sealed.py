@@ -12,7 +12,7 @@ CorruptedError or CacheMissError.
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeGuard
 
 import numpy as np
 
@@ -21,11 +21,12 @@ from elanus.base.runtime.offload import BYTE_US, HIT_US
 from elanus.expr import Lookup, ShredCache
 from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import VectorIndex
+from elanus.index.contract import Bytes, VectorIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.graphs.cold_graph import ColdGraph
+from elanus.index.post_filter import as_planning
 from elanus.index.scalars.contract import ScalarIndex
-from elanus.index.vectors import Vectors
+from elanus.index.vectors import SCATTERED_SHARE_MAX, Residency, Vectors
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values, repeated
 from elanus.model.reads import PARTITION_IDS_ID
@@ -96,6 +97,8 @@ class SealedSegment:
         self.index_ids: tuple[int, ...] = ()
         self.is_resident = False
         """Whether the files stay mapped, so that `prepared` may view them."""
+        self.residency = Residency.MEMORY
+        """Where the pages of its mapped files are. The query node keeps it up to date."""
         self.prepared: dict[object, Any] = {}
         self._scalars = scalars
         self._vectors = vectors
@@ -341,6 +344,8 @@ class SealedSegment:
             known = searchable(self.column(field_id).values, field) if file is None else file.get().searchable(field)
             if file is None or not file.may_leave:
                 self._searchable[field_id] = known
+        if isinstance(known, Vectors) and known.residency is not self.residency:
+            known.note_residency(self.residency)
         return known
 
     def index(self, field_id: int) -> VectorIndex | None:
@@ -366,6 +371,22 @@ class SealedSegment:
         """Whether a vector index is not open, or is searched by its stored codes."""
         is_open = all(file.value is not None for file in self.indexes.values())
         return not is_open or any(cold.graph is None for cold in self._cold_graphs())
+
+    @property
+    def walked_parts(self) -> list[Bytes]:
+        """The links and codes of the graphs that are open."""
+        return [part for file in self.indexes.values() for part in as_planning(_open_graph(file.value)).walked_parts]
+
+    def prefetch(self, field_ids: Sequence[int], rows: Rows) -> None:
+        """Start reading these rows of the wide, mapped fields, whose page faults would read far more."""
+        if len(rows) > SCATTERED_SHARE_MAX * self.row_count:
+            return
+        for field_id in field_ids:
+            column = self.column(field_id)
+            if isinstance(column, MappedColumn) and field_id != self.primary_id:
+                column.prefetch(rows)
+            elif field_id in self._vectors and isinstance(vectors := self.vectors(field_id), Vectors):
+                vectors.prefetch(rows)
 
     def _cold_graphs(self) -> list[ColdGraph]:
         return [index for file in self.indexes.values() if isinstance(index := file.value, ColdGraph)]
@@ -446,3 +467,12 @@ class SealedSegment:
         partition_id = self.entry.partition_id
         chosen = visibility.partition_ids is None or partition_id in visibility.partition_ids
         return chosen and partition_id not in visibility.dropped_partitions
+
+
+def _open_graph(index: VectorIndex | ColdGraph | None) -> VectorIndex | None:
+    return index.graph if isinstance(index, ColdGraph) else index
+
+
+def is_on_disk(reader: object) -> TypeGuard[SealedSegment]:
+    """Return whether this is a sealed segment whose reads may wait for the disk."""
+    return isinstance(reader, SealedSegment) and reader.residency is Residency.DISK

@@ -11,6 +11,7 @@ import pytest
 from elanus.base.native.program import load
 from elanus.base.native.targets import TARGETS, usable_targets
 from elanus.index.contract import RowMask
+from elanus.index.graphs.walk_codes import encode_rows
 from elanus.index.native.builder import build_graph
 from elanus.index.native.graph import KERNEL, KernelGraph, Widths
 from elanus.index.scan.faiss_kernels import faiss_metric, library
@@ -21,7 +22,7 @@ from elanus.model.types import Metric
 pytestmark = pytest.mark.extended
 
 ROWS = 150
-DIMENSION = 64 + 32 + 16 + 8 + 3
+DIMENSION = 384 + 32 + 16 + 8 + 3
 """It has a part for each width of the kernel's loops."""
 
 
@@ -44,7 +45,13 @@ def digest_of(entries: Mapping[str, Callable[..., int]]) -> str:
                 digest.update(faiss.serialize_index(index))
                 graph = KernelGraph.of(index, index.storage, metric, index)
                 assert graph is not None
-                for one in (graph, *(graph.scored_by(Vectors(column)) for column in columns)):
+                codes = encode_rows(values)
+                digest.update(codes.rows.tobytes())
+                for one in (
+                    graph,
+                    graph.on_two_bits(*codes),
+                    *(graph.scored_by(Vectors(column)) for column in columns),
+                ):
                     searches = [one.walk(5, None, Widths.fixed(9)), one.walk(5, mask, Widths(9, 1.5, 20, 9, ROWS))]
                     for search in searches + ([one.scan(5, mask, 1e3)] if one.has_codes else []):
                         found, short = search.run(queries)

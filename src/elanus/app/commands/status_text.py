@@ -99,6 +99,7 @@ def _node_row(one: NodeSummary) -> tuple[str, ...]:
     if one.state == "silent" or (one.state == "evicted" and not one.up_s):  # It has sent no report.
         return str(one.id), roles, one.state, "", "", "", ""
     limit = f" of {size(one.memory.limit_bytes)}" if one.memory.limit_bytes else ""
+    on_disk = ", vectors on disk" if one.vectors_on_disk else ""
     return (
         str(one.id),
         roles,
@@ -106,7 +107,7 @@ def _node_row(one: NodeSummary) -> tuple[str, ...]:
         _duration(one.up_s),
         size(one.memory.used_bytes) + limit,
         "" if one.disk is None else f"{size(one.disk.free_bytes)} of {size(one.disk.total_bytes)}",
-        f"{one.segments:,} ({size(one.segment_bytes)})" if one.segments else "",
+        f"{one.segments:,} ({size(one.segment_bytes)}{on_disk})" if one.segments else "",
     )
 
 

@@ -157,23 +157,22 @@ def _table(sample: Sample, goal: Goal, trials: Sequence[Trial]) -> list[str]:
         f"Measured on {len(sample.vectors):,} rows with {len(sample.queries)} queries. Latency and memory are "
         "estimates for all rows.",
         "",
-        f"{'Index':<12}{'Recall':>8}{'Latency':>12}{'Memory':>12}{'Build':>10}",
+        f"{'Index':<12}{'Recall':>8}{'Latency':>12}{'Memory':>12}{'+ Vectors':>12}{'Least':>12}{'Build':>10}",
     ]
     for trial in trials:
         point = goal.point_of(trial) or trial.points[0 if goal.recall is None else -1]
-        figures = (
-            f"{point.recall:>8.3f}{point.latency_ms:>9.2f} ms{size(trial.memory_bytes):>12}{trial.build_s:>8.1f} s"
-        )
+        sizes = "".join(f"{size(part):>12}" for part in (trial.memory_bytes, trial.vector_bytes, trial.least_bytes))
+        figures = f"{point.recall:>8.3f}{point.latency_ms:>9.2f} ms{sizes}{trial.build_s:>8.1f} s"
         lines.append(f"{trial.index_type:<12}{figures}")
     return lines
 
 
 def _disk_note(sample: Sample, goal: Goal, trial: Trial) -> list[str]:
     """Return a note if the choice fits into the memory only because its vectors stay on disk."""
-    if goal.memory_bytes is None or sample.vector_bytes <= goal.memory_bytes:
+    if goal.memory_bytes is None or trial.memory_bytes + trial.vector_bytes <= goal.memory_bytes:
         return []
     return [
-        f"The vectors ({size(sample.vector_bytes)} as float32) do not fit into {size(goal.memory_bytes)}.",
+        f"The vectors ({size(sample.vector_bytes)} as float32) do not fit into {size(goal.memory_bytes)} too.",
         f"{trial.index_type} reads its candidates' vectors from disk, which the latency above leaves out.",
         "",
     ]

@@ -19,7 +19,7 @@ from elanus.app.server.telemetry import ProcessIdentity, Telemetry
 from elanus.base.errors import ElanusError, suppress_transient
 from elanus.base.jit import CompileListener
 from elanus.base.process.collector import COLLECTOR
-from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
+from elanus.base.process.malloc_tuning import keep_heap_small, page_cache_bytes, release_memory
 from elanus.base.process.memory_budget import RECLAIM_SHARE, MemoryBudget
 from elanus.base.process.memory_usage import HeapGrowth, server_memory_bytes
 from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TIME_SLICE_S, set_time_slice
@@ -69,7 +69,7 @@ class Host:
             initialize_background=partial(set_time_slice, 0),
             task_cores=self.building_threads,
         )
-        memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes)
+        memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes, page_cache_bytes)
         self.runtime: RealRuntime = replace(runtime, memory=memory)
         runtime.calls.join_budget(memory)
         self._heap = HeapGrowth()

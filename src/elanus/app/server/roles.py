@@ -245,7 +245,7 @@ class Roles:
             process_bytes_max=context.runtime.memory.limit_bytes,
             crashes=self._crash_journal("query"),
         )
-        self.monitor.warners.append(node.warn_of_indexes)
+        self.monitor.warners += [node.warn_of_indexes, node.page_cache.warn_of_graphs]
         return node
 
     def data(self) -> DataNode:

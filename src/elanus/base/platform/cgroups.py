@@ -1,8 +1,9 @@
-"""Locates the Linux cgroup files that limit this process, for example in a container or service."""
+"""Locates and reads the Linux cgroup files that limit this process, for example in a container or service."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import pairwise
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -23,3 +24,16 @@ def cgroup_files(names: Mapping[str, str]) -> tuple[Path, ...]:
         for path in (names[kind] for kind in kinds.split(",") if kind in names):
             found += [Path(path.format(str(one).strip("/"))) for one in (own, *own.parents)]
     return tuple(found)
+
+
+def read_counter(path: Path, *names: str) -> int:
+    """Return the number that follows one of these names in a file, or 0."""
+    return next((int(value) for name, value in pairwise(read_words(path)) if name in names), 0)
+
+
+def read_words(path: Path) -> list[str]:
+    """Return the words of one of the kernel's files, or none."""
+    try:
+        return path.read_text(encoding="ascii").split()
+    except OSError:  # The system has no such file, or this process no descriptor to spare.
+        return []

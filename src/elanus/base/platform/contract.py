@@ -126,6 +126,14 @@ class System(ABC):
         """Like `prefetch`, for a range of mapped memory."""
         return
 
+    def set_mapped_read_ahead(self, address: int, length: int, *, is_enabled: bool) -> None:
+        """Say whether a page fault in a range of mapped memory also reads the pages around its own."""
+        return
+
+    def map_again_for_random_reads(self, address: int, length: int) -> memoryview | None:
+        """Return a second view of a mapped file's range, without read-ahead, or None if there can be none."""
+        return None
+
     # --- locks ------------------------------------------------------------------------------------------------------
     @abstractmethod
     def lock(self, descriptor: int, *, wait: bool, shared: bool = False) -> None:
@@ -195,6 +203,10 @@ class System(ABC):
     @abstractmethod
     def anonymous_bytes(self, pid: int) -> int:
         """Return the memory of a process that no file backs; 0 if it has ended or the system does not report it."""
+
+    def total_anonymous_bytes(self) -> int:
+        """Return the `anonymous_bytes` of all processes of the machine; 0 if the system does not report it."""
+        return 0
 
     @abstractmethod
     def map_code(self, code: bytes) -> int:

@@ -9,11 +9,13 @@ import signal
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from elanus.base.platform.cgroups import read_counter
 from elanus.base.platform.interpreter import python_command
 from elanus.base.platform.posix import Posix, last_error, libc
 
@@ -21,6 +23,7 @@ assert sys.platform == "linux"
 
 _SYNC_FILE_RANGE_WRITE: Final = 2
 """The `sync_file_range(2)` flag that starts writeback without waiting."""
+_MREMAP_MAYMOVE: Final = 1
 _PR_SET_PDEATHSIG: Final = 1
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -78,6 +81,19 @@ class Linux(Posix):
     def prefetch(self, descriptor: int, offset: int, length: int) -> None:
         os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
 
+    def map_again_for_random_reads(self, address: int, length: int) -> memoryview | None:
+        """`mremap(2)` of no bytes duplicates a shared mapping, and fails for any other memory."""
+        offset = address % mmap.PAGESIZE
+        size = ctypes.c_size_t(length + offset)
+        libc().mremap.restype = ctypes.c_ssize_t
+        start = libc().mremap(ctypes.c_void_p(address - offset), ctypes.c_size_t(0), size, _MREMAP_MAYMOVE)
+        if start == -1:
+            return None
+        self.set_mapped_read_ahead(start, size.value, is_enabled=False)
+        owner = (ctypes.c_ubyte * length).from_address(start + offset)
+        weakref.finalize(owner, libc().munmap, ctypes.c_void_p(start), size).atexit = False
+        return memoryview(owner).toreadonly()
+
     # --- processes --------------------------------------------------------------------------------------------------
     def daemon_command(self, code: str) -> list[str]:
         """Fork, which saves starting a second interpreter."""
@@ -97,6 +113,9 @@ class Linux(Posix):
     def anonymous_bytes(self, pid: int) -> int:
         resident, file_backed = _memory_bytes(pid)
         return resident - file_backed
+
+    def total_anonymous_bytes(self) -> int:
+        return 1024 * read_counter(Path("/proc/meminfo"), "AnonPages:")
 
     def limit_heap(self, arenas: int, large_bytes: int) -> None:
         if hasattr(libc(), "malloc_trim"):  # glibc

@@ -158,6 +158,10 @@ class Posix(System):
         offset = address % mmap.PAGESIZE
         libc().madvise(address - offset, length + offset, mmap.MADV_WILLNEED)  # If it fails, the read is only slower.
 
+    def set_mapped_read_ahead(self, address: int, length: int, *, is_enabled: bool) -> None:
+        offset = address % mmap.PAGESIZE
+        libc().madvise(address - offset, length + offset, mmap.MADV_NORMAL if is_enabled else mmap.MADV_RANDOM)
+
     def free_bytes(self, path: str) -> int | None:
         volume = os.statvfs(path)
         return volume.f_bavail * volume.f_frsize if volume.f_blocks else None

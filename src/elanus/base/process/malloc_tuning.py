@@ -11,7 +11,8 @@ from typing import Final
 
 from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
-from elanus.base.platform.cgroups import cgroup_files
+from elanus.base.platform.cgroups import cgroup_files, read_counter, read_words
+from elanus.base.process.memory_usage import server_memory_bytes
 
 _LIMITS: Final = {"": "/sys/fs/cgroup/{}/memory.max", "memory": "/sys/fs/cgroup/memory/{}/memory.limit_in_bytes"}
 _SOFT_LIMITS: Final = {"": "/sys/fs/cgroup/{}/memory.high"}
@@ -28,11 +29,26 @@ def _limit_files() -> tuple[Path, ...]:
 
 def machine_memory_bytes() -> int:
     """Return the memory available to this process: the lower of physical memory and the cgroup limit."""
-    found = [SYSTEM.physical_memory_bytes()]
-    for path in _limit_files():
-        text = path.read_text(encoding="ascii").strip() if path.is_file() else ""
-        found += [int(text)] if text.isdigit() else []
-    return min(found)
+    return min([SYSTEM.physical_memory_bytes(), *_read_limits().values()])
+
+
+def page_cache_bytes() -> int:
+    """Return the memory that the page cache can have: the machine's or a cgroup's, less what its processes hold.
+
+    Where the system does not tell that, only this server's processes count.
+    """
+    physical_bytes = SYSTEM.physical_memory_bytes()
+    sizes = [physical_bytes - (SYSTEM.total_anonymous_bytes() or server_memory_bytes())]
+    for path, limit_bytes in _read_limits().items():
+        if limit_bytes < physical_bytes:
+            held_bytes = read_counter(path.with_name("memory.stat"), "anon", "total_rss")  # cgroup v2, v1
+            sizes.append(limit_bytes - (held_bytes or server_memory_bytes()))
+    return max(0, min(sizes))
+
+
+def _read_limits() -> dict[Path, int]:
+    """Return the limits of this process's cgroups, by their files."""
+    return {path: int(words[0]) for path in _limit_files() if (words := read_words(path)) and words[0].isdigit()}
 
 
 def keep_heap_small() -> None:

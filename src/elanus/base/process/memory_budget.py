@@ -79,12 +79,17 @@ class MemoryBudget:
     """A memory limit and the accounts of its consumers. Without arguments it is unlimited: nothing waits or is refused.
 
     `measure` returns the anonymous memory of the server's processes. Without it only the accounts count, which keeps a
-    simulation deterministic.
+    simulation deterministic. `measure_page_cache` returns what is left for mapped files, which no budget limits.
     """
 
     def __init__(
-        self, limit_bytes: int = 0, clock: _Clock | None = None, measure: Callable[[], int] | None = None
+        self,
+        limit_bytes: int = 0,
+        clock: _Clock | None = None,
+        measure: Callable[[], int] | None = None,
+        measure_page_cache: Callable[[], int] | None = None,
     ) -> None:
+        self.measure_page_cache = measure_page_cache
         self.limit_bytes = limit_bytes
         self._clock = clock
         self._measure = measure

@@ -59,7 +59,10 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
     if SCAN_ONLY in old.params or not old.efforts or _shape(old) != _shape(trailer):
         return None
     old_hashes = _hash_indexed_rows(base, trailer.metric)
-    if len(old_hashes) != old.row_count:
+    numbers = np.arange(old.row_count)
+    if base.non_null is not None and len(base.non_null) == old.row_count:  # Its nulls have kept their row numbers.
+        numbers = numbers[base.non_null]
+    if len(old_hashes) != len(numbers):
         return None
     # These are the first rows with each vector, which alone are linked.
     _, old_rows, rows = np.intersect1d(old_hashes, hash_rows(values), return_indices=True)
@@ -68,8 +71,8 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
         return None
     trailer = msgspec.structs.replace(trailer, reused_rows=len(rows))
     new_rows = np.full(old.row_count, -1, np.int64)
-    new_rows[old_rows] = rows
-    growth = (trailer.row_count / old.row_count) ** EFFORT_GROWTH
+    new_rows[numbers[old_rows]] = rows
+    growth = (trailer.row_count / len(numbers)) ** EFFORT_GROWTH
     expected = tuple(
         msgspec.structs.replace(point, value=round(growth * point.value))
         for point in old.full_build_efforts or old.efforts

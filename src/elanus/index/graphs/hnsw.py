@@ -5,10 +5,9 @@ World graphs". The quantized variants share this graph: it is built on the vecto
 
 Builds and searches read vectors at random, so they are bound by memory bandwidth. If 8-bit scalar quantization (SQ8)
 separates neighbours well enough, the graph is built and traversed on SQ8 codes, and the few remaining candidates are
-reranked by the raw vectors, which come from the segment's column, or follow the graph in the file if there is no such
-column (`ResolvedIndex.has_column`). Otherwise it is traversed on the raw vectors. For
-narrow types such as float16 the file has one copy of the vectors, as SQ8 codes or in their stored precision, and the
-segment's column gives the scores.
+reranked by the raw vectors. Otherwise it is traversed on the raw vectors. A segment's graph leaves those to the column
+(`column_graph`). The files of this module hold a copy of them, in their stored precision, unless they have SQ8 codes
+and either a narrow type or `ResolvedIndex.has_column`.
 
 faiss serves binary graphs and those below `KERNEL_ROWS_MIN`, searches the quantized variants, and stands in until the
 kernel is compiled. It walks with the calibrated `ef`. The kernel ends each walk by distance (`slack`), unless the
@@ -28,9 +27,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
+from elanus.base.cache_miss import FileBlocks
 from elanus.base.errors import check
 from elanus.index.calibrate import (
     POINTS_VERSION,
+    RANKS,
     Sample,
     calibrate,
     candidates_for,
@@ -53,12 +54,15 @@ from elanus.index.file import (
     write_graph_with_vectors,
     write_with_refine_vectors,
 )
+from elanus.index.graphs.checked_rows import CheckedRows
+from elanus.index.graphs.disk_plans import DiskPlanner, GraphEstimator
 from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph, has_lost_recall
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
 from elanus.index.graphs.kernel_plans import KernelPlanner
 from elanus.index.graphs.slack import calibrate_slack, first_ef, slack_for
 from elanus.index.graphs.sq8_fitness import sq8_ranks_well
+from elanus.index.graphs.walk_codes import ROW_CHECKSUMS, SQ8_CODES, WALK_BASIS, WALK_CODES, find_walked_ranges
 from elanus.index.native.builder import build_graph
 from elanus.index.native.graph import (
     KERNEL,
@@ -71,7 +75,7 @@ from elanus.index.native.graph import (
     Widths,
 )
 from elanus.index.parameters import INT32_MAX, IntegerParameter, Parameter, Setting
-from elanus.index.plans import IndexPlanner, PlanningIndex
+from elanus.index.plans import Estimator, IndexPlanner, PlanningIndex
 from elanus.index.post_filter import PostFilter
 from elanus.index.scan.brute_force import best_among
 from elanus.index.scan.faiss_kernels import (
@@ -84,7 +88,7 @@ from elanus.index.scan.faiss_kernels import (
     threads_set,
 )
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quantizer, scalar_codes, with_native_quantizer
-from elanus.index.vectors import OwnVectors, Vectors, normalize, prepare
+from elanus.index.vectors import OwnVectors, Residency, Vectors, normalize, prepare
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -107,6 +111,10 @@ TRAVERSAL_CODES: Final = "walked"
 """The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
 NORM_MAX: Final = "norm_max"
 """The trailer parameter of an IP graph that holds the largest norm of its vectors. Older files lack it."""
+NULL_COUNT, WALKS_COLUMN = "null_count", "walks_column"
+"""The trailer parameters for those attributes of `KernelSearchable`."""
+SQ8_CANDIDATES_PER_HIT: Final = 1.5
+"""What `sq8_fitness` has found to be enough."""
 COPIES: Final = "copies"
 """The section that marks the rows which repeat a vector (`native.structs.Graph.copies`), if the kernel skips any."""
 TRAVERSAL_CODES_FACTOR: Final = 0.7
@@ -163,22 +171,53 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
-        if isinstance(kind, Hnsw) and isinstance(self._graph, FloatGraph) and self.row_count >= KERNEL_ROWS_MIN:
+        self.null_count = int(trailer.params.get(NULL_COUNT, 0))
+        self.walks_column = WALKS_COLUMN in trailer.params
+        self._data = data
+        self.blocks: FileBlocks | None = None
+        """Set by a loader that has verified only the `walked_parts`."""
+        is_for_kernel = isinstance(kind, Hnsw) or SQ8_CODES in trailer.sections
+        if is_for_kernel and isinstance(self._graph, FloatGraph) and self.row_count >= KERNEL_ROWS_MIN:
             described = self._graph.for_kernel(float(trailer.params.get(NORM_MAX, math.inf)))
             copies = read_array(data, trailer, COPIES) if COPIES in trailer.sections else None
             self.kernel_graph = described and described.skipping(copies)
             self.reads_whole_column = self.kernel_graph is not None and not self.scores_exactly
+            ranges = find_walked_ranges(trailer, len(data))
+            self.walked_parts = [np.frombuffer(data[start:stop], np.uint8) for start, stop in ranges]
             KERNEL.request()
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
         if self.kernel_graph is None or not isinstance(vectors, Vectors):
             return PostFilter(self, vectors)
+        is_verified = self.blocks is None or self.blocks.is_verified(0, self.size_bytes)
+        if self.kernel_graph.has_codes and (vectors.residency is Residency.DISK or not is_verified):
+            return DiskPlanner(self, vectors, self._build_estimator(self.kernel_graph, vectors))
         return KernelPlanner(self, vectors)
+
+    def _build_estimator(self, graph: KernelGraph, vectors: Vectors) -> Estimator:
+        read, sections = partial(read_array, self._data, self._trailer), self._trailer.sections
+        stored = vectors
+        if ROW_CHECKSUMS in sections and vectors.is_local and not vectors.is_verified:
+            stored = CheckedRows(vectors, read(ROW_CHECKSUMS))
+        graph = graph.on_two_bits(read(WALK_CODES), read(WALK_BASIS)) if WALK_CODES in sections else graph.estimating()
+        return GraphEstimator(self, vectors, stored=stored, graph=graph, count_candidates=self._count_estimates)
+
+    def _count_estimates(self, k: int) -> int:
+        """Return how many of the best rows by their estimates include the best k."""
+        count = math.ceil(SQ8_CANDIDATES_PER_HIT * max(k, RANKS[0]))
+        efforts = self._trailer.two_bit_efforts
+        return max(count, candidates_for(efforts, k, self.row_count)) if efforts else count
+
+    def verify_all(self) -> None:
+        """Verify the rest of the file. Raises CorruptedError."""
+        if self.blocks is not None:
+            self.blocks.verify(0, self.size_bytes)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""
         width = self.dimension // 8 if self._is_binary else self.dimension
         check(queries.shape[1] == width, "queries and vectors differ in dimension")
+        self.verify_all()
         if self.kernel_graph is not None and KERNEL.entries:
             return self._walk(self.kernel_graph, queries, k, mask, params)
         ef = self._ef(k, params)
@@ -261,6 +300,8 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return {**params, "ef": max(needed, target), CANDIDATES: target}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
+        if self.walks_column:
+            return math.inf  # `search` has only the codes.
         if COPIES in self._trailer.sections and not KERNEL.entries:
             return math.inf  # Copies fill faiss's pool, so the calibration does not hold for it.
         degree = int(self._trailer.params["M"]) / 16
@@ -305,13 +346,16 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return library().IndexRefineSearchParameters(k_factor=factor, base_index_params=search_params)
 
 
-class _LinkedGraph(NamedTuple):
+class LinkedGraph(NamedTuple):
     """A faiss `graph`, the `codes` that are its storage if it is quantized, and the bitmap of its `copies`."""
 
     graph: Any
     codes: Any
     copies: np.ndarray | None
     trailer: Trailer
+    values: Floats
+    """The vectors, normalized for COSINE."""
+    sample: Sample
 
 
 class HnswType(Declaration):
@@ -348,6 +392,21 @@ class HnswType(Declaration):
             raise SearchParameterError(f"ef({ef}) should be larger than k({k})")
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
+        """Build the graph, and return its file."""
+        graph, codes, copies, trailer, values, _ = self.link(
+            msgspec.structs.replace(resolved, index_type=self.name), vectors, threads
+        )
+        if codes is not None:
+            file = write(graph, trailer)
+        elif resolved.has_column and TRAVERSAL_CODES in trailer.params:
+            trailer = leave_scores_to_column(trailer)
+            file = write(graph, trailer)
+        else:
+            write_graph = write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors
+            file = write_graph(graph, values, trailer)
+        return file if copies is None or not isinstance(self, Hnsw) else append_array(file, COPIES, copies, trailer)
+
+    def link(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> LinkedGraph:
         """Build and calibrate the graph. It starts from the links of `resolved.base` if those serve."""
         metric = resolved.metric or Metric.COSINE
         values = np.ascontiguousarray(vectors, np.float32)
@@ -362,25 +421,14 @@ class HnswType(Declaration):
                 params = params | {"code": BYTES}
             if metric is Metric.IP:
                 params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
-            trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
+            trailer = Trailer(resolved.index_type, metric, len(values), values.shape[1], params)
             link = partial(self._link, values, trailer, sample, build_quantizer, uses_kernel=uses_kernel)
             reused = find_reusable_graph(resolved.base, values, trailer) if uses_kernel else None
             linked = link(reused)
             if has_lost_recall(linked.trailer):
                 del linked
                 linked = link(None)
-        graph, codes, copies, trailer = linked
-        if codes is not None:
-            file = write(graph, trailer)
-        elif resolved.has_column and TRAVERSAL_CODES in trailer.params:
-            # The calibration includes reranking, so it needs no candidates beyond `_rerank_count`.
-            efforts = tuple(msgspec.structs.replace(point, candidates=point.rank) for point in trailer.efforts)
-            trailer = msgspec.structs.replace(trailer, params=params | {"code": BYTES}, efforts=efforts)
-            file = write(graph, trailer)
-        else:
-            write_graph = write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors
-            file = write_graph(graph, values, trailer)
-        return file if copies is None or not isinstance(self, Hnsw) else append_array(file, COPIES, copies, trailer)
+        return linked
 
     def _link(
         self,
@@ -391,7 +439,7 @@ class HnswType(Declaration):
         reused: ReusedGraph | None,
         *,
         uses_kernel: bool,
-    ) -> _LinkedGraph:
+    ) -> LinkedGraph:
         """Link, encode and calibrate a graph, with this thread's faiss thread count."""
         metric, params = trailer.metric, trailer.params
         graph = _empty_graph(values, faiss_metric(metric), params, build_quantizer)
@@ -405,10 +453,11 @@ class HnswType(Declaration):
             fill_graph(graph, values)
         codes = self.storage(values, faiss_metric(metric), params)
         if codes is not None:
-            graph = _with_storage(graph, codes, trailer)
+            graph = with_storage(graph, codes, trailer)
         elif build_quantizer == BYTES:
             trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
-        return _LinkedGraph(graph, codes, copies, self._calibrate(graph, values, trailer, sample, copies))
+        trailer = self._calibrate(graph, values, trailer, sample, copies)
+        return LinkedGraph(graph, codes, copies, trailer, values, sample)
 
     def load(self, data: memoryview) -> VectorIndex:
         return HnswIndex(self, data)
@@ -474,6 +523,14 @@ class Hnsw(HnswType):
         return scalar_codes(values, metric, str(params["code"])) if "code" in params else None
 
 
+def leave_scores_to_column(trailer: Trailer) -> Trailer:
+    """Return the trailer for a file with SQ8 codes alone, given that of a graph with exact scores."""
+    # The calibration includes reranking, so it needs no candidates beyond `_rerank_count`.
+    efforts = tuple(msgspec.structs.replace(point, candidates=point.rank) for point in trailer.efforts)
+    params = {name: value for name, value in trailer.params.items() if name != TRAVERSAL_CODES}
+    return msgspec.structs.replace(trailer, params=params | {"code": BYTES}, efforts=efforts)
+
+
 def _ladder(rank: int) -> Sequence[int]:
     """Return the values of ef to try when calibrating for `rank`."""
     return [math.ceil(rank * ratio) for ratio in EF_RATIOS]
@@ -484,7 +541,7 @@ def _wide_ladder(rank: int) -> Sequence[int]:
     return [*_ladder(rank), *(rank * ratio for ratio in EF_WIDE_RATIOS if rank * ratio <= EF_WIDE_MAX)]
 
 
-def _with_storage(graph: Any, codes: Any, trailer: Trailer) -> Any:
+def with_storage(graph: Any, codes: Any, trailer: Trailer) -> Any:
     """Return the same graph with `codes` as its storage. `codes` must outlive it."""
     index = library().IndexHNSWFlat()
     index.d, index.ntotal, index.metric_type = trailer.dimension, trailer.row_count, graph.metric_type

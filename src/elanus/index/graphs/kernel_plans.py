@@ -24,7 +24,7 @@ from elanus.index.plans import (
     estimate_scan_us,
 )
 from elanus.index.post_filter import PostFilter, plans_each_query
-from elanus.index.profiling import SQ8_SCAN, note_index_search, note_scan
+from elanus.index.profiling import SQ8_SCAN, TWO_BIT_SCAN, note_index_search, note_scan
 from elanus.index.vectors import Vectors
 
 KERNEL_WIDENING_MAX: Final = 32
@@ -58,9 +58,10 @@ class KernelPlanner(IndexPlanner):
         self.index = index
         self.vectors = vectors
         self._graph: KernelGraph | None = None
-        self._row_count = len(vectors)
+        self._row_count: int = len(vectors) - index.null_count
         self._all_rows_us = 0.0
         self._efs: dict[tuple[int, int | None], int] = {}
+        self.is_cheaper_for_fewer = index.kernel_graph.has_links
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         passing = self._row_count if mask is None else mask.count
@@ -74,31 +75,50 @@ class KernelPlanner(IndexPlanner):
         coded_us = graph.scan_us(k, passing)
         narrowest_us = graph.walk_us(k, int(rank))
         if count * coded_us < min(NUMPY_SETUP_US, count * narrowest_us):  # Nothing can cost less.
-            return self._plan_kernel_scan(graph, request, mask, count * coded_us, math.inf)
+            return self._plan_kernel_scan(graph, request, mask)
         is_filtered = passing <= NEARLY_ALL * self._row_count
-        exact_us = estimate_scan_us(self.vectors, passing, 1) if is_filtered else self._all_rows_us
+        if is_filtered:
+            exact_us = self._vector_scan_us(passing, 1)
+        else:
+            exact_us = self._all_rows_us = self._all_rows_us or self._vector_scan_us(self._row_count, 1)
         alone_us = min(coded_us, exact_us)
         if count > 1:
-            exact_us = estimate_scan_us(self.vectors, passing, count)
+            exact_us = self._vector_scan_us(passing, count)
         if not request.is_exact and narrowest_us < alone_us:
             size = self._size_walk(k, rank, request.params, is_filtered=is_filtered)
             walk_us = graph.walk_us(k, size.expected_ef)
             is_alone = count == 1 or plans_each_query(request, mask)
             if walk_us < alone_us and (is_alone or count * walk_us < exact_us):
                 return VectorSearchPlan(count * walk_us, self._prepare_walk(graph, request, mask, size, alone_us))
-        return self._plan_kernel_scan(graph, request, mask, count * coded_us, exact_us)
+        if exact_us + NUMPY_SETUP_US <= count * coded_us:
+            return None
+        return self._plan_kernel_scan(graph, request, mask)
 
     def plan_code_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         return self.plan(request, mask)
 
+    def prepare_unfiltered(self, request: VectorSearch) -> Callable[[VectorSearch], BestRows]:
+        graph = self._describe_graph() if KERNEL.entries else None
+        if graph is None:
+            return PostFilter(self.index, self.vectors).prepare_unfiltered(request)
+        size = self._size_walk(request.k, request.k, request.params, is_filtered=False)
+        return self._prepare_walk(graph, request, None, size, graph.rows_us(self._row_count))
+
     def _describe_graph(self) -> KernelGraph | None:
         """Return the graph with exact scores, or None if the kernel cannot search it yet."""
         index, vectors = self.index, self.vectors
-        if not KERNEL.is_possible or not (index.scores_exactly or vectors.is_verified):
-            return None  # The kernel may read any vector, whereas post-filtering reads only the candidates'.
-        self._all_rows_us = estimate_scan_us(vectors, self._row_count, 1)
-        self._graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
+        if not KERNEL.is_possible:
+            return None
+        # The kernel may read any vector, whereas post-filtering reads only the candidates'.
+        self.is_provisional = not (index.scores_exactly or vectors.is_verified)
+        if self.is_provisional:
+            return None
+        graph: KernelGraph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
+        self._graph = graph.on_vectors() if index.walks_column else graph
         return self._graph
+
+    def _vector_scan_us(self, passing: int, query_count: int) -> float:
+        return estimate_scan_us(self.vectors, passing, query_count)
 
     def _plan_without_kernel(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         return None if request.is_exact else PostFilter(self.index, self.vectors).plan(request, mask)
@@ -140,12 +160,9 @@ class KernelPlanner(IndexPlanner):
             ef = self._efs[k, rank] = self.index.ef_for(k, rank, params)
         return ef
 
-    def _plan_kernel_scan(
-        self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None, coded_us: float, exact_us: float
-    ) -> VectorSearchPlan | None:
-        """Plan a scan of the passing rows' codes, unless that of their vectors is cheaper."""
-        if exact_us + NUMPY_SETUP_US <= coded_us:
-            return None
+    def _plan_kernel_scan(self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+        """Plan a scan of the passing rows' codes."""
+        coded_us = len(request.queries) * graph.scan_us(request.k, self._row_count if mask is None else mask.count)
         return VectorSearchPlan(coded_us, partial(self._run, graph, graph.scan(request.k, mask), mask, None))
 
     def _run(
@@ -160,14 +177,14 @@ class KernelPlanner(IndexPlanner):
         if not KERNEL.entries:
             return (self._plan_without_kernel(request, mask) or self.plan_scan(request, mask)).run(request)
         if walked is None:
-            note_scan(SQ8_SCAN, len(request.queries), self.vectors, mask)
+            note_scan(TWO_BIT_SCAN if graph.has_two_bits else SQ8_SCAN, len(request.queries), self.vectors, mask)
         else:
-            note_index_search(self.index, len(request.queries), request.k, walked)
+            note_index_search(self.index, len(request.queries), request.k, walked, graph.walked_name)
         best, short = search.run(request.queries)
         if short:
             positions = np.flatnonzero(best.rows[:, -1] < 0)
             rest = request.for_queries(request.queries[positions], request.k)
-            coded_us = len(positions) * graph.scan_us(rest.k, self._row_count if mask is None else mask.count)
-            scan = self._plan_kernel_scan(graph, rest, mask, coded_us, self.scan_us(rest, mask))
-            best.scores[positions], best.rows[positions] = (scan or self.plan_scan(rest, mask)).run(rest)
+            by_codes, by_vectors = self._plan_kernel_scan(graph, rest, mask), self.plan_scan(rest, mask)
+            scan = by_vectors if by_vectors.cost_us + NUMPY_SETUP_US <= by_codes.cost_us else by_codes
+            best.scores[positions], best.rows[positions] = scan.run(rest)
         return best

@@ -94,19 +94,22 @@ def calibrate_slack(
     return tuple(points)
 
 
+def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths: Widths) -> Bools:
+    """Return which of each query's `rank` true rows are among the best `count` of a walk."""
+    walk = graph.walk(count + 1, None, widths)
+    rows = in_threads(lambda queries, *_: walk.run(queries)[0], thread_limit())(sample.queries, count + 1, 0).rows
+    is_found: Bools = sample.locate_truth(without_own_row(rows, sample.own), rank) < count
+    is_found[rows[:, -1] < 0] = True  # A walk that gives up becomes a scan.
+    return is_found
+
+
 def _lowest_factor(graph: KernelGraph, sample: Sample, rank: int, ef_max: int, fixed_ef: int) -> float | None:
     """Return the multiple of the least slack that the sample needs, or None if none is enough."""
 
-    def find_truth(widths: Widths) -> Bools:
-        walk = graph.walk(rank + 1, None, widths)
-        rows = in_threads(lambda queries, *_: walk.run(queries)[0], thread_limit())(sample.queries, rank + 1, 0).rows
-        is_found: Bools = sample.locate_truth(without_own_row(rows, sample.own), rank) < rank
-        is_found[rows[:, -1] < 0] = True  # A walk that gives up becomes a scan.
-        return is_found
-
     @cache
     def find_truth_at(milli_factor: int) -> Bools:
-        return find_truth(Widths.with_slack(first_ef(rank), milli_factor / _MILLI * least_slack(rank), ef_max))
+        widths = Widths.with_slack(first_ef(rank), milli_factor / _MILLI * least_slack(rank), ef_max)
+        return find_truth(graph, sample, rank, rank, widths)
 
     steps = [round(_MILLI * factor) for factor in SLACK_FACTORS]
     for_most = lowest_sufficient_effort(steps, lambda step: sample.bound_recall(find_truth_at(step), HARD_SHARE))
@@ -114,7 +117,8 @@ def _lowest_factor(graph: KernelGraph, sample: Sample, rank: int, ef_max: int, f
         return None
     required, errors = RECALL, 1
     if fixed_ef <= FIXED_EF_MAX:  # A wider one was set by a few hard samples.
-        fixed_recall = sample.bound_recall(find_truth(Widths.fixed(max(fixed_ef, rank + 1))), errors=STANDARD_ERRORS)
+        is_found = find_truth(graph, sample, rank, rank, Widths.fixed(max(fixed_ef, rank + 1)))
+        fixed_recall = sample.bound_recall(is_found, errors=STANDARD_ERRORS)
         required, errors = max(RECALL, fixed_recall - FIXED_RECALL_LOSS_MAX), STANDARD_ERRORS
 
     def recall_at(milli_factor: int) -> float:

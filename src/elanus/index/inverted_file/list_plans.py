@@ -7,18 +7,11 @@ from typing import Final
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Floats, RowMask, VectorIndex
-from elanus.index.plans import (
-    Estimator,
-    VectorSearch,
-    VectorSearchPlan,
-    is_nearly_all,
-)
+from elanus.index.plans import Estimator, VectorSearch, VectorSearchPlan, is_nearly_all
 from elanus.index.post_filter import PostFilter, as_planning
 from elanus.index.profiling import SCAN, note_scan
 from elanus.index.rescoring import READ_ROW_US
-from elanus.index.scan.brute_force import (
-    search_rows,
-)
+from elanus.index.scan.brute_force import search_rows
 from elanus.index.vectors import Vectors
 
 _ALL_LISTS: Final = {"nprobe": 1 << 16}
@@ -68,6 +61,9 @@ class CodedVectors(Vectors):
         request = request.for_queries(request.queries, count)
         plan = planner.plan(request, mask) or planner.plan_scan(request, mask)
         return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.for_queries(search.queries, count)))
+
+    def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> None:
+        """Do nothing: the parameters bound the candidates."""
 
 
 class ListPlanner(PostFilter):

@@ -70,9 +70,12 @@ def build_graph(
     _chain_copies(links, originals)
     library().copy_array_to_vector(links.slots, index.hnsw.neighbors)
     index.storage.add(values)
-    if not is_copy.any():
-        return None
-    return np.packbits(np.pad(is_copy, (0, 64 - len(values) % 64)), bitorder="little").view(np.int64)
+    return pack_bitmap(is_copy) if is_copy.any() else None
+
+
+def pack_bitmap(is_set: Bools) -> np.ndarray:
+    """Return flags (n,) as the kernel's bitmap, int64 (n // 64 + 1,)."""
+    return np.packbits(np.pad(is_set, (0, 64 - len(is_set) % 64)), bitorder="little").view(np.int64)
 
 
 class _Links(NamedTuple):

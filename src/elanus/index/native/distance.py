@@ -19,8 +19,23 @@ from elanus.index.native.primitives import (
     float_score,
     prefetch,
     square_root,
+    two_bit_dot,
 )
-from elanus.index.native.structs import BFLOAT16, BYTES, COSINE, FLOAT32, L2, LINE_BYTES, Graph, Walk
+from elanus.index.native.structs import (
+    BFLOAT16,
+    BYTES,
+    CENTRE_PRODUCT,
+    COSINE,
+    FACTOR,
+    FLOAT32,
+    L2,
+    LINE_BYTES,
+    SQUARE,
+    TWO_BITS,
+    Graph,
+    Walk,
+)
+from elanus.index.native.two_bits import CENTRED_MAX, MIDDLE_CODE, code_bytes_of, rotate_residual
 
 EXPANDED: Final = 1
 """The flag of a key whose row's links were followed."""
@@ -28,7 +43,6 @@ ROWS_AHEAD: Final = 3
 """How far the prefetches run ahead of the row that is being scored."""
 CODE_MAX: Final = 127.0
 SAFE_SQUARE_MIN, SAFE_SQUARE_MAX = 1e-30, 1e30
-CENTRED_MAX: Final = 1e30
 _MAGNITUDE: Final = 0x7FFFFFFF
 
 
@@ -83,25 +97,69 @@ def _quantize(graph: Graph, walk: Walk) -> None:
     the grid of the rows' codes, or on a coarser one if the query is outside it.
     """
     dimension, is_distance = graph.dimension, graph.metric == L2
-    query, centred, bits = float32s(walk.query), float32s(walk.floats), int32s(walk.floats)
+    query, centred = float32s(walk.query), float32s(walk.floats)
     middle, factor = (graph.middle, 1 / graph.step) if is_distance else (0.0, 1.0)
     for at in range(dimension):
         centred[at] = min(max((query[at] - middle) * factor, -CENTRED_MAX), CENTRED_MAX)
-    largest = 0
-    for at in range(dimension):
-        largest = max(largest, bits[at] & _MAGNITUDE)
-    unit = bits_float(largest) / CODE_MAX
+    unit = _largest_magnitude(walk.floats, dimension) / CODE_MAX
     if unit == 0 or (is_distance and unit <= (CODE_MAX + 1.4) / CODE_MAX):
         unit = 1.0
-    narrow, wide, factor = int8s(walk.narrow), int16s(walk.wide), 1 / unit
+    square = _round_query(walk, walk.floats, dimension, unit)
+    walk.scale, walk.constant = (-2 * unit, unit * unit * square) if is_distance else (-1.0, 0.0)
+
+
+@inline
+def _largest_magnitude(vector: int, dimension: int) -> float:
+    bits, largest = int32s(vector), 0
+    for at in range(dimension):
+        largest = max(largest, bits[at] & _MAGNITUDE)
+    return bits_float(largest)
+
+
+@inline
+def _round_query(walk: Walk, vector: int, dimension: int, unit: float) -> int:
+    """Make a float32 vector's multiples of `unit` the query's codes, and return the sum of their squares."""
+    values, narrow, wide, factor = float32s(vector), int8s(walk.narrow), int16s(walk.wide), 1 / unit
     total, square = 0, 0
     for at in range(dimension):
-        code = min(int32(centred[at] * factor + 128.5), 255) - 128
+        code = min(int32(values[at] * factor + 128.5), 255) - 128
         narrow[at], wide[at] = code, code
         total += code
         square += code * code
     walk.bias, walk.unit = 128 * total, unit
-    walk.scale, walk.constant = (-2 * unit, unit * unit * square) if is_distance else (-1.0, 0.0)
+    return square
+
+
+def _quantize_rotated(graph: Graph, walk: Walk) -> None:
+    """Compute the query's codes for rows of two bits.
+
+    Errors grow with the length of what is encoded. So the query's part along the centre is left out, since each row
+    has its exact product with that.
+    """
+    is_distance, padded = graph.metric == L2, 4 * code_bytes_of(graph)
+    product = float_score(graph.basis, FLOAT32, walk.query, graph.dimension, 0)
+    along = product / float_score(graph.basis, FLOAT32, graph.basis, graph.dimension, 0)
+    if not abs(along) < CENTRED_MAX:  # The centre is zero, or a sum has overflowed.
+        along = 0.0
+    walk.weight, walk.constant = -along, -product
+    if is_distance:
+        walk.weight, walk.constant = 2 - 2 * along, float_score(graph.basis, FLOAT32, walk.query, graph.dimension, 1)
+    rotate_residual(graph, walk.query, along, walk.rotated)
+    unit = _largest_magnitude(walk.rotated, padded) / CODE_MAX
+    _round_query(walk, walk.rotated, padded, unit if unit else 1.0)
+    walk.scale = -2 * unit if is_distance else -unit
+
+
+@inline
+def _two_bit_distance(graph: Graph, walk: Walk, row: int) -> float:
+    """Estimate a row's distance in the units of scores."""
+    address, code_bytes = graph.rows + row * graph.row_bytes, code_bytes_of(graph)
+    terms = float32s(address + code_bytes)
+    product = two_bit_dot(address, walk.narrow, walk.wide, code_bytes) - MIDDLE_CODE / 128 * walk.bias
+    own = walk.weight * terms[CENTRE_PRODUCT]
+    if graph.metric == L2:
+        own += terms[SQUARE]
+    return float(walk.constant + own + walk.scale * terms[FACTOR] * product)
 
 
 def set_query(graph: Graph, walk: Walk, query: int) -> None:
@@ -111,6 +169,8 @@ def set_query(graph: Graph, walk: Walk, query: int) -> None:
         _normalize(graph, walk)
     if graph.encoding == BYTES:
         _quantize(graph, walk)
+    elif graph.encoding == TWO_BITS:
+        _quantize_rotated(graph, walk)
 
 
 def set_row_as_query(graph: Graph, walk: Walk, row: int) -> None:
@@ -170,6 +230,9 @@ def _inverse_norm(graph: Graph, address: int) -> float:
 
 def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
     """Return the row's score, negated unless the metric is L2. A sum that overflows gives the worst distance."""
+    if graph.exact_encoding == TWO_BITS:
+        distance = _two_bit_distance(graph, walk, row)
+        return math.inf if math.isnan(distance) else distance
     address = graph.exact + row * graph.exact_bytes
     if graph.exact_encoding == BYTES:
         score = _decoded_score(graph, walk, address)
@@ -187,6 +250,10 @@ def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
 def _square_of(graph: Graph, walk: Walk, row: int) -> float:
     """Return the squared norm of a row as the walk reads it."""
     address = graph.rows + row * graph.row_bytes
+    if graph.encoding == TWO_BITS:
+        terms = float32s(address + code_bytes_of(graph))
+        centre_square = float_score(graph.basis, FLOAT32, graph.basis, graph.dimension, 0)
+        return float(centre_square + 2 * terms[CENTRE_PRODUCT] + terms[SQUARE])
     if graph.encoding != BYTES:
         for at in range(graph.dimension):
             float32s(walk.floats)[at] = 0
@@ -230,6 +297,11 @@ def score_batch(graph: Graph, walk: Walk, count: int) -> None:
             prefetch(terms + 4 * batch[at])
     for at in range(min(count, ROWS_AHEAD)):
         prefetch_bytes(rows + batch[at] * row_bytes, row_bytes)
+    if graph.encoding == TWO_BITS:
+        for at in range(count):
+            prefetch_bytes(rows + batch[min(at + ROWS_AHEAD, count - 1)] * row_bytes, row_bytes)
+            batch[at] = key_of(_two_bit_distance(graph, walk, batch[at]), batch[at])
+        return
     if graph.encoding != BYTES:
         for at in range(count):
             if at + ROWS_AHEAD < count:

@@ -19,7 +19,7 @@ from elanus.base.native.language import address_of
 from elanus.base.native.program import Program
 from elanus.index.contract import BestRows, RowMask, SearchParams
 from elanus.index.native import structs
-from elanus.index.native.structs import BFLOAT16, BYTES, FLOAT16, FLOAT32, INT8, Graph, Request, Walk
+from elanus.index.native.structs import BFLOAT16, BYTES, FLOAT16, FLOAT32, INT8, TWO_BITS, Graph, Request, Walk
 from elanus.index.scan.brute_force import SPARSE_SHARE
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.vectors import Vectors
@@ -52,6 +52,7 @@ RESCORED_BYTE_NS: Final = 0.15
 
 _METRICS: Final = {Metric.L2: structs.L2, Metric.IP: structs.IP, Metric.COSINE: structs.COSINE}
 _ENCODINGS: Final = {np.float32: FLOAT32, np.float16: FLOAT16, np.uint16: BFLOAT16, np.int8: INT8}
+_CODE_NAMES: Final = {BYTES: "sq8", TWO_BITS: "two bits"}
 _idle_scratch: Final[list[np.ndarray]] = []
 """At most one for each thread that has searched."""
 
@@ -137,14 +138,16 @@ class KernelGraph:
         self._ef_us = EF_US + EF_BYTE_US * fields["row_bytes"] * math.sqrt(fields["degree"] / 16)
         self._row_us = (SCANNED_ROW_NS + SCANNED_BYTE_NS * fields["row_bytes"]) / 1000
         self._rescored_us = fields["exact_bytes"] * RESCORED_BYTE_NS / 1000
-        self._has_links = fields["degree"] > 0
-        self.has_codes = fields["encoding"] == BYTES
+        self.has_links = fields["degree"] > 0
+        self.has_codes = fields["encoding"] in (BYTES, TWO_BITS)
+        self.has_two_bits = fields["encoding"] == TWO_BITS
+        self.walked_name = _CODE_NAMES.get(int(fields["encoding"]), "vectors")
+        """What a walk reads, for a profile."""
         self._scored: KernelGraph | None = None
         """The last result of `scored_by`, without its column, whose file may be evicted."""
         self._packed_exact = None
-        if self._has_links and self.has_codes and fields["exact_encoding"] != BYTES:
-            rows = {"rows": fields["exact"], "encoding": fields["exact_encoding"], "row_bytes": fields["exact_bytes"]}
-            self._packed_exact = Graph.packed(**{**fields, **rows})
+        if self.has_links and fields["encoding"] == BYTES and fields["exact_encoding"] != BYTES:
+            self._packed_exact = Graph.packed(**{**fields, **_walking_exact(fields)})
 
     @classmethod
     def of(
@@ -158,9 +161,8 @@ class KernelGraph:
         walked, scored = storage_fields(index.storage), storage_fields(exact)
         if walked is None or scored is None:
             return None
-        scores = {"exact": scored["rows"], "exact_encoding": scored["encoding"], "exact_bytes": scored["row_bytes"]}
         bound = {"norm_max": 1.0 if metric is Metric.COSINE else norm_max}
-        return cls(link_fields(index, metric) | walked | scores | bound, alive)
+        return cls(link_fields(index, metric) | walked | _scoring_by_rows(scored) | bound, alive)
 
     @classmethod
     def of_codes(
@@ -184,7 +186,7 @@ class KernelGraph:
 
     def scored_by(self, vectors: Vectors) -> KernelGraph:
         """Return this graph with its scores taken from a column."""
-        values = vectors.values
+        values = vectors.scattered_values
         exact, template = _exact_fields(values), self._scored
         if template is None or not exact.items() <= template._fields.items():
             zeros = np.zeros(self._dimension, np.float32)
@@ -195,6 +197,25 @@ class KernelGraph:
         scored._alive = template, values
         return scored
 
+    def on_vectors(self) -> KernelGraph:
+        """Return this graph with a walk that reads the vectors which give its scores."""
+        return KernelGraph({**self._fields, **_walking_exact(self._fields)}, self._alive)
+
+    def estimating(self) -> KernelGraph:
+        """Return this graph with the scores of what its walk reads."""
+        return KernelGraph({**self._fields, **_scoring_by_rows(self._fields), "zeros": 0}, self._alive)
+
+    def on_two_bits(self, rows: np.ndarray, basis: np.ndarray) -> KernelGraph:
+        """Return these links over two-bit codes, with estimated scores. See `structs.Graph.basis`."""
+        padded = self._dimension + -self._dimension % structs.PADDED_DIMENSIONS
+        shapes = (
+            (self._fields["row_count"], padded // 4 + structs.ROW_TERM_BYTES),
+            (1 + structs.ROTATION_ROUNDS, padded),
+        )
+        check((rows.shape, basis.shape) == shapes, "the codes do not fit the graph")
+        coded = {"rows": address_of(rows), "encoding": TWO_BITS, "row_bytes": rows.shape[1], "basis": address_of(basis)}
+        return KernelGraph({**self._fields, **coded}, (self._alive, rows, basis)).estimating()
+
     def skipping(self, copies: np.ndarray | None) -> KernelGraph:
         """Return this graph with the bitmap of copies that `builder.build_graph` returned for it."""
         if copies is None:
@@ -204,7 +225,7 @@ class KernelGraph:
 
     def walk_us(self, k: int, ef: float) -> float:
         """Estimate the microseconds of one walk; infinite without links."""
-        return CALL_US + ef * self._ef_us + k * self._rescored_us if self._has_links else math.inf
+        return CALL_US + ef * self._ef_us + k * self._rescored_us if self.has_links else math.inf
 
     def scan_us(self, k: int, passing: int) -> float:
         """Estimate the microseconds of one scan; infinite without codes."""
@@ -220,7 +241,7 @@ class KernelGraph:
 
     def walk(self, k: int, mask: RowMask | None, widths: Widths) -> KernelSearch:
         """Prepare a walk. A query gets no rows if it needs more than `widths.ef_max`."""
-        check(self._has_links, "only a graph with links can be walked")
+        check(self.has_links, "only a graph with links can be walked")
         check(0 < k <= widths.first_ef <= widths.ef_max, "a walk's pool is smaller than its result")
         exact_graph = 0 if self._packed_exact is None else address_of(self._packed_exact)
         return self._search("search", k, mask, {**widths._asdict(), "exact_graph": exact_graph})
@@ -248,6 +269,10 @@ class KernelSearchable:
     """The base class of indexes that the kernel may search."""
 
     kernel_graph: KernelGraph | None = None
+    null_count = 0
+    """The rows to which no link leads. Every mask leaves them out."""
+    walks_column = False
+    """Whether the codes misrank, so that only a walk on the column's vectors keeps the recall."""
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
         """Return the first pool of a top-k walk for the `rank` nearest rows; for None, what `params` ask for."""
@@ -292,6 +317,14 @@ def storage_fields(storage: Any) -> dict[str, float] | None:
             return None
         fields = {"encoding": known[storage.sq.qtype], "step": 1.0}
     return fields | {"rows": int(storage.codes.data() or 0), "row_bytes": storage.code_size}
+
+
+def _walking_exact(fields: Mapping[str, float]) -> dict[str, float]:
+    return {"rows": fields["exact"], "encoding": fields["exact_encoding"], "row_bytes": fields["exact_bytes"]}
+
+
+def _scoring_by_rows(fields: Mapping[str, float]) -> dict[str, float]:
+    return {"exact": fields["rows"], "exact_encoding": fields["encoding"], "exact_bytes": fields["row_bytes"]}
 
 
 def _exact_fields(values: np.ndarray) -> dict[str, float]:

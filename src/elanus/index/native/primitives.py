@@ -15,6 +15,12 @@ def byte_dot(row: int, narrow: int, wide: int, dimension: int, bias: int, ahead:
 
 
 @primitive
+def two_bit_dot(row: int, narrow: int, wide: int, code_bytes: int) -> int:
+    """Return the inner product of a row's codes from 0 to 3 with a query's. `code_bytes` is a multiple of 16."""
+    raise NotImplementedError
+
+
+@primitive
 def byte_square(row: int, dimension: int) -> int:
     """Return the sum of the squares of a row's signed codes."""
     raise NotImplementedError

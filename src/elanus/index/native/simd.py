@@ -5,7 +5,7 @@ Integer sums are exact, and float sums use the same lanes and order everywhere, 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +19,8 @@ F16, F32, F64, VOID = ir.HalfType(), ir.FloatType(), ir.DoubleType(), ir.VoidTyp
 POOL_LANES: Final = 8
 FLOAT_LANES: Final = (32, 8, 1)
 _PAIR_PRODUCTS: Final = {32: "llvm.x86.avx512.pmaddw.d.512", 16: "llvm.x86.avx2.pmadd.wd", 8: "llvm.x86.sse2.pmadd.wd"}
+_BYTE_PRODUCTS: Final = {64: "llvm.x86.avx512.pmaddubs.w.512", 32: "llvm.x86.avx2.pmadd.ub.sw"}
+_SDOT: Final = "llvm.aarch64.neon.sdot.v4i32.v16i8"
 _WORD_LANES: Final = {"avx512-vnni": 32, "avx512": 32, "avx2": 16, "portable": 8}
 """The int16 lanes of an x86 register."""
 
@@ -70,7 +72,7 @@ class _Function(ir.IRBuilder):
     def summed(self, dimension: Any, stages: Sequence[_Stage]) -> Any:
         """Run the stages in turn, each while its width fits into the remaining dimensions; return the sum of all.
 
-        The last stage must have the width 1.
+        The last stage's width must divide the dimension.
         """
         kind = stages[0].total.element
         add = self.fadd if kind == F32 else self.add
@@ -116,6 +118,7 @@ def _all(kind: Any, count: int, value: float) -> Any:
 def define(module: Any, target: Target) -> None:
     """Add all primitives to an LLVM module."""
     _byte_dot(module, target)
+    _two_bit_dot(module, target)
     _byte_square(module, target)
     _copy_codes(module, target)
     _float_score(module, target)
@@ -163,7 +166,7 @@ def _sdot_stage(code: _Function, factors: Callable[[Any], tuple[Any, Any]]) -> _
     def step(total: Any, first: Any) -> Any:
         one, two = (
             code.intrinsic(
-                "llvm.aarch64.neon.sdot.v4i32.v16i8",
+                _SDOT,
                 ir.VectorType(I32, 4),
                 code.lanes(total, total, range(4 * half, 4 * half + 4)),
                 *factors(code.add(first, I64(16 * half))),
@@ -212,6 +215,45 @@ def _byte_dot(module: Any, target: Target) -> None:
     rest = stages[1:] if main.width == LINE_BYTES else stages
     total = code.sext(code.summed(dimension, [_Stage(LINE_BYTES, main.total, line), *rest]), I64)
     code.ret(code.sub(total, bias) if is_unsigned else total)
+
+
+def _two_bit_dot(module: Any, target: Target) -> None:
+    """The products of such small codes cannot saturate, so those of one byte's four dimensions are added as int16."""
+    code = _Function(module, "two_bit_dot", I64, *[I64] * 4)
+    row, narrow, wide, code_bytes = code.args
+
+    def unpack(first: Any, count: int) -> Iterator[tuple[Any, Any]]:
+        """Yield each quarter's codes in these bytes, with the dimension of the first."""
+        packed = code.vector(row, I8, first, count)
+        for quarter in range(4):
+            codes = code.and_(code.lshr(packed, _all(I8, count, 2 * quarter)), _all(I8, count, 3))
+            yield codes, code.add(first, code.mul(code_bytes, I64(quarter)))
+
+    def by_words(total: Any, first: Any) -> Any:
+        sums = ir.VectorType(I16, 16)(None)
+        for codes, at in unpack(first, 16):
+            sums = code.add(sums, code.mul(code.zext(codes, sums.type), code.vector(wide, I16, at, 16)))
+        return code.add(total, code.sext(sums, total.type))
+
+    def by_bytes(count: int, total: Any, first: Any) -> Any:
+        sums = ir.VectorType(I16, count // 2)(None)
+        for codes, at in unpack(first, count):
+            query = code.vector(narrow, I8, at, count)
+            sums = code.add(sums, code.intrinsic(_BYTE_PRODUCTS[count], sums.type, codes, query))
+        return code.add(total, code.intrinsic(_PAIR_PRODUCTS[count // 2], total.type, sums, _all(I16, count // 2, 1)))
+
+    def by_sdot(total: Any, first: Any) -> Any:
+        for codes, at in unpack(first, 16):
+            total = code.intrinsic(_SDOT, total.type, total, codes, code.vector(narrow, I8, at, 16))
+        return total
+
+    widths = [count for count in _BYTE_PRODUCTS if count <= 2 * _WORD_LANES.get(target.name, 0)]
+    stages = [_Stage(count, ir.VectorType(I32, count // 4), partial(by_bytes, count)) for count in widths]
+    if target.name == "neon-dot":
+        stages.append(_Stage(16, ir.VectorType(I32, 4), by_sdot))
+    else:
+        stages.append(_Stage(16, ir.VectorType(I32, 16), by_words))
+    code.ret(code.sext(code.summed(code_bytes, stages), I64))
 
 
 def _byte_square(module: Any, target: Target) -> None:

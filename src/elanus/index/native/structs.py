@@ -6,11 +6,17 @@ from typing import Final
 
 from elanus.base.native.language import Cast, Struct
 
-BYTES, FLOAT32, FLOAT16, BFLOAT16, INT8 = range(5)
-"""The encodings of a row. `BYTES` are uniform SQ8 codes; the others are the values themselves."""
+BYTES, FLOAT32, FLOAT16, BFLOAT16, INT8, TWO_BITS = range(6)
+"""The encodings of a row. `BYTES` are uniform SQ8 codes, `TWO_BITS` those of `two_bits`, and the others values."""
 L2, IP, COSINE = range(3)
 LINE_BYTES: Final = 64
 PATH_LEVELS: Final = 3
+PADDED_DIMENSIONS: Final = 64
+"""Two-bit codes pad the dimension to a multiple of this."""
+ROTATION_ROUNDS: Final = 3
+FACTOR, CENTRE_PRODUCT, SQUARE = range(3)
+ROW_TERM_BYTES: Final = 12
+"""The float32 after a row's two-bit codes. With r = row - centre: the codes' scale, centre · r, and r · r."""
 
 
 class Graph(Struct):
@@ -41,6 +47,11 @@ class Graph(Struct):
     middle: float
     step: float
     """The code c stands for `middle` + (c - 128) `step`. Its signed form is c - 128."""
+    basis: int
+    """For `TWO_BITS`, the address of padded float32 vectors: the centre, then the signs of each round of the rotation.
+
+    Of a row's b bytes of codes, byte i has the rotated dimensions i, b + i, 2 b + i and 3 b + i, from the lowest bits.
+    """
     norm_max: float
     """The default for `Request.norm_max`."""
     terms: int
@@ -124,6 +135,10 @@ class Walk(Struct):
     """A row's distance is `constant` + `scale` (its signed codes · the query's) + its own term."""
     unit: float
     """The value of one step of the query's codes, for IP and COSINE."""
+    rotated: int
+    """For `TWO_BITS`, the address of two padded float32 vectors."""
+    weight: float
+    """For `TWO_BITS`, the multiple of a row's `CENTRE_PRODUCT` in its distance."""
 
     pool: int
     """The address of the best keys so far, int64 (`size`,), ascending."""

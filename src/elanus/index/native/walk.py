@@ -12,7 +12,7 @@ from typing import Final
 from elanus.base.native.language import inline, int64s
 from elanus.index.native.distance import EXPANDED, prefetch_bytes, row_of, score_batch
 from elanus.index.native.primitives import insert_key, load_link, prefetch
-from elanus.index.native.structs import LINE_BYTES, Graph, Walk
+from elanus.index.native.structs import LINE_BYTES, PADDED_DIMENSIONS, Graph, Walk
 
 LEAST_KEY, GREATEST_KEY = -(2**63), 2**63 - 1
 BEAM: Final = 2
@@ -35,9 +35,11 @@ def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int
     Returns 0, or the negated size that the memory needs if it is smaller.
     """
     walk.floats = _aligned(start + _HEADER_BYTES)
-    walk.narrow = _aligned(walk.floats + 8 * graph.dimension)
-    walk.wide = _aligned(walk.narrow + graph.dimension)
-    walk.pool = _aligned(walk.wide + 2 * graph.dimension) + LINE_BYTES
+    padded = graph.dimension + PADDED_DIMENSIONS
+    walk.rotated = _aligned(walk.floats + 8 * graph.dimension)
+    walk.narrow = _aligned(walk.rotated + 8 * padded)
+    walk.wide = _aligned(walk.narrow + padded)
+    walk.pool = _aligned(walk.wide + 2 * padded) + LINE_BYTES
     walk.batch = _aligned(walk.pool + 8 * (width + 8))
     walk.visited = _aligned(walk.batch + 8 * (max(SCAN_BATCH, 2 * BEAM * graph.degree) + 1))
     walk.spill = _aligned(walk.visited + graph.row_count // 8 + 8)

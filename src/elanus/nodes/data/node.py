@@ -26,7 +26,6 @@ from elanus.functions.schema_functions import SchemaFunctions
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import BaseIndex, Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
-from elanus.index.graphs.cold_graph import append_codes, build_cold_codes, stored_code_bytes
 from elanus.index.inverted_index.text_builds import (
     InputPostings,
     build_compressed_postings,
@@ -38,7 +37,6 @@ from elanus.index.inverted_index.text_builds import (
 from elanus.index.inverted_index.text_format import COMPRESSED_VERSION
 from elanus.index.progress import BuildProgress
 from elanus.index.registry import (
-    build,
     build_scalar,
     file_version,
     has_blocks,
@@ -47,6 +45,7 @@ from elanus.index.registry import (
     resolve,
     starts_from_base,
 )
+from elanus.index.segment_build import BuiltIndex, build_for_segment
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Values
@@ -144,11 +143,11 @@ class DataNode:
         needed_bytes = index_build_bytes(task.entry, field, resolved)
         scratch = VECTOR_BUILD_SCRATCH_BYTES if field.data_type.is_vector else 0
         async with self._memory.reserve(Consumer.BUILDS, needed_bytes, scratch, is_urgent=not task.inputs):
-            has_nulls = False
             if field.data_type.is_vector:
-                parts, has_nulls = await self._vector_parts(task, field, resolved, progress)
+                built = await self._build_vector_index(task, field, resolved, progress)
             else:
-                parts = await self._scalar_parts(task, field, partial(build_scalar, task.definition, field))
+                parts = list(await self._scalar_parts(task, field, partial(build_scalar, task.definition, field)))
+                built = BuiltIndex(parts, file_version(resolved.index_type))
             directory = paths.directory_of(task.entry.scalars.key)
             key = paths.index(directory, task.definition.index_id, task.token, resolved.index_type)
             index = IndexFile(
@@ -158,13 +157,14 @@ class DataNode:
                 metric_type=task.definition.metric_type,
                 file=FileRef(key, 0, 0),
                 params={name: str(value) for name, value in resolved.params.items()},
-                version=file_version(resolved.index_type, has_nulls=has_nulls),
-                code_bytes=stored_code_bytes(resolved.index_type, parts),
+                version=built.version,
+                code_bytes=built.code_bytes,
+                two_bit_bytes=built.two_bit_bytes,
+                walked_bytes=built.walked_bytes,
             )
             write = write_mappable if has_blocks(index) else write_file
-            parts = list(parts)
-            ref = await write(self._runtime, self._objects, key, list(parts))
-            await self._free(parts)
+            ref = await write(self._runtime, self._objects, key, list(built.parts))
+            await self._free(built.parts)
         return replace(index, file=ref)
 
     async def _build_postings(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> IndexFile:
@@ -222,10 +222,9 @@ class DataNode:
                 continue  # As in `_open_base`.
         return inputs
 
-    async def _vector_parts(
+    async def _build_vector_index(
         self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, progress: BuildProgress
-    ) -> tuple[Sequence[memoryview], bool]:
-        """Build a vector index. Return the file's parts and whether any vector is null."""
+    ) -> BuiltIndex:
         file = task.entry.vectors[field.field_id]
         vectors: Values | MultiVectors
         if is_built_in_place(field, resolved):
@@ -233,21 +232,17 @@ class DataNode:
         else:
             vectors, non_null = await self._stored_vectors(file, field)
         compute, key = self._runtime.compute, (task.definition.index_id, task.entry.row_count.bit_length())
-        has_column = field.data_type is DataType.FLOAT_VECTOR and non_null is None
         base = await self._open_base(task, field, resolved) if starts_from_base(resolved.index_type) else None
-        resolved = replace(
-            resolved, similar_efforts=self._calibrations.get(key) or (), has_column=has_column, base=base
+        resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or (), base=base)
+        build = partial(build_for_segment, data_type=field.data_type, allows_column_graph=task.allows_column_graph)
+        built: BuiltIndex = await compute.run_background(
+            progress.run, build, resolved, vectors, self._threads, non_null
         )
-        parts = await compute.run_background(
-            progress.run, _build_with_codes, resolved, vectors, self._threads, non_null
-        )
-        self._calibrations.put(key, read_reusable_efforts(resolved, parts))
-        if isinstance(vectors, MultiVectors):
-            non_null = vectors.non_null
+        self._calibrations.put(key, read_reusable_efforts(resolved, built.parts))
         garbage = [vectors]
         del vectors
         await self._free(garbage)
-        return parts, non_null is not None
+        return built
 
     async def _free(self, garbage: list[Any]) -> None:
         """Empty a list that has the last references to large values, and return their memory to the system."""
@@ -413,15 +408,6 @@ class DataNode:
         segment = await open_segment(self._runtime, self._objects, entry, schema, reads_texts=reads_texts)
         await fold_deletes(self._runtime, self._objects, segment, manifest, is_shared=False)
         return segment
-
-
-def _build_with_codes(
-    resolved: ResolvedIndex, vectors: Values | MultiVectors, threads: int, non_null: Mask | None
-) -> Sequence[memoryview]:
-    """Build a vector index and its cold form."""
-    codes = build_cold_codes(resolved, vectors)
-    parts = build(resolved, vectors, threads, non_null)
-    return parts if codes is None else append_codes(parts, codes)
 
 
 def _own_part(own: Bytes, values: npt.NDArray[np.float32]) -> OwnVectors:

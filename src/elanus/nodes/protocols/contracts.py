@@ -687,6 +687,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The collections whose segments the node is loading."""
     cold_bytes: int = 0
     """The part of `memory_bytes` that stays in the object store, because it has no warmup and no read needed it."""
+    is_beyond_memory: bool = False
+    """Whether the vectors and their indexes exceed the page cache, so that searches read vectors from disk."""
 
     @property
     def resident_bytes(self) -> int:
@@ -745,6 +747,8 @@ class BuildTask(msgspec.Struct, frozen=True, kw_only=True):
     schema: CollectionSchema
     token: str
     inputs: tuple[SegmentEntry, ...] = ()
+    allows_column_graph: bool = False
+    """Whether every node can read the files of `index.graphs.column_graph`."""
 
 
 class CompactTask(msgspec.Struct, frozen=True, kw_only=True):

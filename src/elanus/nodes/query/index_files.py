@@ -4,6 +4,8 @@ A search verifies only the blocks that it reads. A walk may read any part of its
 files are verified, searches use the graph's cold form, or rescore its candidates one by one. A load verifies the files
 that it opens. Those that a search opens, as after a restart, are verified just after it. With a disk cache, fetching
 a block verifies it, so none of this is needed.
+
+Beyond memory, a graph's links and walked codes are verified when it is opened. The rest waits until the files fit.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.contract import ColdForm, VectorIndex
 from elanus.index.errors import IndexPluginError
+from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.registry import (
     has_blocks,
     is_disk_index,
@@ -46,6 +49,8 @@ from elanus.segment.sealed import SealedSegment
 
 VERIFY_DELAY_S: Final = 0.25
 """The head start of the search that opened a file, which has blocks of its own to read."""
+POSTPONED_S: Final = 5.0
+"""How often a graph that is beyond memory checks whether it still is."""
 VERIFICATIONS_MAX: Final = 2
 """Graphs that are verified concurrently while no load waits for them."""
 FAILED_SEGMENTS_MAX: Final = 4096
@@ -106,6 +111,8 @@ class IndexFiles:
                 self._failures.put(segment_id, error.message)
                 return stand_in
             if reads_whole_column(opened) and not self._loaded.file_cache.is_limited:
+                if self._loaded.is_beyond_memory:
+                    await self._open_for_walks(opened)
                 for file in (one for one in files.all if one.ref == index.file):  # None, if it was released meanwhile.
                     graph = self._unverified[file] = _UnverifiedGraph(segment_id, opened, blocks, vector_file)
                     self._runtime.tasks.spawn(self._verify_soon(file, graph, damage), name=f"verify {file.ref.key}")
@@ -128,6 +135,10 @@ class IndexFiles:
             return await run_io(load_scalar, kind, data)
         return await run_io(load, data)
 
+    async def _open_for_walks(self, index: OpenedIndex) -> None:
+        if isinstance(index, ColdGraph) and index.graph is None:
+            await self._runtime.compute.run_io(index.open_for_walks)
+
     def warn_of_failures(self) -> list[StatusWarning]:
         """Return a warning for each cause for which loaded segments are scanned, although they have an index."""
         causes = Counter(filter(None, map(self._failures.peek, self._loaded.segments)))
@@ -143,13 +154,17 @@ class IndexFiles:
     async def verify(self, files: Iterable[CachedFile[Any]]) -> None:
         """Verify the open graphs among these files now. Raises CorruptedError and the object store's errors."""
         for file in files:
-            if (graph := self._unverified.get(file)) is not None:
+            if (graph := self._unverified.get(file)) is not None and not self._loaded.is_beyond_memory:
                 await self._verify(file, graph)
 
     async def _verify_soon(self, file: CachedFile[Any], graph: _UnverifiedGraph, damage: list[ElanusError]) -> None:
         """Verify a graph. After a failure, the next search opens it again, and gets the `damage` if there was any."""
         try:
             await self._runtime.clock.sleep(VERIFY_DELAY_S)
+            while self._loaded.is_beyond_memory and file in file.files.all:
+                with isolate_errors(self._runtime.tasks, f"verification of {file.ref.key}"):
+                    await self._open_for_walks(graph.index)
+                await self._runtime.clock.sleep(POSTPONED_S)
             async with self._slots:
                 if file in file.files.all:
                     with isolate_errors(self._runtime.tasks, f"verification of {file.ref.key}"):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -11,11 +10,13 @@ from msgspec.structs import replace
 
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
+from elanus.index.vectors import Residency
 from elanus.model.errors import DeletesBehindError, SchemaChangedError, SegmentNotFoundError
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.nodes.protocols.contracts import SegmentRead
 from elanus.nodes.query.bundles import BundleCache
 from elanus.nodes.query.interim_memory import InterimMemory
+from elanus.nodes.query.residency import ResidencyMonitor
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
 from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
@@ -42,10 +43,14 @@ class LoadedSegments:
         self.bundles = BundleCache(runtime, self._pin_files, execution.masks)
         self._execution = execution
         self._is_cache_full = False
-        self._resident_bytes_max = min(runtime.thresholds.resident_vector_bytes_max, process_bytes_max or sys.maxsize)
         self._process_bytes_max = process_bytes_max
-        self._vector_bytes = 0
-        """The size of the loaded segments' vector files."""
+        self.page_cache = ResidencyMonitor(
+            runtime,
+            self.segments,
+            process_bytes_max=process_bytes_max,
+            disk_cache_bytes=lambda: self.file_cache.bytes_max,
+            on_change=self._apply_residency,
+        )
         execution.masks.set_budget(process_bytes_max)
         runtime.memory.track(Consumer.INDEXES, lambda: self.file_cache.copied_bytes + self.interims.total_bytes)
 
@@ -53,7 +58,8 @@ class LoadedSegments:
         """Let reads use a segment that is up to date with this manifest."""
         segment_id = segment.entry.segment_id
         if segment_id not in self.segments:
-            self._count_vectors(_vector_bytes(segment.entry))
+            self.page_cache.replace_entry(None, segment.entry)
+            segment.residency = self.page_cache.residency
         self.segments[segment_id] = segment
         self.manifest_versions[segment_id] = manifest_version
         self.update_plan_caching(segment)
@@ -62,7 +68,7 @@ class LoadedSegments:
         """Record that the segment now uses the indexes, vectors and texts of `entry`."""
         if self.segments.get(entry.segment_id) is segment:
             self.forget_plans(segment)
-            self._count_vectors(_vector_bytes(entry) - _vector_bytes(segment.entry))
+            self.page_cache.replace_entry(segment.entry, entry)
         segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
 
     def unload(self, *segment_ids: int) -> None:
@@ -73,7 +79,7 @@ class LoadedSegments:
             self.manifest_versions.pop(segment_id, None)
             self.interims.forget(segment_id)
             if segment is not None:
-                self._count_vectors(-_vector_bytes(segment.entry))
+                self.page_cache.replace_entry(segment.entry, None)
                 segment.is_resident, segment.prepared = False, {}
                 self.bundles.forget(segment)
             if files is not None:
@@ -131,14 +137,18 @@ class LoadedSegments:
             for segment in self.segments.values():
                 self.update_plan_caching(segment)
 
-    def _count_vectors(self, added_bytes: int) -> None:
-        """Account for vector files, and have searches planned again if the total has crossed a limit."""
-        self._vector_bytes += added_bytes
-        exceeds = min(self._resident_bytes_max, self.file_cache.bytes_max) < self._vector_bytes
-        if exceeds != self._execution.vectors_exceed_memory:
-            self._execution.vectors_exceed_memory = exceeds
-            for segment in self.segments.values():
-                self.forget_plans(segment)
+    @property
+    def is_beyond_memory(self) -> bool:
+        """Whether the vectors and their indexes exceed the page cache."""
+        return self.page_cache.residency is Residency.DISK
+
+    def _apply_residency(self) -> None:
+        """Have all searches planned again, for where their vectors are now."""
+        residency = self.page_cache.residency
+        self._execution.vectors_exceed_memory = residency is not Residency.MEMORY
+        for segment in self.segments.values():
+            segment.residency = residency
+            self.forget_plans(segment)
 
     def has_memory(self, file: FileRef | None) -> bool:
         """Return whether the file fits in the budget for files read into memory."""
@@ -153,14 +163,11 @@ class LoadedSegments:
                 ref = self.segments[segment_id].entry.vectors.get(vector.field_id)
                 if any(file.absent_bytes for file in self.files[segment_id].all if file.ref == ref):
                     return False
-        return not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * self._vector_bytes
+        is_over_budget = 0 < self._process_bytes_max < RAW_VECTORS_SHARE * self.page_cache.vector_bytes
+        return not is_over_budget and not self.is_beyond_memory
 
     def note_decoded(self, *segments: SealedSegment) -> None:
         """Account for the segments' decoded columns after a read, unless they were released meanwhile."""
         for segment in segments:
             if self.segments.get(segment.entry.segment_id) is segment:
                 self._execution.masks.note(segment)
-
-
-def _vector_bytes(entry: SegmentEntry) -> int:
-    return sum(file.size_bytes for file in entry.vectors.values())

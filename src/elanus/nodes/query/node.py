@@ -32,10 +32,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.expr import Filter
-from elanus.index.registry import (
-    is_readable,
-    is_scalar,
-)
+from elanus.index.registry import is_readable, is_scalar
 from elanus.model.errors import SegmentNotFoundError
 from elanus.model.reads import Hits, QueryResult
 from elanus.model.segment import Manifest, SegmentEntry
@@ -96,6 +93,7 @@ class QueryNode(LocalSegments):
         self._interim_indexes = InterimIndexes(runtime, self._loaded, enabled=interim_indexes)
         self._index_files = IndexFiles(runtime, objects, self._loaded)
         self.warn_of_indexes = self._index_files.warn_of_failures
+        self.page_cache = self._loaded.page_cache
         self._warmer = Warmer(runtime, self._loaded, self._interim_indexes, self._index_files)
         self._reader = SealedReader(runtime, execution, self._loaded, self._interim_indexes.improve_soon)
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
@@ -306,6 +304,7 @@ class QueryNode(LocalSegments):
             deleted={one: count for one, segment in self._loaded.segments.items() if (count := segment.deleted_count)},
             cold_bytes=self._warmer.cold_bytes(),
             loading=self._loading_collections(),
+            is_beyond_memory=self._loaded.is_beyond_memory,
         )
 
 

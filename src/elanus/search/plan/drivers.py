@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import Context, copy_context
 from functools import partial
@@ -38,6 +39,9 @@ Step: TypeAlias = tuple[float, Any]
 """A cost in microseconds, and a call without arguments. A step that costs more than `INLINE_US_MAX` may instead have a
 list of calls, which run concurrently and return a list."""
 Steps: TypeAlias = Generator[Step, Any, T]
+
+BARRIER: Final[Step] = (sys.float_info.max, None)
+"""A step at which a segment waits until all others have reached it or have ended."""
 
 SEGMENT_US: Final = 10.0
 """Fixed cost of one step, so that many tiny segments exhaust the event loop's budget too."""
@@ -79,6 +83,11 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     _siblings: list[Span] | None = None
     _outer: Context | None = None
     """Where a plan of both sealed and growing segments records the latter, and its merge."""
+    waits_for_disk: bool = False
+    """Whether any step may wait for a page fault, so that none runs on the event loop."""
+    _at_barrier: list[Steps[None]] = []
+    _past_barrier: list[Steps[None]] = []
+    """The segments that may go on, the next one last."""
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         """Return the steps that read `readers[position]`. Segments start in order, but finish in any."""
@@ -117,7 +126,11 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
                 return None
             self.finish_statistics(counted)
         count = len(self.readers)
+        if self.waits_for_disk:
+            budget = LoopBudget(-1.0)
         while self._started <= count:
+            if self._at_barrier and self._started == count and not self._past_barrier:
+                self._past_barrier, self._at_barrier = self._at_barrier[::-1], []
             if (pending := self._start_next(budget)) is not None:
                 self._pending = pending
                 return None
@@ -154,10 +167,15 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     @property
     def unfinished_count(self) -> int:
         """The segments that `run_inline` has not read to the end."""
-        return max(0, len(self.readers) - self._started + (self._pending is not None)) + len(self._repeated)
+        untaken_count = max(0, len(self.readers) - self._started + (self._pending is not None))
+        return untaken_count + len(self._repeated) + len(self._past_barrier)
 
     def _start_next(self, budget: LoopBudget) -> tuple[Steps[None], Step] | None:
         """Run the next segment or, after the last one, the merge, up to a step that the budget does not cover."""
+        if self._past_barrier:
+            resumed = self._past_barrier.pop()
+            step = self.resume(resumed, None, budget)
+            return None if step is None else (resumed, step)
         position = self._started
         self._started = position + 1
         try:
@@ -181,7 +199,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
 
     def _run_from(self, steps: Steps[None], step: Step, budget: LoopBudget, result: Any = None) -> Step | None:
         """Like `resume`, from a step that is yet to be called, unless it has no call."""
-        while step[0] <= budget.left_us:
+        while step[0] <= budget.left_us and step[0] != BARRIER[0]:
             if step[1] is not None:
                 budget.left_us -= step[0]
                 try:
@@ -196,6 +214,9 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             except CacheMissError as miss:
                 self._restart(self._segment_of[steps], miss)
                 return None
+        if step[0] == BARRIER[0]:
+            self._at_barrier.append(steps)
+            return None
         return step
 
     def set_aside(self, steps: Steps[None], step: Step, miss: CacheMissError) -> None:
@@ -231,7 +252,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     def abandon(self) -> None:
         """Drop the unfinished steps, whose cycle with the plan would keep files mapped."""
         self._missed = self._repeated = ()
-        self._segment_of = {}
+        self._segment_of, self._at_barrier, self._past_barrier = {}, [], []
         if self._statistics is not None:
             self._statistics.abandon()
 
@@ -265,7 +286,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         if self._repeated:
             first, self._repeated = self._repeated[0], self._repeated[1:]
             return first
-        while self._started < len(self.readers) and len(self._missed) < MISSED_SEGMENTS_MAX:
+        while (self._started < len(self.readers) or self._past_barrier) and len(self._missed) < MISSED_SEGMENTS_MAX:
             if (taken := self._start_next(LoopBudget(-1.0))) is not None:
                 return taken
         return None
@@ -308,7 +329,7 @@ class Offloader:
         """Run these steps in one hand-off to a thread, and then those that follow them."""
         while batch:
             results = await self._call([step for _, step in batch], plan.is_background)
-            budget = LoopBudget()
+            budget = LoopBudget(-1.0) if plan.waits_for_disk else LoopBudget()
             called, batch = batch, []
             for (steps, step), result in zip(called, results, strict=True):
                 if isinstance(result, CacheMissError):

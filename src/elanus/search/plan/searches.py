@@ -19,10 +19,10 @@ from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
 from elanus.index.contract import BestRows, RowMask
-from elanus.index.effort import BACKGROUND, plan_with_effort
+from elanus.index.effort import BACKGROUND, apply_effort, plan_with_effort
 from elanus.index.planner import EXACT, VectorSearch
 from elanus.index.post_filter import as_planning
-from elanus.index.rescoring import READ_ROW_US
+from elanus.index.rescoring import READ_ROW_US, EstimatedRows
 from elanus.model.columns import Column, Rows
 from elanus.model.read_shape import check_plan
 from elanus.model.reads import Hits, QueryResult, VectorQuery
@@ -33,8 +33,9 @@ from elanus.search.candidates import (
     Source,
     choose_hits,
     estimate_choice_us,
+    find_open_queries,
     locate_nearest,
-    rescore_estimates,
+    rescore_sources,
 )
 from elanus.search.fulltext.bm25_stats import apply_idf
 from elanus.search.grouping.keys import row_groups_us, rows_among
@@ -43,13 +44,14 @@ from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HI
 from elanus.search.locations import LOCATIONS_ID, ROW_MASK, LocatedRows
 from elanus.search.masks import among_elements
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
-from elanus.search.plan.drivers import SEGMENT_US, Steps
+from elanus.search.plan.drivers import BARRIER, SEGMENT_US, Steps
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.profiling import note_vector_search
 from elanus.search.ranking.boost import boost_scores
 from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.scoring import SegmentScorer, build_scorer, find_scorer
 from elanus.search.selection import Selection
+from elanus.search.shares import SHARED_K_MIN, choose_depth
 from elanus.search.sizing import HIT_BYTES, SMALL_ROWS, SORTING_BYTES, check_response_size, of_all_chunks, query_chunks
 from elanus.segment.reader import SegmentReader
 from elanus.segment.vector_columns import query_array
@@ -57,6 +59,8 @@ from elanus.segment.vector_columns import query_array
 PARALLEL_QUERIES_MIN: Final = 16
 GROWTH: Final = 4
 """Factor by which k grows when the rows found so far do not determine the top k."""
+SHARED_CANDIDATES_FACTOR: Final = 4
+"""Segments that share k hold up to this multiple of `Thresholds.candidates_max` together."""
 _FLOAT32: Final = np.dtype(np.float32)
 _UNSET: Final[Any] = None
 _NO_BUDGET: Final = LoopBudget(-1.0)
@@ -81,7 +85,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     _larger_is_better: bool = False
     _boosts: Sequence[Filter] = ()
     _candidates: dict[int, Candidates] = {}
-    _estimates: dict[int, tuple[Source, BestRows]] = {}
+    _estimates: dict[int, tuple[Source, EstimatedRows]] = {}
+    _shares_k: bool = False
+    _sources: dict[int, Source] = {}
+    _depths: dict[int, int] | None = None
     _cutoffs: Sequence[float] = ()
     _held_count: int = 0
     _searched_row_count: int = 0
@@ -102,6 +109,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         self._request = VectorSearch(vector.queries, vector.k, Metric(vector.metric), params)
         self._larger_is_better = self._request.metric.larger_is_better
         self._selection = self.new_selection()
+        if vector.k >= SHARED_K_MIN and len(self.readers) > 1:  # Any parameter asks for a depth of its own.
+            self._shares_k = params.keys() <= {BACKGROUND} and vector.queries.dtype is _FLOAT32
 
     def use_statistics(self, statistics: FilteredPlan[QueryResult], result: QueryResult) -> None:
         weighted = apply_idf(self.read, statistics.read, [result]).vector
@@ -112,7 +121,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def abandon(self) -> None:
         super().abandon()
-        self._candidates, self._estimates = {}, {}
+        self._candidates, self._estimates, self._sources = {}, {}, {}
 
     # --- each segment -----------------------------------------------------------------------------------------------
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
@@ -130,20 +139,47 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         count_max = self.masking.thresholds.candidates_max
         if grouping or vector.boosting or vector.segment_chain or hit_count > count_max:
             self.parts[position] = yield from self._search_alone(source, hit_count)
-        elif self.are_vectors_on_disk and source.scorer.codes is not None:
-            self._estimates[position] = source, (yield from self._estimate(source, request))
-            self._held_count += hit_count
         else:
-            nearest = yield from self._score(source, request, budget)
-            if len(self.readers) == 1 or self._is_within_cutoffs(nearest, reader.may_repeat_keys):
-                self._candidates[position] = locate_nearest(source, nearest, reader.may_repeat_keys)
+            if self._shares_k:
+                request = yield from self._reduce_to_share(source)
+            if self.are_vectors_on_disk and source.scorer.codes is not None:
+                self._estimates[position] = source, (yield from self._estimate(source, request))
                 self._held_count += hit_count
+            else:
+                nearest = yield from self._score(source, request, budget)
+                if len(self.readers) == 1 or self._is_within_cutoffs(nearest, reader.may_repeat_keys):
+                    self._candidates[position] = locate_nearest(source, nearest, reader.may_repeat_keys, vector.k)
+                    self._held_count += hit_count
         self._searched_row_count += reader.row_count
-        if self._held_count > count_max and position not in self.parts:
+        if self._held_count > count_max and not self._depths and position not in self.parts:
             self._handed_in.add(position)
             self.parts[position] = yield from self._collect()
         if position in self.parts:
             yield from self.bound_memory(position)
+
+    def _reduce_to_share(self, source: Source) -> Steps[VectorSearch]:
+        """Wait until all segments have counted their passing rows, and return the search for this one's share of k."""
+        request = self._request
+        self._sources[source.position] = source
+        yield BARRIER
+        if self._depths is None:
+            self._depths = self._choose_depths()
+        depth = self._depths.get(source.position, request.k)
+        return request if depth == request.k else request.for_queries(request.queries, depth)
+
+    def _choose_depths(self) -> dict[int, int]:
+        """Return the first depth of each segment, or nothing if all their candidates are too many to hold at once.
+
+        Collecting some of them early would make the hits depend on the order in which the segments finish.
+        """
+        k, sources = self.vector.k, self._sources
+        passing = sum(source.passing for source in sources.values())
+        depths = dict.fromkeys(sources, k)
+        for position, source in sources.items():
+            if source.scorer.planner.index_planner.is_cheaper_for_fewer:
+                depths[position] = choose_depth(k, source.passing / passing)
+        held_count = sum(depths.values()) * len(self.vector.queries)
+        return depths if held_count <= SHARED_CANDIDATES_FACTOR * self.masking.thresholds.candidates_max else {}
 
     def _is_within_cutoffs(self, nearest: BestRows, may_repeat_keys: bool) -> bool:
         """Return whether one of the rows may be a hit, given the k-th best score of each query in earlier segments."""
@@ -222,14 +258,17 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             found = yield cost_us, [partial(plan_with_effort(planner, one, source.mask).run, one) for one in blocks]
             return BestRows(*map(np.concatenate, zip(*found, strict=True)))
 
-    def _estimate(self, source: Source, request: VectorSearch) -> Steps[BestRows]:
+    def _estimate(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:
         """Return the rows that may be among the source's k nearest, with scores from their codes."""
+        planner, codes = source.scorer.planner, source.scorer.codes
+        assert codes is not None
+        request = apply_effort(planner.index, request)
         with stage("vector_search", k=request.k) as span:
             if span is not None:
                 note_vector_search(span, self.readers[source.position], self.vector)
-            kernel = plan_with_effort(source.scorer.planner, request, source.mask, source.scorer.codes)
+            kernel = codes.plan(request, source.mask)
             estimates: BestRows = yield SEGMENT_US + kernel.cost_us, partial(kernel.run, request)
-        return estimates
+        return EstimatedRows.of(codes, estimates, request, source.mask)
 
     # --- hits of one segment ----------------------------------------------------------------------------------------
     def _search_alone(self, source: Source, hit_count: int) -> Steps[Hits]:
@@ -321,7 +360,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def merge(self) -> Steps[None]:
         vector, found = self.vector, self._candidates
-        if len(found) == 1 and not self.parts and not self._estimates and not self.readers[min(found)].may_repeat_keys:
+        is_alone = len(found) == 1 and not self.parts and not self._estimates
+        if is_alone and found[min(found)].frontier is None and not self.readers[min(found)].may_repeat_keys:
             hits = _as_hits(found.popitem()[1])
         elif found or self._estimates or self.parts:
             with stage("reduce", parts=len(found) + len(self._estimates) + len(self.parts)):
@@ -347,22 +387,22 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         return self._rescore_and_choose(found, estimates) if estimates else self._choose(found, self._request)
 
     def _rescore_and_choose(
-        self, found: list[Candidates], estimates: dict[int, tuple[Source, BestRows]]
+        self, found: list[Candidates], estimates: dict[int, tuple[Source, EstimatedRows]]
     ) -> Steps[Hits]:
         sources, rows = zip(*map(estimates.__getitem__, sorted(estimates)), strict=True)
         found.append((yield from self._rescore(sources, rows, self._request)))
         return (yield from self._choose(found, self._request))
 
     def _rescore(
-        self, sources: Sequence[Source], estimates: Sequence[BestRows], request: VectorSearch
+        self, sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch
     ) -> Steps[Candidates]:
-        call = partial(rescore_estimates, sources, estimates, request.queries, request.k, request.metric)
+        call = partial(rescore_sources, sources, estimates, request)
         with stage("rescore", segments=len(sources)):
-            found: Candidates = yield READ_ROW_US * sum(one.rows.size for one in estimates), call
+            found: Candidates = yield READ_ROW_US * sum(estimated.best.rows.size for estimated in estimates), call
         return found
 
     def _choose(self, found: list[Candidates], request: VectorSearch) -> Steps[Hits]:
-        """Return the top k of the candidates, after searching deeper where repeated or tied keys require it."""
+        """Return the top k of the candidates, after searching deeper where their frontiers require it."""
         queries, k, metric = request.queries, request.k, request.metric
         while True:
             choose = partial(choose_hits, self.readers, found, k, self._larger_is_better)
@@ -378,18 +418,20 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                     parts.append((yield from self._choose(own, VectorSearch(chunk, k, metric, self.params))))
                 joined: Hits = yield merging_us(parts), partial(of_all_chunks, parts)
                 return joined
-            for number in open_:
-                sources, deeper = (
-                    found[number].sources,
-                    VectorSearch(queries, GROWTH * found[number].depth, metric, self.params),
-                )
-                if found[number].are_rescored:
-                    estimates = []
-                    for source in sources:
-                        estimates.append((yield from self._estimate(source, deeper)))  # noqa: PERF401 (it yields)
-                    found[number] = yield from self._rescore(sources, estimates, deeper)
-                else:
-                    found[number] = yield from self._find_candidates(sources[0], deeper)
+            for number, lines in find_open_queries(found, hits, k, self._larger_is_better).items():
+                shallow = found[number]
+                depth = k if shallow.depth < k else GROWTH * shallow.depth
+                deeper = yield from self._search_again(shallow, request.for_queries(queries[lines], depth))
+                found[number] = shallow.replace_queries(lines, deeper)
+
+    def _search_again(self, shallow: Candidates, request: VectorSearch) -> Steps[Candidates]:
+        """Return the candidates of the same sources for another search."""
+        if not shallow.are_rescored:
+            return (yield from self._find_candidates(shallow.sources[0], request))
+        estimates = []
+        for source in shallow.sources:
+            estimates.append((yield from self._estimate(source, request)))  # noqa: PERF401 (it yields)
+        return (yield from self._rescore(shallow.sources, estimates, request))
 
     def _fetch(self, hits: Hits) -> Steps[Hits]:
         """Return the hits with the output fields, and with their keys. Raises RequestError if they are too large."""
@@ -402,7 +444,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if not taken_ids:
                 return hits
             located = LocatedRows(self.readers, hits.fields[LOCATIONS_ID].values)
-            fields = yield located.estimate_us(taken_ids), partial(located.take, taken_ids, self.read)
+            take = located.prefetch_and_take if self.waits_for_disk else located.take
+            fields = yield located.estimate_us(taken_ids), partial(take, taken_ids, self.read)
         keys = hits.keys if hits.keys is not _UNSET else fields[primary_id]
         if taken_ids is not field_ids:
             del fields[primary_id]

@@ -144,6 +144,18 @@ class MappedColumn(Column):
             if offsets is not None:
                 self.verifier.verify_ranges(self.text_start + offsets[rows], self.text_start + offsets[rows + 1])
 
+    def prefetch(self, rows: Rows) -> None:
+        """Start reading these rows from disk. Raises one CacheMissError for all that are absent."""
+        if not self.verifier.is_complete:
+            self.verify_rows(rows)
+        starts = self.start + rows * self.row_bytes
+        stops = starts + self.row_bytes
+        if self.offsets is not None:
+            self.verifier.verify_ranges(starts, stops + self.row_bytes)
+            starts, stops = self.text_start + self.offsets[rows], self.text_start + self.offsets[rows + 1]
+        for start, stop in zip(starts.tolist(), stops.tolist(), strict=True):
+            self.verifier.prefetch(start, stop)
+
     def _verify_row(self, row: int) -> None:
         row = row if row >= 0 else row + len(self)
         self.verify_span(row, row + 1)
@@ -198,6 +210,10 @@ class MappedVectors(Vectors):
         return self.column.is_verified
 
     @property
+    def unverified(self) -> Vectors:
+        return Vectors(np.asarray(self.column.unverified.values))
+
+    @property
     def widening_ns(self) -> float:
         dtype = self.column.unverified.values.dtype
         return float(WIDENING_NS[dtype.kind][dtype.itemsize])
@@ -207,21 +223,21 @@ class MappedVectors(Vectors):
         rows_per_block = row_count * (BLOCK_BYTES + column.row_bytes) / column.nbytes
         return FETCHED_BYTE_US * column.absent_bytes * (1 - math.exp(-rows_per_block))
 
+    def verify_all(self) -> None:
+        self.column.verify_all()
+
     def require(self, rows: Rows) -> None:
+        super().require(rows)
         self.column.verify_rows(rows)
 
     def view_for(self, rows: Rows) -> Floats | None:
-        self.column.verify_rows(rows)
+        self.require(rows)
         values = np.asarray(self.column.unverified.values)
         return values if values.dtype == np.float32 else None
 
     def prefetch(self, rows: Rows) -> None:
         """Raises one CacheMissError for all of these rows that are absent."""
-        column = self.column
-        if not column.verifier.is_complete:
-            column.verify_rows(rows)
-        for start in (column.start + rows * column.row_bytes).tolist():
-            column.verifier.prefetch(start, start + column.row_bytes)
+        self.column.prefetch(rows)
 
     def take(self, rows: Rows) -> Floats:
         return as_float32(np.asarray(self.column.take(rows).values))

@@ -28,7 +28,8 @@ from elanus.index.errors import IndexPluginError
 from elanus.index.framing import strip_frame
 from elanus.index.planner import VectorSearch, nearest, search_planned
 from elanus.index.scan.faiss_kernels import initialize_thread
-from elanus.index.vectors import Vectors
+from elanus.index.segment_build import build_for_segment
+from elanus.index.vectors import Residency, Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 from elanus.testing.conformance import filtered_search
@@ -301,6 +302,18 @@ def check_correlated(case: IndexCase) -> None:
     filtered_search.check_correlated(_subject(case))
 
 
+def check_segment_index(case: IndexCase) -> None:
+    """Check the index that a data node builds over dense vectors, with those in memory and on disk."""
+    if not isinstance(case.column, Vectors):
+        return
+    built = build_for_segment(case.resolved, case.data.buildable, 1, data_type=case.data_type)
+    index = registry.load(memoryview(b"".join(built.parts)))
+    for residency in (Residency.MEMORY, Residency.DISK):
+        column = Vectors(case.column.values)
+        column.note_residency(residency)
+        check_uncorrelated(Subject(index, case.data, column, case.weak, case.strong, case.recall_min >= RECALL_MIN))
+
+
 def _subject(case: IndexCase) -> Subject:
     return Subject(open_index(case), case.data, case.column, case.weak, case.strong, case.recall_min >= RECALL_MIN)
 
@@ -315,6 +328,7 @@ CHECKS: Final = (
     check_beyond,
     check_planned,
     check_correlated,
+    check_segment_index,
 )
 
 

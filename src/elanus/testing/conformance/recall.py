@@ -22,9 +22,9 @@ from elanus.index.native.structs import Walk
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.profiling import SCAN
 from elanus.index.scan.faiss_kernels import faiss_metric, library
-from elanus.index.vectors import normalize
+from elanus.index.vectors import Residency, Vectors, normalize
 from elanus.model.types import Metric
-from elanus.testing.conformance.datasets import Data, recall_by_score, recalls_by_score
+from elanus.testing.conformance.datasets import Data, assert_well_formed, recall_by_score, recalls_by_score
 from elanus.testing.conformance.distributions import Distribution
 from elanus.testing.conformance.filtered_search import RECALL_MIN, FreeIndex, K
 
@@ -42,6 +42,17 @@ def measure_recalls(index: VectorIndex, data: Data, params: SearchParams, mask: 
     keep = np.ones(index.row_count, np.bool_) if mask is None else mask.keep
     assert keep[found.rows].all(), "a row that does not pass came back"
     return recalls_by_score(found, truth.scores, truth.best(K, np.tile(keep, (len(data.queries), 1))), index.metric)
+
+
+def measure_served_recall(index: VectorIndex, data: Data, k: int, mask: RowMask | None, residency: Residency) -> float:
+    """Return the recall@k without parameters, by the plan that a server makes for one query. Check the scores."""
+    column, truth = Vectors(data.stored), data.truth(index.metric)
+    column.note_residency(residency)
+    plan = planner.plan_vector_search(index, column, VectorSearch(data.queries[:1], k, index.metric), mask)
+    hits = plan.run(VectorSearch(data.queries, k, index.metric))
+    keep = np.ones(index.row_count, np.bool_) if mask is None else mask.keep
+    assert_well_formed(hits, truth.scores, k, index.metric, keep)
+    return recall_by_score(hits, truth.scores, truth.best(k, np.tile(keep, (len(data.queries), 1))), index.metric)
 
 
 def search_counting(

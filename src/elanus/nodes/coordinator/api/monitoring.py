@@ -268,6 +268,7 @@ class StoreMonitor(Service):
             address=node.address or (record.location if record else ""),
             segments=0 if loaded is None else len(loaded.segments),
             segment_bytes=0 if loaded is None else loaded.resident_bytes,
+            vectors_on_disk=loaded is not None and loaded.is_beyond_memory,
         )
 
     def _channels(

@@ -1,0 +1,71 @@
+"""Builds a vector index as a segment stores it. Data nodes, `elanus tune` and the benchmarks share this."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from elanus.index import registry
+from elanus.index.columns.vector_arrays import MultiVectors
+from elanus.index.contract import Bools, ResolvedIndex
+from elanus.index.errors import as_build_error
+from elanus.index.file import read_trailer
+from elanus.index.graphs.cold_graph import append_codes, build_cold_codes, stored_code_bytes
+from elanus.index.graphs.column_graph import COLUMN_GRAPH_VERSION, build_column_graph, gets_column_graph
+from elanus.index.graphs.hnsw import Hnsw
+from elanus.index.graphs.walk_codes import WALK_CODES, find_walked_ranges
+from elanus.model.types import DataType
+
+
+class BuiltIndex(NamedTuple):
+    """An index file as consecutive buffers, and what its `IndexFile` records of it."""
+
+    parts: list[memoryview]
+    version: int
+    code_bytes: int = 0
+    two_bit_bytes: int = 0
+    walked_bytes: int = 0
+
+    @property
+    def searched_bytes(self) -> int:
+        """The size of what searches in memory read of the file."""
+        return sum(part.nbytes for part in self.parts) - self.code_bytes - self.two_bit_bytes
+
+
+def build_for_segment(
+    resolved: ResolvedIndex,
+    vectors: Any,
+    threads: int,
+    non_null: Bools | None = None,
+    *,
+    data_type: DataType = DataType.FLOAT_VECTOR,
+    allows_column_graph: bool = True,
+) -> BuiltIndex:
+    """Like `registry.build`, for searches that have the column, whose stored type is `data_type`."""
+    is_column_graph = allows_column_graph and gets_column_graph(resolved, vectors, non_null)
+    cold_codes = build_cold_codes(replace(resolved, index_type=Hnsw.name) if is_column_graph else resolved, vectors)
+    if is_column_graph:
+        with as_build_error(resolved.index_type):
+            parts = build_column_graph(resolved, vectors, threads, non_null)
+    else:
+        has_column = data_type is DataType.FLOAT_VECTOR and non_null is None
+        parts = registry.build(replace(resolved, has_column=has_column), vectors, threads, non_null)
+    code_bytes = 0
+    if cold_codes is not None:
+        parts = append_codes(parts, cold_codes)
+        code_bytes = stored_code_bytes(Hnsw.name, parts)
+    if is_column_graph:
+        return BuiltIndex(list(parts), COLUMN_GRAPH_VERSION, code_bytes, *_measure_walk(parts))
+    has_nulls = (vectors.non_null if isinstance(vectors, MultiVectors) else non_null) is not None
+    return BuiltIndex(list(parts), registry.file_version(resolved.index_type, has_nulls=has_nulls), code_bytes)
+
+
+def _measure_walk(file: Sequence[memoryview]) -> tuple[int, int]:
+    """Return the size of a graph's two-bit codes, and that of all that a walk beyond memory reads."""
+    trailer = read_trailer(file[-1])
+    codes = trailer.sections.get(WALK_CODES)
+    ranges = find_walked_ranges(trailer, sum(part.nbytes for part in file))
+    return 0 if codes is None else math.prod(codes.shape), sum(stop - start for start, stop in ranges)

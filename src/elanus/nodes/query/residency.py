@@ -1,0 +1,137 @@
+"""Decides whether a query node's vectors and indexes fit into the page cache, and keeps its graphs there if not.
+
+The page cache can have what the processes of the machine or the cgroup do not hold. That changes with every build, so a
+node goes by the least that it has measured lately, and returns to memory only with room to spare.
+
+The operating system evicts the pages that were used least recently, and a walk uses few. So beyond memory, the node
+touches the links and codes of its graphs again and again. Whatever else streams through the page cache, such as the
+scrubber, a compaction or a backup, then displaces only vectors.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from elanus.base.errors import suppress_transient
+from elanus.base.limits import GIB, MIB
+from elanus.base.platform import SYSTEM
+from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.index.contract import Bytes
+from elanus.index.vectors import Residency
+from elanus.model.segment import SegmentEntry
+from elanus.model.status import StatusWarning
+from elanus.segment.memory_estimate import search_footprint, walk_footprint
+from elanus.segment.sealed import SealedSegment
+
+FULL_SHARE: Final = 0.9
+"""The files fit into this share of the page cache. Libraries, scalar fields and the WAL need the rest."""
+RETURN_SHARE: Final = 0.75
+"""Once they have exceeded it, they must fall below this share."""
+CHECK_S: Final = 2.0
+REMEMBERED_CHECKS: Final = 300
+MEASURED_BYTES_MIN: Final = 32 * MIB
+"""Less fits beside any process."""
+PAGE_BYTES_MIN: Final = 4096
+TOUCHED_BYTES_PER_S: Final = 2 * GIB
+"""Larger graphs are touched less often, so that it takes about a hundredth of a core."""
+
+
+class ResidencyMonitor:
+    """Counts the files of the loaded `segments`, and calls `on_change` whenever their `residency` has changed."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        segments: Mapping[int, SealedSegment],
+        *,
+        process_bytes_max: int,
+        disk_cache_bytes: Callable[[], float],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._runtime = runtime
+        self._segments = segments
+        self._process_bytes_max = process_bytes_max or math.inf
+        self._disk_cache_bytes = disk_cache_bytes
+        self._on_change = on_change
+        self.residency = Residency.MEMORY
+        self.vector_bytes = 0
+        """The size of the vector files."""
+        self._searched_bytes = 0
+        self._walked_bytes = 0
+        self._page_cache_sizes: deque[int] = deque(maxlen=REMEMBERED_CHECKS)
+        self._watching: Job | None = None
+
+    def replace_entry(self, old: SegmentEntry | None, new: SegmentEntry | None) -> None:
+        """Account for a segment that was loaded, was released or has got other files."""
+        for entry, sign in ((old, -1), (new, 1)):
+            if entry is not None:
+                self.vector_bytes += sign * sum(file.size_bytes for file in entry.vectors.values())
+                self._searched_bytes += sign * search_footprint(entry)
+                self._walked_bytes += sign * walk_footprint(entry)
+        measure = self._runtime.memory.measure_page_cache
+        if measure is not None and self._watching is None and self._searched_bytes >= MEASURED_BYTES_MIN:
+            self._page_cache_sizes.append(measure())
+            self._watching = self._runtime.tasks.spawn(self._watch(measure), name="page cache")
+        self._decide()
+
+    def warn_of_graphs(self) -> list[StatusWarning]:
+        """Return a warning if even the links and codes exceed the page cache."""
+        if self._do_graphs_fit():
+            return []
+        message = (
+            f"the links and codes of the loaded graphs take {self._walked_bytes // MIB:,} MiB, and the page cache has "
+            f"room for {int(FULL_SHARE * self._page_cache_sizes[-1]) // MIB:,} MiB, so searches wait for the disk"
+        )
+        advice = (
+            "Add memory or query nodes, or release collections. "
+            "An index that 0.5.0 or an earlier release built needs less once it is dropped and created again."
+        )
+        return [StatusWarning(kind="graphs_exceed_memory", message=message, advice=advice)]
+
+    def _do_graphs_fit(self) -> bool:
+        sizes = self._page_cache_sizes
+        return not sizes or min(self._walked_bytes, self._disk_cache_bytes()) <= FULL_SHARE * sizes[-1]
+
+    def _decide(self) -> None:
+        disk_cache_bytes = self._disk_cache_bytes()
+        room_bytes = min((self._runtime.thresholds.resident_vector_bytes_max, *self._page_cache_sizes))
+        share = RETURN_SHARE if self.residency is Residency.DISK else FULL_SHARE
+        residency = Residency.MEMORY
+        if min(self._searched_bytes, disk_cache_bytes) > share * room_bytes:
+            residency = Residency.DISK
+        elif self.vector_bytes > min(self._process_bytes_max, disk_cache_bytes, room_bytes):
+            residency = Residency.UNCERTAIN
+        if residency is not self.residency:
+            self.residency = residency
+            self._on_change()
+
+    async def _watch(self, measure: Callable[[], int]) -> None:
+        runtime, did_fit = self._runtime, True
+        while self._searched_bytes >= MEASURED_BYTES_MIN:
+            await runtime.clock.sleep(max(CHECK_S, self._walked_bytes / TOUCHED_BYTES_PER_S))
+            with suppress_transient():  # The thread pool may be full.
+                self._page_cache_sizes.append(await runtime.compute.run_io(measure))
+                self._decide()
+                if self.residency is Residency.DISK or not did_fit:
+                    did_fit = self._do_graphs_fit()
+                    await runtime.compute.run_io(_keep_in_memory, self._list_walked_parts(), did_fit)
+        self._watching = None
+        self._page_cache_sizes.clear()
+        self._decide()
+
+    def _list_walked_parts(self) -> list[Bytes]:
+        return [part for segment in self._segments.values() for part in segment.walked_parts]
+
+
+def _keep_in_memory(parts: Sequence[Bytes], do_fit: bool) -> None:
+    """Touch each page of these parts if they fit. Otherwise have their page faults read one page each.
+
+    Linux ignores the uses of pages that have no read-ahead, and so would evict those that fit, too.
+    """
+    for part in parts:
+        SYSTEM.set_mapped_read_ahead(part.ctypes.data, part.nbytes, is_enabled=do_fit)
+        if do_fit:
+            part[::PAGE_BYTES_MIN].max()

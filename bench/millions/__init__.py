@@ -1,0 +1,1 @@
+"""The default index at millions of rows. `bench.parts.millions` is its command."""

@@ -1,0 +1,48 @@
+"""The default index on vectors of 768 dimensions: `make bench PART=millions ARGS="costs --directory DIR"` (as root).
+
+  costs  500,000 rows in nine segments, with less and less memory. `--before COMMIT` compares the searches in memory.
+  peers  One million rows beside Milvus and pgvector, with ample memory and in 1 GB.
+  large  Five million rows in 3 GB, beside writes. It needs 45 GB of disk.
+
+The vectors are those of `beyond_memory`. A cgroup limits the memory, page cache included. With `--directory`, which
+must be on a disk, a run resumes after the last load or measurement that it finished.
+"""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.millions import costs, large, peers
+from bench.millions.workload import BATCH_ROWS, QUERIES, Progress
+from bench.parts.beyond_memory import Blends
+from bench.support.environment import compile_kernel
+
+SCENARIOS: Final = {"costs": costs.run, "peers": peers.run, "large": large.run}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("scenario", choices=SCENARIOS, nargs="?", default="costs")
+    parser.add_argument("--rows", type=int, default=0, help=f"a multiple of {BATCH_ROWS}")
+    parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
+    parser.add_argument("--directory", type=Path, help="keep the stores and figures here, and resume from them")
+    parser.add_argument("--before", metavar="COMMIT")
+    parser.add_argument("--shares", type=float, nargs="*", default=[1.5, 1, 0.75, 0.5, 0.25, 0.18, 0.12])
+    parser.add_argument("--chart", type=Path, help="draw the latency by the share of memory into this PNG file")
+    parser.add_argument("--peers", nargs="*", choices=["milvus", "pgvector"], default=["milvus", "pgvector"])
+    options = parser.parse_args()
+    if options.rows % BATCH_ROWS:
+        parser.error(f"--rows must be a multiple of {BATCH_ROWS}")
+    compile_kernel()
+    with TemporaryDirectory() as temporary:
+        Path(temporary).chmod(0o755)  # PostgreSQL runs as another user.
+        progress = Progress((options.directory or Path(temporary)).resolve())
+        SCENARIOS[options.scenario](options, Blends(options.data, QUERIES), progress)
+
+
+if __name__ == "__main__":
+    main()

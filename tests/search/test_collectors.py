@@ -189,7 +189,7 @@ MUTANTS = {
     "ties at the cutoff are dropped": (candidates, "choose_hits", "~(costs > ordered", "~(costs >= ordered"),
     "repeated keys leave too few hits": (candidates, "choose_hits", "len(near) == len(chosen)", "True"),
     "the best score cuts off": (SegmentSearchPlan, "_is_within_cutoffs", "[:, -1].tolist()\n", "[:, 0].tolist()\n"),
-    "a tie at the frontier is settled": (candidates, "choose_hits", "<= last)", "< last)"),
+    "a tie at the frontier is settled": (candidates, "find_open_queries", "<= cutoffs", "< cutoffs"),
     "fields stay in segment order": (locations.LocatedRows, "__init__", "order.argsort()", "np.arange(len(order))"),
     "a scorer outlives an append": (scoring, "find_scorer", "index, reader.row_count):", "index, scorer.row_count):"),
     "a cached mask is not extended": (Selection, "select", " and mask.row_count == reader.row_count", ""),

@@ -1,48 +1,100 @@
-"""Range searches: the top k rows between a `radius` and a `range_filter`, on top of any index's top-k plans."""
+"""Range searches: the top k rows between a `radius` and a `range_filter`, on top of any index's top-k plans.
+
+A search for duplicates has a generous limit and few hits. So a search fetches a few of the nearest rows first, and more
+only for the queries that those do not settle.
+"""
 
 from __future__ import annotations
 
-from dataclasses import replace
+from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from elanus.index.columns.whole_query_scan import search_scored
-from elanus.index.contract import BestRows, Bools, RowMask
+from elanus.index.contract import BestRows, RowMask
+from elanus.index.defaults import NO_EFFORT
 from elanus.index.plans import IndexPlanner, VectorSearch, VectorSearchPlan
 from elanus.index.profiling import SCAN, note_scan
-from elanus.index.scan.brute_force import best_of, empty_best_rows, score_all
+from elanus.index.scan.brute_force import best_of, empty_best_rows, pairs_cost_us, score_all
 from elanus.index.scan.range_search import in_range
 from elanus.index.vectors import Vectors
 
+SHALLOW_DEPTHS: Final = (64, 1024)
+"""The numbers of rows that a search with a larger limit fetches first."""
+SHALLOW_COST_SHARE_MAX: Final = 0.25
+"""Such an attempt is made only if it costs at most this share of the whole top k. A wide range pays for both."""
+SHALLOW_HIT_SHARE: Final = 0.25
+"""It settles a query whose range ends within this share of its rows. An index misses mostly rows that rank later."""
 RANGE_FACTORS: Final = (4, 32)
 """The multiples of k that a search with `range_filter` fetches from the index before it falls back to brute force."""
+
+
+class _Attempt(NamedTuple):
+    """The plan that fetches the `depth` nearest rows."""
+
+    depth: int
+    plan: VectorSearchPlan
 
 
 def plan_range_search(
     planner: IndexPlanner, unbounded: VectorSearchPlan, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan:
     """Plan a search that has a radius, given the plan that ignores it."""
+    attempts = [] if request.is_exact else _plan_shallow_attempts(planner, unbounded, request, mask)
     if "range_filter" not in request.params:
-        return VectorSearchPlan(unbounded.cost_us, partial(_search_radius, unbounded))
-    return VectorSearchPlan(unbounded.cost_us, partial(_search_ring, planner, mask))
+        attempts.append(_Attempt(request.k, unbounded))
+    elif not request.is_exact:
+        for depth in (factor * request.k for factor in RANGE_FACTORS):
+            if plan := planner.plan(request.for_queries(request.queries, depth), mask):
+                attempts.append(_Attempt(depth, plan))
+    return VectorSearchPlan(unbounded.cost_us, partial(_search_range, attempts, planner, mask))
 
 
-def _search_radius(best: VectorSearchPlan, request: VectorSearch) -> BestRows:
-    """Return the top k rows that are within the radius."""
-    found = best.run(request)
-    outside = ~in_range(found.scores, request.metric, request.params)
-    found.rows[outside] = -1
-    found.scores[outside] = empty_best_rows(1, 1, request.metric).scores[0, 0]
-    return found
+def _plan_shallow_attempts(
+    planner: IndexPlanner, unbounded: VectorSearchPlan, request: VectorSearch, mask: RowMask | None
+) -> list[_Attempt]:
+    vectors, attempts = planner.vectors, []
+    # The estimate of a scan leaves out the exact scores of its results.
+    result_us = pairs_cost_us(vectors, len(request.queries)) if isinstance(vectors, Vectors) else 0.0
+    allowed_us = SHALLOW_COST_SHARE_MAX * (unbounded.cost_us + result_us * request.k)
+    # Only a walk by slack adapts to queries that its calibration did not foresee, for which IVF would miss most hits.
+    may_walk = planner.is_cheaper_for_fewer and request.params.keys() <= NO_EFFORT
+    for depth in SHALLOW_DEPTHS:
+        if depth <= SHALLOW_COST_SHARE_MAX * request.k:
+            shallow = request.for_queries(request.queries, depth)
+            walk = planner.plan(shallow, mask) if may_walk else None
+            plan = walk or planner.plan_scan(shallow, mask)
+            if plan.cost_us + result_us * depth <= allowed_us:
+                attempts.append(_Attempt(depth, plan))
+    return attempts
 
 
-def _search_ring(planner: IndexPlanner, mask: RowMask | None, request: VectorSearch) -> BestRows:
-    """Return the top k rows between `range_filter` and `radius`."""
-    found_nearby = None if request.is_exact else _ring_nearby(planner, request, mask)
-    if found_nearby is not None:
-        return found_nearby
+def _search_range(
+    attempts: Sequence[_Attempt], planner: IndexPlanner, mask: RowMask | None, request: VectorSearch
+) -> BestRows:
+    """Make each attempt for the queries that are left, and scan for those that none has settled."""
+    k, metric, radius = request.k, request.metric, {"radius": request.params["radius"]}
+    result, pending = empty_best_rows(len(request.queries), k, metric), np.arange(len(request.queries))
+    for depth, plan in attempts:
+        scores, rows = plan.run(request.for_queries(request.queries[pending], depth))
+        is_hit = in_range(scores, metric, request.params) & (rows >= 0)
+        ranks = is_hit.cumsum(axis=1)  # From 1.
+        last_rank = depth if depth >= k else int(SHALLOW_HIT_SHARE * depth)
+        is_settled = (ranks[:, -1] >= k) | ~in_range(scores[:, last_rank - 1], metric, radius)
+        is_hit &= (ranks <= k) & is_settled[:, None]
+        slots = pending[is_hit.nonzero()[0]], ranks[is_hit] - 1
+        result.scores[slots], result.rows[slots] = scores[is_hit], rows[is_hit]
+        pending = pending[~is_settled]
+        if not len(pending):
+            return result
+    rest = request.for_queries(request.queries[pending], k)
+    result.scores[pending], result.rows[pending] = _scan_range(planner, mask, rest)
+    return result
+
+
+def _scan_range(planner: IndexPlanner, mask: RowMask | None, request: VectorSearch) -> BestRows:
     vectors = planner.vectors
     note_scan(SCAN, len(request.queries), vectors, mask)
     if not isinstance(vectors, Vectors):
@@ -54,34 +106,4 @@ def _search_ring(planner: IndexPlanner, mask: RowMask | None, request: VectorSea
         inside = np.flatnonzero(in_range(scores, request.metric, request.params))
         best = best_of(scores[inside], rows[inside], request.k, request.metric)
         result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
-    return result
-
-
-def _ring_nearby(planner: IndexPlanner, request: VectorSearch, mask: RowMask | None) -> BestRows | None:
-    """Try to answer a `range_filter` search from the index's nearest few multiples of k; otherwise return None.
-
-    This succeeds if they include k rows within the range or a row beyond the radius, and the index is cheaper than a
-    scan.
-    """
-    radius_only = {name: value for name, value in request.params.items() if name != "range_filter"}
-    for factor in RANGE_FACTORS:
-        wider = replace(request, k=factor * request.k)
-        best = planner.plan(wider, mask)
-        if best is None:
-            return None
-        found = best.run(wider)
-        inside = in_range(found.scores, request.metric, request.params) & (found.rows >= 0)
-        beyond = ~in_range(found.scores[:, -1], request.metric, radius_only)
-        if (beyond | (inside.sum(axis=1) >= request.k)).all():
-            return _first_inside(found, inside, request)
-    return None
-
-
-def _first_inside(found: BestRows, inside: Bools, request: VectorSearch) -> BestRows:
-    result = empty_best_rows(len(found.rows), request.k, request.metric)
-    rank = np.cumsum(inside, axis=1) - 1
-    chosen = inside & (rank < request.k)
-    position = np.nonzero(chosen)[0]
-    result.scores[position, rank[chosen]] = found.scores[chosen]
-    result.rows[position, rank[chosen]] = found.rows[chosen]
     return result

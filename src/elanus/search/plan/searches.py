@@ -6,6 +6,7 @@ and chains), or that has too many candidates, turns them into hits early. Those 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import gt, lt
@@ -223,7 +224,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         nearest = yield from self._find_nearest(source, request, budget)
         if is_sparse and not may_repeat_keys:
             self._raise_floor(nearest)
-        return nearest
+        return nearest if self.vector.radius is None else _trim_padding(nearest)
 
     def _raise_floor(self, nearest: BestRows) -> None:
         """Let the remaining segments of one sparse query skip the rows that score below these k."""
@@ -450,6 +451,13 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if taken_ids is not field_ids:
             del fields[primary_id]
         return replace(hits, keys=keys, fields=fields | hits.fields)
+
+
+def _trim_padding(nearest: BestRows) -> BestRows:
+    """Drop the columns that hold only padding, except one, which shows that no row is left."""
+    rows = nearest.rows
+    width = 1 + bisect_left(range(rows.shape[1]), True, key=lambda column: bool(rows[:, column].max() < 0))
+    return nearest if width >= rows.shape[1] else BestRows(nearest.scores[:, :width].copy(), rows[:, :width].copy())
 
 
 def _as_hits(found: Candidates) -> Hits:

@@ -17,7 +17,9 @@ EXHAUSTIVE_TYPES: Final = ("FLAT", "BIN_FLAT")
 """The index types that compare a query with every row."""
 _WIDENING: Final = ("ef", "nprobe", "search_list")
 _RESCORING: Final = ("refine_k", "reorder_k")
-_APPROXIMATING: Final = frozenset((*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search"))
+_APPROXIMATING: Final = frozenset(
+    (*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search", "retrieval_ann_ratio")
+)
 
 
 def effort_parameters(kind: IndexType) -> list[str]:

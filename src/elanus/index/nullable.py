@@ -101,6 +101,9 @@ class NullableIndex(PlanningIndex):
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         return self._inner.params_for(k, max(k, self._among_non_null(rank)), params)
 
+    def complete_params(self, k: int, params: SearchParams) -> SearchParams:
+        return as_planning(self._inner).complete_params(k, params)
+
     def cost_us(self, k: int, params: SearchParams) -> float:
         return self._inner.cost_us(self._among_non_null(k), params)
 

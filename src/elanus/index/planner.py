@@ -3,8 +3,8 @@
 *The guarantee.* A search returns min(k, passing) rows, all of which pass the mask, at any selectivity and however the
 mask correlates with the query. If at most `NEARLY_ALL` of the rows pass, mean recall over queries that resemble the
 data is at least 0.95, however low the search parameters are, and no lower than with the same parameters and no mask. A
-mask that passes more rows, such as a few deletes, changes nothing: the user's parameters determine recall, and without
-any, the calibrated ones do (`defaults`). Only an IVF search that would wait for the object store keeps Milvus's.
+mask that passes more rows, such as a few deletes, changes nothing: each of the user's parameters replaces its own
+calibrated value (`defaults`). Only an IVF search that would wait for the object store keeps Milvus's.
 `testing.conformance.filtered_search` checks this for every index type, including plug-ins.
 
 An HNSW search that just drops failing rows breaks both parts: at 2 % selectivity half of the results are missing, and

@@ -223,6 +223,10 @@ class PlanningIndex:
         """Return a new planner for the column that the index was built over."""
         raise NotImplementedError
 
+    def complete_params(self, k: int, params: SearchParams) -> SearchParams:
+        """Add the calibrated values of the parameters that a user, who has set others, has left out."""
+        return params
+
     def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
         """Estimate the wait for the object store of this many queries."""
         return 0.0

@@ -51,8 +51,8 @@ FEW_SCORES: Final = 64
 class Attempt(NamedTuple):
     """One post-filtering attempt: fetch the `width` nearest rows with `params`.
 
-    The parameters are calibrated for the average number of rows needed for k to pass; if not `is_calibrated`, they are
-    the user's, unchanged. The rest of the width is a margin that makes k rows pass nearly always. If a row in the
+    The parameters are calibrated for the average number of rows needed for k to pass; if not `is_calibrated`, they
+    include the user's. The rest of the width is a margin that makes k rows pass nearly always. If a row in the
     margin is missed, the next one takes its place.
     """
 
@@ -105,12 +105,10 @@ class PostFilter(IndexPlanner):
         width = k if mask is None else _width(k, share)
         if not is_nearly_all(mask):
             return Attempt(width, index.params_for(k, math.ceil(k / share), params))
-        # A MAX_SIM index has no calibration of its own, and applies that of its elements' index.
-        if params.keys() <= NO_EFFORT and not request.metric.compares_lists:
-            calibrated = Attempt(width, default_params(index, k, params))
-            if not (self._bounds_fetches and self._fetch_us(calibrated, len(request.queries))):
-                return calibrated
-        return Attempt(width, params, is_calibrated=False)
+        attempt = Attempt(width, choose_params(index, k, params), is_calibrated=params.keys() <= NO_EFFORT)
+        if self._bounds_fetches and self._fetch_us(attempt, len(request.queries)):
+            return Attempt(width, params, is_calibrated=False)
+        return attempt
 
     def find_nearest(self, request: VectorSearch, width: int, params: SearchParams) -> BestRows:
         """Return the `width` nearest rows that the index finds, with the scores of the vectors."""
@@ -209,6 +207,13 @@ class _PlainIndex(PlanningIndex):
 def as_planning(index: object) -> PlanningIndex:
     """Return an index (None: no index) with the default plans, unless it has its own."""
     return index if isinstance(index, PlanningIndex) else _PlainIndex(index)
+
+
+def choose_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
+    """Return the parameters of a top-k search without a filter: the user's, and the calibrated ones for the rest."""
+    if params.keys() <= NO_EFFORT:
+        return default_params(index, k, params)
+    return as_planning(index).complete_params(k, params)
 
 
 def plans_each_query(request: VectorSearch, mask: RowMask | None) -> bool:

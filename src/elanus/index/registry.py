@@ -58,11 +58,18 @@ from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scalars.text_index import WORDS
 from elanus.index.scan.flat import Flat
 from elanus.index.scan_only import SCAN_ONLY, ScanOnlyIndex, build_scan_only, overflows
-from elanus.index.vector_array_index import VectorArrayIndex, build_vector_array_index, is_vector_array_index
+from elanus.index.vector_array_calibration import add_calibration
+from elanus.index.vector_array_index import (
+    RETRIEVAL_ANN_RATIO,
+    VectorArrayIndex,
+    build_vector_array_index,
+    is_vector_array_index,
+)
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.index import IndexDefinition
 from elanus.model.metrics import find_metric_extension
+from elanus.model.recall import TARGET_RECALL
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile
 from elanus.model.types import DataType, Metric
@@ -193,6 +200,9 @@ def validate_search(
     kind = find_index_type(index_type)
     known = (*kind.search_parameters, *_RANGE_PARAMETERS)
     checked: dict[str, object] = {one.name: one.check(params[one.name]) for one in known if one.name in params}
+    if metric.compares_lists and params.get(TARGET_RECALL) is None:
+        with suppress(KeyError, SearchParameterError):  # Earlier releases accepted any value, also beside a target.
+            checked[RETRIEVAL_ANN_RATIO.name] = RETRIEVAL_ANN_RATIO.check(params[RETRIEVAL_ANN_RATIO.name])
     if k is not None:
         kind.check_search(checked, k)
     _check_range(metric, checked)
@@ -237,7 +247,8 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools |
     with as_build_error(resolved.index_type):
         if isinstance(vectors, MultiVectors):
             if resolved.metric in LIST_METRICS:
-                return build_vector_array_index(kind, resolved, vectors, threads)
+                file = build_vector_array_index(kind, resolved, vectors, threads)
+                return add_calibration(file, vectors, load, threads)
             vectors, non_null = vectors.flat, vectors.non_null
         if not kind.answers_alone and overflows(resolved, vectors):
             return build_scan_only(resolved, *vectors.shape)

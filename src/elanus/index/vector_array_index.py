@@ -19,6 +19,7 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import check
+from elanus.index.calibrate import candidates_for
 from elanus.index.columns.vector_arrays import (
     BINARY_LIST_METRICS,
     INNER_METRICS,
@@ -37,14 +38,19 @@ from elanus.index.contract import (
     SearchParams,
     VectorIndex,
 )
-from elanus.index.defaults import NO_EFFORT, default_params
 from elanus.index.file import INNER_BYTES as INNER_BYTES
 from elanus.index.file import Trailer, read_array, read_trailer, split_nested, write_nested
+from elanus.index.parameters import FLOAT32_MAX, NumberParameter
+from elanus.index.post_filter import choose_params
 from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.scan.refine import CANDIDATES
 
 RETRIEVAL_RATIO: Final = 3
-"""Candidates per requested row."""
+"""The fewest candidates per requested row, unless a search sets `RETRIEVAL_ANN_RATIO`."""
+RETRIEVAL_ANN_RATIO: Final = NumberParameter("retrieval_ann_ratio", 0.0, FLOAT32_MAX)
+CANDIDATES_MIN: Final = 128
+"""Enough for the top 10 of real texts. Files of 0.5.0 and earlier have no calibration that could ask for more."""
+_ROW_PARAMETERS: Final = (CANDIDATES, "reorder_k", RETRIEVAL_ANN_RATIO.name)
 VECTORS_PER_CANDIDATE: Final = 2
 """Elements retrieved per candidate, since several may belong to the same row."""
 QUERY_VECTORS: Final = 8
@@ -79,6 +85,7 @@ class VectorArrayIndex:
         self._inner = open_inner(inner)
         # Copied, so that an index loaded onto the heap does not keep the mapping alive.
         self._bounds: Rows = read_array(arrays, trailer, "bounds").copy()
+        self._efforts = trailer.efforts
         self.index_type = trailer.index_type
         self.metric = trailer.metric
         self.row_count = trailer.row_count
@@ -122,18 +129,25 @@ class VectorArrayIndex:
         return chosen.astype(np.int64), total.astype(np.float32)
 
     def _inner_params(self, width: int, params: SearchParams) -> SearchParams:
-        return default_params(self._inner, width, params) if width and params.keys() <= NO_EFFORT else params
+        inner_params = {name: value for name, value in params.items() if name not in _ROW_PARAMETERS}
+        return choose_params(self._inner, width, inner_params) if width else inner_params
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        planned = params.get(CANDIDATES, 0)
-        return max(RETRIEVAL_RATIO * k, planned if isinstance(planned, int) else 0)
+        if isinstance(planned := params.get(CANDIDATES), int):
+            return max(k, planned)
+        if isinstance(ratio := params.get(RETRIEVAL_ANN_RATIO.name), float):
+            return max(k, math.ceil(ratio * k))
+        calibrated = candidates_for(self._efforts, k, self.row_count) if self._efforts else 0
+        return max(CANDIDATES_MIN, RETRIEVAL_RATIO * k, calibrated)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Report every rank as unreachable, so that filtered searches use brute force."""
-        return {**params, CANDIDATES: self.row_count + 1}
+        """Report the rank of a filter as unreachable, so that filtered searches use brute force."""
+        return {**params, CANDIDATES: self.row_count + 1 if rank > k else self.candidates(k, params)}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a query of `QUERY_VECTORS` vectors, including the rescoring of the candidates."""
+        if k > self.row_count:
+            return math.inf
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
         inner = self._inner.cost_us(width, self._inner_params(width, params))
         scored = k * math.ceil(self._inner.row_count / max(self.row_count, 1))

@@ -134,6 +134,10 @@ class MultiVectors:
         keep = repeat_in_chunks(mask.keep, np.diff(self.bounds))
         return RowMask.of(keep if self.non_null is None else keep & self.non_null)
 
+    def pack_queries(self, elements: Rows) -> Floats:
+        """Return queries that consist of these elements (q, vectors of a query)."""
+        return pack_vector_array_queries([self._filled[line].tobytes() for line in elements], self.vector_type)
+
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         floats = query[~np.isnan(query)]
         check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
@@ -144,12 +148,14 @@ class MultiVectors:
             return ScoredRows(chosen[:0], np.empty(0, np.float32))
         starts, lengths = self.bounds[chosen], self.bounds[chosen + 1] - self.bounds[chosen]
         begins = np.cumsum(lengths) - lengths
-        members = repeat_in_chunks(starts - begins, lengths) + np.arange(int(lengths.sum()))
+        members: Rows | slice = slice(None)  # Without a copy.
+        if rows is not None:
+            members = repeat_in_chunks(starts - begins, lengths) + np.arange(int(lengths.sum()))
         pairs = self._pairs(prepared, metric, members)
         best = (np.maximum if metric.larger_is_better else np.minimum).reduceat(pairs, begins, axis=0)
         return ScoredRows(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
 
-    def _pairs(self, prepared: Floats, metric: Metric, members: Rows) -> Floats:
+    def _pairs(self, prepared: Floats, metric: Metric, members: Rows | slice) -> Floats:
         """Score the elements `members` against the query's vectors, with shape (m, query vectors)."""
         match metric:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:

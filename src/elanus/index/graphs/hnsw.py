@@ -87,7 +87,14 @@ from elanus.index.scan.faiss_kernels import (
     thread_limit,
     threads_set,
 )
-from elanus.index.scan.refine import CANDIDATES, candidate_count, quantizer, scalar_codes, with_native_quantizer
+from elanus.index.scan.refine import (
+    CANDIDATES,
+    candidate_count,
+    quantizer,
+    scalar_codes,
+    sets_candidates,
+    with_native_quantizer,
+)
 from elanus.index.vectors import OwnVectors, Residency, Vectors, normalize, prepare
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -285,6 +292,13 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         if rank > k and not self._requested_ef(params):
             return {**calibrated, "ef": max(EF_MIN_DEFAULT, self._requested_ef(calibrated))}
         return calibrated
+
+    def complete_params(self, k: int, params: SearchParams) -> SearchParams:
+        """The candidates come from the walk's pool, so an `ef` limits them."""
+        if self.scores_exactly or self._is_binary or sets_candidates(params, self._trailer.params):
+            return params
+        count = candidates_for(self._trailer.efforts, k, self.row_count)
+        return {**params, CANDIDATES: min(count, self._ef(k, params))}
 
     def _calibrate_params(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Choose ef and the candidate count from the calibration. A larger given ef is scaled up for `rank`."""

@@ -24,6 +24,8 @@ from elanus.base.errors import check
 from elanus.base.limits import MIB
 from elanus.index.calibrate import (
     POINTS_VERSION,
+    RANKS,
+    WIDTH_FACTORS,
     Sample,
     calibrate_probes,
     candidates_for,
@@ -35,6 +37,7 @@ from elanus.index.calibrate import (
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
+from elanus.index.defaults import default_params
 from elanus.index.file import Trailer, map_faiss, read_trailer, write
 from elanus.index.inverted_file.list_plans import ListPlanner
 from elanus.index.inverted_file.list_ranges import UnverifiedLists
@@ -42,7 +45,7 @@ from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.plans import IndexPlanner, PlanningIndex
 from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
-from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, training_rows
+from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, sets_candidates, training_rows
 from elanus.index.vectors import FETCHED_BYTE_US, Vectors, prepare
 from elanus.model.types import Metric
 
@@ -262,6 +265,14 @@ class IvfIndex(PlanningIndex):
             return {**params, "nprobe": nprobe}
         needed = math.ceil(candidates_for(efforts, rank, self.row_count) * NPROBE_MARGIN)
         return {**params, "nprobe": nprobe, CANDIDATES: needed}
+
+    def complete_params(self, k: int, params: SearchParams) -> SearchParams:
+        """Codes that reach the recall with no number of candidates get the most that a build tries."""
+        completed = {"nprobe": self._nprobe(default_params(self, k, {}))}
+        if not (self.scores_exactly or sets_candidates(params, self._trailer.params)):
+            count_max = math.ceil(NPROBE_MARGIN * WIDTH_FACTORS[-1] * max(k, RANKS[0]))
+            completed[CANDIDATES] = min(self.candidates(k, self.params_for(k, k, {})), count_max)
+        return {**completed, **params}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         read = self.row_count * self._nprobe(params) / self._list_count

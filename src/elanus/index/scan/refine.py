@@ -94,6 +94,11 @@ def candidate_count(k: int, params: SearchParams, built: Mapping[str, Setting]) 
     return max(k, math.ceil(k * factor), *provided)
 
 
+def sets_candidates(params: SearchParams, built: Mapping[str, Setting]) -> bool:
+    """Return whether `candidate_count` uses one of these parameters."""
+    return CANDIDATES in params or "reorder_k" in params or ("refine_k" in params and bool(built.get("refine")))
+
+
 def check_product_code(params: Mapping[str, Setting], field: FieldSchema) -> None:
     """Raise IndexParameterError unless `m` divides the dimension."""
     parts = int(params.get("m", 1))

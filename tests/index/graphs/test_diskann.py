@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +18,12 @@ from hypothesis import strategies as st
 from elanus.base.runtime.system import local_files
 from elanus.index import registry
 from elanus.index.compiled.beam import BeamQueries, Records, start_beam_search, step
-from elanus.index.compiled.vamana import Adjacency, VamanaParams, link, link_back, thin
 from elanus.index.contract import RowMask
 from elanus.index.errors import SearchParameterError
 from elanus.index.graphs.diskann import DiskAnn, Layout, pack
 from elanus.index.graphs.diskann_build import breadth_first, build_graph, distinct, entry_of
+from elanus.index.native.graph import KERNEL
+from elanus.legacy.vamana import Adjacency, VamanaParams, link, link_back, thin
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
@@ -136,7 +138,14 @@ def test_deduplicated_vectors_cover_all_rows(rows: list[tuple[float, float]]) ->
 
 
 @pytest.mark.extended
-def test_every_node_can_be_reached() -> None:
+@pytest.mark.parametrize("has_kernel", [True, False])
+def test_every_node_can_be_reached(has_kernel: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not has_kernel:
+        monkeypatch.setattr(KERNEL, "wait", lambda: False)
+    for row_count, degree in product((1, 2, 50), (1, 3, 512)):
+        small = build_graph(gaussian(row_count, 4), degree, 1, 2)
+        assert small.neighbours.shape == (row_count, degree)
+        assert small.degrees.min() >= min(1, row_count - 1)
     points = gaussian(800, 24)
     graph = build_graph(points, 16, 32, 2)
     order = breadth_first(graph, entry_of(points))
@@ -247,3 +256,24 @@ def test_out_of_range_parameters_fall_back_to_defaults() -> None:
     for name in ("search_list", "search_list_size"):
         with pytest.raises(SearchParameterError, match=r"search_list_size\(1\) should be larger than k\(10\)"):
             DiskAnn().check_search({name: 1}, 10)
+
+
+LOAD = """
+import sys, time
+import numpy as np
+from elanus.base.runtime.system import local_files
+from elanus.index import registry
+from elanus.index.graphs import diskann
+diskann.COMPILED_BYTES_MIN = 0
+index = registry.load(local_files().map(sys.argv[1]), local_files().open(sys.argv[1]))
+while not diskann.step.is_ready:
+    time.sleep(0.01)
+index.search(np.frombuffer(bytes(8 * index.dimension), np.float32).reshape(2, -1), 10, None, {})
+assert len(diskann.step.dispatcher().signatures) == 1
+"""
+
+
+@pytest.mark.extended
+def test_a_large_index_loads_the_kernel_that_its_searches_use(stored: tuple[Path, np.ndarray]) -> None:
+    pytest.importorskip("numba", reason="numba is not installed: nothing is compiled")
+    subprocess.run([sys.executable, "-c", LOAD, str(stored[0] / "index")], timeout=300, check=True)

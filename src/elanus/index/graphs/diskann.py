@@ -26,11 +26,10 @@ import numpy as np
 
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import check
-from elanus.base.limits import GIB, MIB
+from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.calibrate import POINTS_VERSION, calibrate, effort_for, in_threads, sample_dense
 from elanus.index.compiled.beam import BeamState, step
-from elanus.index.compiled.vamana import Adjacency
 from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
 from elanus.index.errors import IndexParameterError, SearchParameterError
@@ -44,7 +43,16 @@ from elanus.index.graphs.diskann_build import (
     encode,
     entry_of,
 )
-from elanus.index.graphs.diskann_layout import WORD_BYTES, DiskGraph, FileGroups, Layout, MappedGroups, NodeGroups, pack
+from elanus.index.graphs.diskann_layout import (
+    WORD_BYTES,
+    Adjacency,
+    DiskGraph,
+    FileGroups,
+    Layout,
+    MappedGroups,
+    NodeGroups,
+    pack,
+)
 from elanus.index.parameters import INT32_MAX, IntegerParameter, NumberParameter, Setting
 from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.vectors import prepare
@@ -69,7 +77,7 @@ CALL_US: Final = 150.0
 READ_US: Final = 20.0
 PLAIN_READ_US: Final = 45.0
 """Cost per query, and per node read with and without the compiled kernel."""
-COMPILED_BYTES_MIN: Final = 2 * GIB
+COMPILED_BYTES_MIN: Final = 32 * MIB
 """A smaller file does not justify numba's 100 MB of memory. Without numba a query uses three times the CPU."""
 
 _LENIENT: Final = (
@@ -94,7 +102,6 @@ class DiskAnnIndex:
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
-        self._compiles = len(data) >= COMPILED_BYTES_MIN
         self._efforts = trailer.efforts
         arrays = {name: read_array(data, trailer, name) for name in ("rows", "starts", "codebooks", "codes")}
         if in_memory:
@@ -106,6 +113,8 @@ class DiskAnnIndex:
             groups = FileGroups(file, trailer.sections["nodes"].offset, layout.group_words * WORD_BYTES)
         cached = int(trailer.params["kept_groups"])
         self._graph = DiskGraph(layout, arrays["codebooks"], arrays["codes"], groups, cached)
+        if len(data) >= COMPILED_BYTES_MIN and not step.is_ready:
+            _request_kernel()
 
     def search(self, queries: Floats, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""
@@ -114,11 +123,10 @@ class DiskAnnIndex:
         if self.row_count:
             prepared = prepare(queries, self.metric)
             list_size, is_distance = self._list_size(k, params), self.metric is Metric.L2
-            advance = step.soon if self._compiles else step.now
             step_size = max(1, min(QUERY_BLOCK, MET_BYTES_MAX // self.row_count))
             for start in range(0, len(prepared), step_size):
                 block = prepared[start : start + step_size]
-                walk = self._graph.walk(block, list_size, _beam(params), is_distance, advance)
+                walk = self._graph.walk(block, list_size, _beam(params), is_distance, step.now)
                 for position in range(len(walk.found_counts)):
                     self._take_best(
                         walk, position, mask, result.scores[start + position], result.rows[start + position]
@@ -161,6 +169,14 @@ class DiskAnnIndex:
     def _list_size(self, k: int, params: SearchParams) -> int:
         requested = _requested_list_size(params)
         return max(k, requested or SEARCH_LIST_MIN, 0 if requested else _requested_list_size(self.params_for(k, k, {})))
+
+
+def _request_kernel() -> None:
+    """Start loading the search kernel. A walk of one node shows it the types of its arguments."""
+    layout = Layout(1, 1)
+    books, nodes = np.zeros((1, 256, 1), np.float32), MappedGroups(np.zeros((1, layout.group_words), np.uint32))
+    graph = DiskGraph(layout, books, np.zeros((1, 1), np.uint8), nodes, 1)
+    graph.walk(np.zeros((1, 1), np.float32), 1, 1, True, step.soon)
 
 
 def _requested_list_size(params: SearchParams) -> int:

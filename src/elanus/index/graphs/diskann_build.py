@@ -7,31 +7,37 @@ first nodes are thus the ones every search reads, and neighbours are close toget
 
 from __future__ import annotations
 
+import math
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from elanus.base.array_types import Ints32
-from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.runtime.thread_pools import run_in_threads
-from elanus.index.compiled.vamana import Adjacency, VamanaParams, link, link_back, thin
+from elanus.index.calibrate import SPOT_CHECK_QUERIES, sample_dense
 from elanus.index.contract import Bytes, Floats, Rows
 from elanus.index.duplicates import find_originals
-from elanus.index.progress import report_progress
-from elanus.index.scan.faiss_kernels import library, threads_set
+from elanus.index.graphs.diskann_layout import Adjacency
+from elanus.index.graphs.sq8_fitness import sq8_ranks_well
+from elanus.index.native.builder import build_vamana
+from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN
+from elanus.index.scan import refine
+from elanus.index.scan.faiss_kernels import fill_graph, library, threads_set
+from elanus.model.types import Metric
 
-ALPHA: Final = 1.2
 SLACK: Final = 1.3
 """The factor by which a neighbour list may exceed its final degree before it is pruned."""
-BATCH_SHARE: Final = 0.02
-BATCH_MAX: Final = 20_000
 SEED: Final = 20_190_908
 HASHED_ROWS: Final = 8192
 
 CODE_VALUES: Final = 256
 TRAINED_ROWS_MAX: Final = 64 * CODE_VALUES
 TRAINING_ROUNDS: Final = 12
+FAST_KMEANS_FLOATS: Final = 128_000
+SAMPLE_COPIES_MAX: Final = 8
+"""From so many floats on, faiss's k-means takes a tenth of the time for each. So a smaller sample is repeated."""
 
 
 class DistinctVectors(NamedTuple):
@@ -81,7 +87,7 @@ def encode(vectors: Floats, part_count: int, threads: int) -> Codes:
                 block = _pad(vectors[start : start + HASHED_ROWS], width * part_count)[:, columns]
                 codes[start : start + HASHED_ROWS, begin:end] = quantizer.compute_codes(np.ascontiguousarray(block))
 
-    run_in_threads([_bound(fill, *span) for span in _spans(np.linspace(0, part_count, threads + 1).astype(int))])
+    run_in_threads([partial(fill, *span) for span in _spans(np.linspace(0, part_count, threads + 1).astype(int))])
     return Codes(books, codes)
 
 
@@ -90,6 +96,10 @@ def _train(sample: Floats, part_count: int) -> Any:
     quantizer.cp.niter = TRAINING_ROUNDS
     quantizer.cp.min_points_per_centroid = 1
     quantizer.cp.seed = SEED
+    copies = math.ceil(FAST_KMEANS_FLOATS * part_count / sample.size)
+    if copies <= SAMPLE_COPIES_MAX:
+        sample = np.tile(sample, (copies, 1))
+        quantizer.cp.max_points_per_centroid = len(sample)
     quantizer.train(np.ascontiguousarray(sample))
     return quantizer
 
@@ -114,24 +124,35 @@ def augment_for_inner_product(vectors: Floats) -> Floats:
 
 def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Adjacency:
     """Build the Vamana graph with at most `degree` neighbours per point, on up to `threads` cores."""
-    count = len(points)
-    graph = Adjacency(np.full((count, int(degree * SLACK) + 1), -1, np.int32), np.zeros(count, np.int32))
-    shape = VamanaParams(entry_of(points), max(list_size, degree), degree, ALPHA)
-    order = np.random.default_rng(SEED).permutation(count).astype(np.int32)
-    order = order[order != shape.entry]
-    marks = [np.zeros(count + 1, np.int32) for _ in range(threads)]
-    done, size = 0, 1
-    while done < len(order):
-        batch = order[done : done + size]
-        out = _link(points, graph, shape, batch, marks)
-        _set_edges(graph, batch, out)
-        _add_back(points, graph, shape, _back_edges(batch, out), threads)
-        done += len(batch)
-        report_progress(done / count)
-        size = min(2 * size, BATCH_MAX, max(64, int(count * BATCH_SHARE)))
-    bounds = np.linspace(0, count, threads + 1).astype(int)
-    run_in_threads([_bound(thin, points, graph, shape, *span) for span in _spans(bounds)])
-    return graph
+    faiss, dimension = library(), points.shape[1]
+    uses_kernel = KERNEL.wait()
+    half_width = max(2, math.ceil(SLACK * degree / 2) if uses_kernel else degree // 2)
+    with threads_set(threads):
+        index = faiss.IndexHNSWFlat(dimension, half_width)
+        if _do_codes_rank_well(points):
+            index = faiss.IndexHNSWSQ(dimension, refine.quantizer("BYTE"), half_width)
+            index.train(points)
+        index.hnsw.efConstruction = min(max(list_size, degree), len(points))
+        if uses_kernel:
+            links = build_vamana(index, points, entry_of(points), degree, threads)
+        else:
+            links = _link_by_faiss(index, points, degree)
+    return Adjacency(links, (links >= 0).sum(axis=1, dtype=np.int32))
+
+
+def _do_codes_rank_well(points: Floats) -> bool:
+    if len(points) < KERNEL_ROWS_MIN:
+        return False
+    return sq8_ranks_well(points, sample_dense(points, Metric.L2, SPOT_CHECK_QUERIES), Metric.L2)
+
+
+def _link_by_faiss(index: Any, points: Floats, degree: int) -> Ints32:
+    """Return the links (n, degree) of an HNSW graph with one level, which is Vamana's with an alpha of 1."""
+    faiss = library()
+    faiss.copy_array_to_vector(np.ones(1), index.hnsw.assign_probas)
+    fill_graph(index, points)
+    links = faiss.vector_to_array(index.hnsw.neighbors).reshape(len(points), -1)[:, :degree]
+    return np.pad(links, ((0, 0), (0, degree - links.shape[1])), constant_values=-1)
 
 
 def entry_of(points: Floats) -> int:
@@ -146,43 +167,8 @@ def entry_of(points: Floats) -> int:
     return int(np.argmin(distances))
 
 
-def _link(points: Floats, graph: Adjacency, shape: VamanaParams, batch: Ints32, marks: list[Ints32]) -> Ints32:
-    bounds = np.linspace(0, len(batch), len(marks) + 1).astype(int)
-    out = np.empty((len(batch), shape.degree), np.int32)
-
-    def fill(begin: int, end: int, scratch: Ints32) -> None:
-        out[begin:end] = link(points, graph, shape, batch[begin:end], scratch)
-
-    run_in_threads([_bound(fill, *span, scratch) for span, scratch in zip(_spans(bounds), marks, strict=False)])
-    return out
-
-
-def _set_edges(graph: Adjacency, batch: Ints32, out: Ints32) -> None:
-    graph.neighbours[batch, : out.shape[1]] = out
-    graph.degrees[batch] = (out >= 0).sum(axis=1)
-
-
-def _back_edges(batch: Ints32, out: Ints32) -> Ints32:
-    """Return a batch's reverse edges as (neighbour, point) pairs, sorted, with shape (e, 2)."""
-    present = out >= 0
-    edges = np.column_stack((out[present], repeat_in_chunks(batch, present.sum(axis=1)))).astype(np.int32)
-    return np.ascontiguousarray(edges[np.lexsort((edges[:, 1], edges[:, 0]))])
-
-
-def _add_back(points: Floats, graph: Adjacency, shape: VamanaParams, edges: Ints32, threads: int) -> None:
-    targets = edges[:, 0]
-    firsts = np.flatnonzero(np.concatenate((np.ones(min(1, len(edges)), np.bool_), targets[1:] != targets[:-1])))
-    groups = np.append(firsts, len(edges)).astype(np.int64)
-    spans = _spans(np.linspace(0, len(firsts), threads + 1).astype(int))
-    run_in_threads([_bound(link_back, points, graph, shape, groups[begin : end + 1], edges) for begin, end in spans])
-
-
 def _spans(bounds: Any) -> list[tuple[int, int]]:
     return [(int(begin), int(end)) for begin, end in pairwise(bounds) if begin < end]
-
-
-def _bound(function: Any, *arguments: Any) -> Any:
-    return lambda: function(*arguments)
 
 
 def breadth_first(graph: Adjacency, entry: int) -> Rows:

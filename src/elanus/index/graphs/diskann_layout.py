@@ -9,14 +9,14 @@ for reads.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 import numpy as np
 
+from elanus.base.array_types import Ints32
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.compiled.beam import BeamQueries, BeamState, NodeLayout, Records, start_beam_search
-from elanus.index.compiled.vamana import Adjacency
 from elanus.index.contract import Floats
 from elanus.index.file import ALIGNMENT
 
@@ -96,6 +96,13 @@ class Layout(msgspec.Struct, frozen=True):
         return NodeLayout(self.group_nodes, self.group_words, self.record_words, self.degree)
 
 
+class Adjacency(NamedTuple):
+    """A graph as adjacency lists: node i has the first `degrees[i]` entries of its row in `neighbours` (n, width)."""
+
+    neighbours: Ints32
+    degrees: Ints32
+
+
 def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
     """Pack the vectors and graph into the `nodes` section."""
     count = len(vectors)
@@ -131,6 +138,7 @@ class DiskGraph:
         `advance` is the `step` kernel, compiled or not as the caller chooses: numba uses more memory than the codes of
         a million vectors.
         """
+        queries = queries.copy()  # numba would compile again for a read-only array.
         batch = BeamQueries(queries, self._tables(queries, is_distance), is_distance)
         walk = start_beam_search(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
         walk.distances[:, 0] = batch.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)

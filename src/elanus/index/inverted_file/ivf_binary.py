@@ -89,6 +89,8 @@ class BinIvfFlatIndex:
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
+        if not nearest_bits.is_ready:  # Until a search has requested the kernel, the planner prefers scans.
+            self._lists.search(np.zeros((1, self.dimension // 8), np.uint8), 1, 1, self.metric, None)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the nearest lists. Queries are uint8 (q, dim / 8)."""

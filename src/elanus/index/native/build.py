@@ -5,6 +5,8 @@ padding, and a row becomes reachable only after its own links are written on all
 
 A build may start from the links of an older graph, its *base*. Copying them needs no lock: a thread reads only the
 base, and writes only the links of its own rows.
+
+A Vamana graph (Subramanya and others 2019, algorithms 1 to 3) has one level, and another rule for choosing links.
 """
 
 from __future__ import annotations
@@ -12,7 +14,15 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.base.native.language import Array, data_of, entry, float32s, int32s, int64s, uint8s
-from elanus.index.native.distance import EXPANDED, distance_to, key_of, row_of, score_batch, set_row_as_query
+from elanus.index.native.distance import (
+    EXPANDED,
+    distance_of,
+    distance_to,
+    key_of,
+    row_of,
+    score_batch,
+    set_row_as_query,
+)
 from elanus.index.native.primitives import byte_square, fetch_add, float_score, insert_key, load_link, swap_byte
 from elanus.index.native.structs import (
     BYTES,
@@ -33,6 +43,9 @@ SELECTIONS_MAX: Final = 4
 CHOSEN_SHARE_MIN: Final = 0.125
 SQUARE_RATIO_MAX: Final = 16.0
 CANDIDATES_PER_LOST_LINK: Final = 8
+ALPHA: Final = 1.2
+"""Vamana keeps a link unless another one leads nearer to its row by this factor of the squared distance."""
+PATH_ROWS_MAX: Final = 64
 _CHOSEN: Final = EXPANDED
 
 
@@ -91,6 +104,20 @@ def _is_covered(graph: Graph, walk: Walk, key: int, first: int, count: int) -> b
     return False
 
 
+def _prune(graph: Graph, walk: Walk, links: int) -> None:
+    """Like `_select`, by Vamana's RobustPrune. A first round without `ALPHA` keeps room for the long links."""
+    pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
+    for is_relaxed in range(2):
+        for at in range(walk.size):
+            key = key_of(distance_of(pool[at]) / ALPHA, row_of(pool[at])) if is_relaxed else pool[at]
+            if count < graph.vamana_degree and not pool[at] & _CHOSEN and not _is_covered(graph, walk, key, 0, count):
+                chosen[count] = row_of(key)
+                pool[at] |= _CHOSEN
+                count += 1
+    for slot in range(link_count(graph, 0)):
+        int32s(links)[slot] = chosen[slot] if slot < count else -1
+
+
 def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
     """Link to the pool's rows, except those that are nearer to a row chosen before them than to the pool's query.
 
@@ -100,6 +127,9 @@ def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
     pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
     for at in range(walk.size):
         pool[at] &= ~_CHOSEN
+    if graph.vamana_degree:
+        _prune(graph, walk, links)
+        return
     for _ in range(SELECTIONS_MAX):
         first = count
         for at in range(walk.size):
@@ -115,6 +145,16 @@ def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
         int32s(links)[slot] = chosen[slot] if slot < count else -1
 
 
+def _select_again(graph: Graph, walk: Walk, row: int, level: int, count: int) -> None:
+    """Select a row's links among the first `count` rows of the batch."""
+    set_row_as_query(graph, walk, row)
+    score_batch(graph, walk, count)
+    for at in range(count):
+        insert_key(walk.pool, at, int64s(walk.batch)[at])
+    walk.size = count
+    _select(graph, walk, links_of(graph, row, level), link_count(graph, level))
+
+
 def _link(graph: Graph, walk: Walk, row: int, to: int, level: int) -> None:
     """Add a link to a locked row. If its slots are full, select among its links again."""
     links, slots, batch = links_of(graph, row, level), link_count(graph, level), int64s(walk.batch)
@@ -124,12 +164,25 @@ def _link(graph: Graph, walk: Walk, row: int, to: int, level: int) -> None:
             int32s(links)[slot] = to
             return
     batch[slots] = to
-    set_row_as_query(graph, walk, row)
-    score_batch(graph, walk, slots + 1)
-    for at in range(slots + 1):
-        insert_key(walk.pool, at, batch[at])
-    walk.size = slots + 1
-    _select(graph, walk, links, slots)
+    _select_again(graph, walk, row, level, slots + 1)
+
+
+def _prune_to_degree(graph: Graph, walk: Walk, row: int) -> None:
+    batch, count = int64s(walk.batch), 0
+    for slot in range(link_count(graph, 0)):
+        batch[slot] = load_link(links_of(graph, row, 0) + 4 * slot)
+        count += batch[slot] < graph.row_count
+    if count > graph.vamana_degree:
+        _select_again(graph, walk, row, 0, count)
+
+
+def _pool_path(walk: Walk) -> None:
+    """Return to the pool the rows that a walk has expanded on its way. They make the long links."""
+    spill, size_max = int64s(walk.spill), walk.size + PATH_ROWS_MAX
+    for at in range(walk.spilled):
+        if spill[at] & EXPANDED and walk.size < size_max:
+            insert_key(walk.pool, walk.size, spill[at])
+            walk.size += 1
 
 
 def _insert(graph: Graph, walk: Walk, insertion: Insertion, row: int) -> None:
@@ -141,6 +194,8 @@ def _insert(graph: Graph, walk: Walk, insertion: Insertion, row: int) -> None:
         set_row_as_query(graph, walk, row)
         step_down(graph, walk, insertion.ef)
         expand(graph, walk, level, insertion.ef)
+        if graph.vamana_degree:
+            _pool_path(walk)
         _select(graph, walk, links_of(graph, row, level), link_count(graph, level))
     for level in range(top + 1):
         links = links_of(graph, row, level)
@@ -236,11 +291,11 @@ def _copy_links(graph: Graph, walk: Walk, insertion: Insertion, old_row: int) ->
 
 @entry
 def insert(scratch: Array, shared: Array) -> int:
-    """Insert, locate or copy rows of an `Insertion` until none is left. Returns what `lay_out` does."""
+    """Insert, locate, copy or prune rows of an `Insertion` until none is left. Returns what `lay_out` does."""
     insertion, walk = as_insertion(data_of(shared)), as_walk(data_of(scratch))
     graph = as_graph(insertion.graph)
     width = max(insertion.ef, 2 * graph.degree + 1)
-    missing = lay_out(graph, walk, data_of(scratch), width, spill_for(graph, width))
+    missing = lay_out(graph, walk, data_of(scratch), width + PATH_ROWS_MAX, spill_for(graph, width))
     while not missing:
         start = fetch_add(data_of(shared), insertion.chunk)
         if start >= insertion.count:
@@ -251,6 +306,8 @@ def insert(scratch: Array, shared: Array) -> int:
                 _copy_links(graph, walk, insertion, row)
             elif insertion.paths:
                 _locate(graph, walk, row, insertion.paths + 4 * PATH_LEVELS * at)
-            else:
+            elif insertion.ef:
                 _insert(graph, walk, insertion, row)
+            else:
+                _prune_to_degree(graph, walk, row)
     return missing

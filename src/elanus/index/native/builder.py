@@ -73,6 +73,22 @@ def build_graph(
     return pack_bitmap(is_copy) if is_copy.any() else None
 
 
+def build_vamana(index: Any, points: Floats, entry: int, degree: int, threads: int) -> np.ndarray:
+    """Return the links (n, degree) of distinct points by L2, padded with -1. The kernel must be ready.
+
+    `index` is an empty, trained faiss HNSW index. It gives the encoding, the search list's size, and a row's slots.
+    """
+    width, rows = index.hnsw.nb_neighbors(0), np.arange(len(points))
+    slots, offsets = _aligned(np.int32, len(points) * width), rows * width
+    slots[:] = -1
+    fields = link_fields(index, Metric.L2) | {"links": address_of(slots), "offsets": address_of(offsets)}
+    fields |= {"entry": entry, "top_level": 0, "row_count": len(points), "vamana_degree": degree}
+    build = _Build(index, points, fields, np.ones(len(points), np.int32), threads, None)
+    build.insert(np.random.default_rng(LEVEL_SEED).permutation(rows[rows != entry]))
+    build.prune(rows)
+    return slots.reshape(-1, width)[:, :degree]
+
+
 def pack_bitmap(is_set: Bools) -> np.ndarray:
     """Return flags (n,) as the kernel's bitmap, int64 (n // 64 + 1,)."""
     return np.packbits(np.pad(is_set, (0, 64 - len(is_set) % 64)), bitorder="little").view(np.int64)
@@ -222,6 +238,11 @@ class _Build:
             self._in_threads(rows, chunk, address_of(paths))
             self._in_threads(rows[np.lexsort(paths.T)], chunk, 0)
             done += len(rows)
+
+    def prune(self, rows: Rows) -> None:
+        """Leave these rows of a Vamana graph no more links than its degree."""
+        addresses = {"graph": address_of(self._graph), "rows": address_of(rows)}
+        self._run(Insertion.packed(**addresses, count=len(rows), chunk=CHUNK_ROWS))
 
     def _in_threads(self, rows: Rows, chunk: int, paths: int) -> None:
         arrays = {"graph": self._graph, "levels": self._levels, "locks": self._locks, "rows": rows}

@@ -56,6 +56,8 @@ class Graph(Struct):
     """The default for `Request.norm_max`."""
     terms: int
     """During a build, the address of float32 (n,): each row's own part of its distances. 0 if rows have none."""
+    vamana_degree: int
+    """During the build of a Vamana graph, the links that pruning leaves a row. Its other slots postpone that."""
 
     exact: int
     """The address of the vectors that give the scores."""
@@ -103,6 +105,7 @@ class Insertion(Struct):
     """The address of int64 (`count`,)."""
     count: int
     ef: int
+    """0 to prune the links of a Vamana graph's rows instead."""
     levels: int
     """The address of int32 (n,): the number of each row's levels."""
     locks: int

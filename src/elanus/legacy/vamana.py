@@ -1,4 +1,4 @@
-"""Kernels that build a Vamana graph, and their NumPy fallbacks.
+"""The kernels that built DISKANN's graph before the graph kernel did, and their NumPy fallbacks.
 
 Vamana (Subramanya et al. 2019, "DiskANN: fast accurate billion-point nearest neighbor search on a single node",
 algorithms 1 to 3) searches for each point in the graph built so far. Of the expanded nodes, those become its neighbours
@@ -21,13 +21,10 @@ import numpy as np
 
 from elanus.base.array_types import Floats32, Ints32, Ints64
 from elanus.base.jit import kernel, part
+from elanus.index.graphs.diskann_layout import Adjacency
 
-
-class Adjacency(NamedTuple):
-    """A graph as adjacency lists: node i has the first `degrees[i]` entries of its row in `neighbours` (n, width)."""
-
-    neighbours: Ints32
-    degrees: Ints32
+BATCH_SHARE = 0.02
+BATCH_MAX = 20_000
 
 
 class VamanaParams(NamedTuple):

@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -14,10 +13,10 @@ from typing import Final, NamedTuple
 
 from pathspec import GitIgnoreSpec
 
-from elanus.base.limits import MIB
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.converters import OFFICE_ADVICE, OFFICE_EXTENSIONS, has_office_extra
 from elanus.exchange.documents.extraction import EXTENSIONS
+from elanus.exchange.documents.gitignore import Gitignore, read_gitignore
 from elanus.exchange.json_tables import list_names
 
 _GENERATED_NAMES: Final = frozenset(
@@ -26,7 +25,6 @@ _GENERATED_NAMES: Final = frozenset(
 _GENERATED_SUFFIXES: Final = (".egg-info", ".dist-info")
 _GENERATED_MARKERS: Final = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 """Entries by which a virtual environment or a cache is known under any name."""
-_GITIGNORE_BYTES_MAX: Final = MIB
 
 
 class Skip(StrEnum):
@@ -44,7 +42,7 @@ class Listing:
 
     root: Path
     is_single_file: bool = False
-    """The user named one file, so the listing says nothing about the others in `root`."""
+    """The user named the files, so the listing says nothing about the others in `root`."""
     paths: list[str] = field(default_factory=list)
     unreadable_directories: dict[str, str] = field(default_factory=dict)
     """The reason for each."""
@@ -65,7 +63,7 @@ class _IgnoreFile(NamedTuple):
     """The patterns of the `.gitignore` in `directory`, which is "" or ends in '/'."""
 
     directory: str
-    patterns: GitIgnoreSpec
+    patterns: Gitignore
 
 
 def list_documents(location: str, store: Path | None, exclude: Sequence[str] = ()) -> Listing:
@@ -137,8 +135,8 @@ def _walk(listing: Listing, store: Path | None) -> None:
                 raise
             listing.unreadable_directories[directory.removesuffix("/")] = str(error.strerror)
             continue
-        if lines := _read_gitignore(target / ".gitignore"):
-            ignore_files = (_IgnoreFile(directory, _compile_patterns(lines)), *ignore_files)
+        if patterns := read_gitignore(target):
+            ignore_files = (_IgnoreFile(directory, patterns), *ignore_files)
         for entry in entries:
             relative = directory + entry.name
             if os.path.isdir(entry):
@@ -150,23 +148,6 @@ def _walk(listing: Listing, store: Path | None) -> None:
     listing.paths.sort()
 
 
-def _read_gitignore(path: Path) -> list[str]:
-    with suppress(OSError):  # As for git, one that cannot be read has no effect.
-        if path.is_file() and path.stat().st_size <= _GITIGNORE_BYTES_MAX:
-            return path.read_text("utf-8-sig", "surrogateescape").splitlines()
-    return []
-
-
-def _compile_patterns(lines: Iterable[str]) -> GitIgnoreSpec:
-    """As for git, an invalid pattern matches nothing."""
-    valid_lines = []
-    for line in lines:
-        with suppress(ValueError, re.error):
-            GitIgnoreSpec.from_lines([line])
-            valid_lines.append(line)
-    return GitIgnoreSpec.from_lines(valid_lines)
-
-
 def _find_skip(listing: Listing, path: str, ignore_files: Sequence[_IgnoreFile]) -> Skip | None:
     """Return why a file, or a directory with a final '/', is left out. `ignore_files` begins with the nearest."""
     is_excluded = listing.exclusions.check_file(path).include
@@ -175,7 +156,7 @@ def _find_skip(listing: Listing, path: str, ignore_files: Sequence[_IgnoreFile])
     if path.endswith("/") and is_generated(listing.root / path):
         return Skip.GENERATED
     for directory, patterns in ignore_files:
-        is_ignored = patterns.check_file(path.removeprefix(directory)).include
+        is_ignored = patterns.ignores(path.removeprefix(directory))
         if is_ignored is not None:
             return Skip.IGNORED if is_ignored else None
     return None

@@ -28,7 +28,7 @@ from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.parser_process import DocumentParser
 from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY
 from tests.exchange.test_commands import fails, run
-from tests.support.releases import previous_release
+from tests.support.releases import COMMIT_0_4, previous_release
 from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
@@ -292,7 +292,7 @@ def test_on_a_server_only_a_named_folder_is_adopted(load: Import, client: Milvus
 
 
 @pytest.mark.extended
-def test_in_a_directory_a_missing_folder_is_adopted(
+def test_in_a_directory_a_missing_folder_is_adopted_whole_or_not_at_all(
     load: Import, model: str, parsed: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     def load_locally(folder: str) -> tuple[str, str]:
@@ -305,19 +305,51 @@ def test_in_a_directory_a_missing_folder_is_adopted(
             assert "0 to embed, 6 to copy" in load_locally("copy")[0]
             Path("notes").rename("moved")
             assert "6 unchanged" in load_locally("copy")[0]
-            write_files({"moved/sub/bread.html": "<p>Toast.</p>"})
-            assert "1 to embed, 5 to adopt, 0 moved, 0 unchanged; 0 to delete" in load_locally("moved")[0]
-            assert Counter(row[0] for row in stored(client)) == {"notes": 1, "moved": 6, "copy": 6}
-            assert "It is gone" in load_locally("moved")[1]
+            assert "0 to embed, 6 to adopt, 0 moved, 0 unchanged; 0 to delete" in load_locally("moved")[0]
+            assert Counter(row[0] for row in stored(client)) == {"moved": 6, "copy": 6}
+
+            shutil.rmtree("moved")
+            for folder in ("edited", "more", "fewer", "renamed"):
+                shutil.copytree("copy", folder)
+            write_files({"edited/sub/bread.html": "<p>Toast.</p>", "more/bird.md": KITE})
+            Path("fewer/owl.pdf").unlink()
+            Path("renamed/kite.md").rename("renamed/bird.md")
+            Path("copy").rename("equal_to_two")
+            for folder in ("equal_to_two", "edited", "more", "fewer", "renamed"):
+                printed, notes = load_locally(folder)
+                assert "to copy" in printed and "to adopt" not in printed and "pass --moved-from" in notes
+                assert Counter(row[0] for row in stored(client))["moved"] == 6
+                Path("copy").mkdir(exist_ok=True)
     finally:
         elanus.stop("my.db")
 
 
 @pytest.mark.extended
-def test_collection_of_the_previous_release_is_upgraded(
+def test_single_file_is_updated_in_each_folder_that_has_it(
+    load: Import, client: MilvusClient, parsed: list[str]
+) -> None:
+    def load_rye(path: str, text: str) -> list[tuple[str, str]]:
+        write_files({path: f"# Rye\n\n{text}"})
+        load(path, "--into", "notes")
+        return [row[:2] for row in stored(client) if row[3].endswith(text)]
+
+    write_files({"notes/sub/rye.md": "Old.", "outside/rye.md": "Old."})
+    Path("notes/link").symlink_to("../outside")
+    load("notes")
+    assert load_rye("notes/sub/rye.md", "First.") == [("notes", "sub/rye.md")]
+    assert load_rye("notes/link/rye.md", "Linked.") == [("notes", "link/rye.md")]
+    assert "8 unchanged; 0 to delete" in load("notes", "notes/sub/rye.md")[0]
+    load("notes/sub", "--into", "notes")
+    assert load_rye("notes/sub/rye.md", "Second.") == [("notes", "sub/rye.md"), ("sub", "rye.md")]
+    assert load_rye("notes/sub/new.md", "New.") == [("sub", "new.md")]
+    assert len(stored(client)) == 11
+
+
+@pytest.mark.extended
+def test_collection_of_release_0_4_is_upgraded(
     load: Import, client: MilvusClient, server: LocalServer, model: str, parsed: list[str], tmp_path: Path
 ) -> None:
-    environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release").parent)}
+    environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release", commit=COMMIT_0_4).parent)}
     command = [sys.executable, "-m", "elanus", "import", "notes", "--to", server.uri, "--model", model, "--yes"]
     subprocess.run(command, env=environment, check=True, capture_output=True)
     client.add_collection_field("notes", "tag", DataType.VARCHAR, max_length=40, nullable=True)

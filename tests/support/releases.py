@@ -14,13 +14,14 @@ from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src/elanus"
 PREVIOUS_COMMIT = "2414ec61"
+COMMIT_0_4 = "0db1b732"
 
 
-def previous_release(directory: Path, parent: str = "src") -> Path:
+def previous_release(directory: Path, parent: str = "src", commit: str = PREVIOUS_COMMIT) -> Path:
     """Return the previous release's directory `parent`/elanus, or skip the test if the clone lacks its commit."""
-    done = subprocess.run(["git", "-C", ROOT, "archive", f"{PREVIOUS_COMMIT}:{parent}"], capture_output=True)
+    done = subprocess.run(["git", "-C", ROOT, "archive", f"{commit}:{parent}"], capture_output=True)
     if done.returncode:
-        pytest.skip(f"needs the commit {PREVIOUS_COMMIT}: git fetch --unshallow")
+        pytest.skip(f"needs the commit {commit}: git fetch --unshallow")
     directory.mkdir()
     subprocess.run(["tar", "-xC", directory], input=done.stdout, check=True)
     return directory / "elanus"

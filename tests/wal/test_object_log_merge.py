@@ -29,7 +29,7 @@ from elanus.wal.log import LogWriter, RollingWriter
 from elanus.wal.object_store import log as object_log
 from elanus.wal.object_store.log import ObjectLog
 from elanus.wal.object_store.merger import SMALL_SLOT_BYTES_MAX, UNMERGED_BATCHES
-from tests.support.releases import previous_release
+from tests.support.releases import COMMIT_0_4, previous_release
 from tests.wal.log_world import play
 
 RUN_BATCHES = 8
@@ -354,8 +354,8 @@ asyncio.run(main(*sys.argv[1:]))
 
 @pytest.mark.extended
 @pytest.mark.parametrize("mark", [0, 12])
-def test_previous_release_refuses_merged_batches_and_writes_nothing(mark: int, tmp_path: Path) -> None:
-    environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release").parent)}
+def test_release_0_4_refuses_merged_batches_and_writes_nothing(mark: int, tmp_path: Path) -> None:
+    environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release", commit=COMMIT_0_4).parent)}
     directory = tmp_path / "objects"
 
     async def main() -> None:

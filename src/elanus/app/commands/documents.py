@@ -38,7 +38,9 @@ from elanus.exchange.documents.sync import (
     PassageStore,
     find_changes,
     find_embedding,
+    has_passages,
     is_missing,
+    locate_files,
     stored_name,
 )
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
@@ -93,11 +95,26 @@ def _check_options(args: argparse.Namespace) -> None:
         raise ElanusError(f"--encoding {args.encoding} is unknown; try a name such as cp1252 or shift_jis") from None
 
 
+def _open_store(job: ImportJob) -> PassageStore:
+    row_security = {"rls_principal": job.args.principal, "skip_rls": job.args.skip_rls}
+    return PassageStore(job.client, job.collection, row_security)
+
+
+def _find_listings(job: ImportJob) -> list[Listing]:
+    """Return the paths' listings. A single file belongs to each stored directory that has it, or else to its own."""
+    for path, listing in job.listings.items():
+        require_documents(path, listing)
+    files = [path for path, listing in job.listings.items() if listing.is_single_file]
+    stored: dict[str, list[Listing]] = {}
+    if files and job.schema is not None and has_passages(job.schema):
+        stored = locate_files(files, _open_store(job))
+    return [listing for path, own in job.listings.items() for listing in stored.get(path, [own])]
+
+
 def _merge_listings(job: ImportJob) -> list[Listing]:
     """Return one listing for each directory, so that a file is read only once even if the paths repeat it."""
     by_root: dict[Path, Listing] = {}
-    for path, listing in job.listings.items():
-        require_documents(path, listing)
+    for listing in _find_listings(job):
         first = by_root.setdefault(listing.root, listing)
         if first.is_single_file and not listing.is_single_file:
             by_root[listing.root] = listing
@@ -123,7 +140,7 @@ class _Import:
     def run(self) -> None:
         args, name = self._args, self._job.collection
         budget = self._load_budget()
-        store = None if self._job.schema is None else self._open_store()
+        store = None if self._job.schema is None else _open_store(self._job)
         with Changes() as changes:
             self._read_all(store, changes, budget)
             if store is None:
@@ -157,10 +174,6 @@ class _Import:
                 raise _UnavailableModelError(str(error.__cause__ or error.message)) from error
             raise
 
-    def _open_store(self) -> PassageStore:
-        row_security = {"rls_principal": self._args.principal, "skip_rls": self._args.skip_rls}
-        return PassageStore(self._job.client, self._job.collection, row_security)
-
     def _create_store(self) -> PassageStore:
         try:
             with progress_bar("Loading the model"):
@@ -169,7 +182,7 @@ class _Import:
             if self._is_model_optional and self._proposal.model in describe_error(error):
                 raise _UnavailableModelError(describe_error(error)) from error
             raise
-        return self._open_store()
+        return _open_store(self._job)
 
     def _write(self, store: PassageStore, changes: Changes) -> None:
         if not store.has_digests:
@@ -256,21 +269,27 @@ class _Import:
         if changes.skipped_count:
             passages = count_of(changes.skipped_count, "passage")
             print_note(f"{name} keeps {passages} of files that are left out. To delete them, name them with --exclude.")
-        others: list[str] = []
+        others = sorted(changes.related_folders)[:_OTHER_FOLDERS_MAX]
         while len(others) < _OTHER_FOLDERS_MAX and (other := store.find_other_folder([*self._folders, *others])):
             others.append(other)
+        for other in sorted({*others, *changes.adopted_folders}):
             _note(self._describe_other_folder(other, changes))
 
     def _describe_other_folder(self, folder: str, changes: Changes) -> str:
         start = f"{self._job.collection} also has passages from {folder}"
-        if changes.adopted.count and self._find_former_folders().includes(folder):
+        if folder in changes.adopted_folders:
+            return f"{start}. It is gone and had the same paths and texts, so they are adopted."
+        is_named = folder in self._find_former_folders().named
+        if is_named and changes.adopted.count:
             return f"{start}. Those with the same path and text are adopted, and any others stay."
-        if is_missing(folder) and self._job.local_store is not None:
+        note = f"{start}, which stay."
+        is_local = self._job.local_store is not None
+        if is_missing(folder) and is_local:
             condition = f"folder == {json.dumps(folder, ensure_ascii=False)}"
-            return f"{start}, which stay. It is gone; a client can delete them with the filter {condition}"
-        if is_missing(folder) and changes.copied.count:
-            return f"{start}, which stay. If it has become this directory, pass --moved-from {shlex.quote(folder)}"
-        return f"{start}, which stay."
+            note += f" It is gone; a client can delete them (filter: {condition})."
+        if is_missing(folder) and not is_named and (is_local or changes.copied.count):
+            note += f" If it has become this directory, pass --moved-from {shlex.quote(folder)}"
+        return note
 
 
 def _existing_model(args: argparse.Namespace, schema: CollectionSchema) -> dict[str, str]:

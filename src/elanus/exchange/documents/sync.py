@@ -91,6 +91,14 @@ class Spool:
         self.file.write(msgspec.json.encode(value) + b"\n")
         self.count += 1
 
+    def drain(self) -> Iterator[Any]:
+        """Yield all values in order, and then forget them."""
+        self.file.seek(0)
+        yield from map(msgspec.json.decode, self.file)
+        self.file.seek(0)
+        self.file.truncate()
+        self.count = 0
+
     def batches(self, size: int) -> Iterator[list[Any]]:
         """Yield all values in order."""
         self.file.seek(0)
@@ -110,12 +118,18 @@ class Changes:
         """Whole rows, each paired with the key that it had in a former directory."""
         self.retitled = Spool()
         """Whole rows, each paired with the key of the row that it replaces, whose added fields it keeps."""
+        self.undecided = Spool()
+        """Like `copied`, with the text's occurrence, until it is known whether the current directory has moved."""
         self.moved = Spool()
         """Keys with their new page and line."""
         self.gone = Spool()
         """Keys."""
         self.digests = Spool()
         """Keys with their file's new digest."""
+        self.related_folders: set[str] = set()
+        """The former directories that have one of the new passages, with the same path and text."""
+        self.adopted_folders: set[str] = set()
+        """The missing directories that have moved as a whole."""
         self.unchanged_count = 0
         self.document_count = 0
         self.skipped_count = 0
@@ -129,7 +143,8 @@ class Changes:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for spool in (self.new, self.copied, self.adopted, self.retitled, self.moved, self.gone, self.digests):
+        whole_rows = self.new, self.copied, self.adopted, self.retitled, self.undecided
+        for spool in (*whole_rows, self.moved, self.gone, self.digests):
             spool.file.close()
 
     @property
@@ -332,14 +347,36 @@ class _ParsedFile(NamedTuple):
 
 
 class FormerFolders(NamedTuple):
-    """The directories whose rows an import adopts: those that are `named`, and perhaps all that are missing here."""
+    """The directories whose rows an import adopts: those that are `named`, and perhaps one that is missing here.
+
+    A missing directory may only be unplugged. So it counts as moved only if a new directory has exactly its paths and
+    texts, and no other missing one has them too.
+    """
 
     named: frozenset[str] = frozenset()
     includes_missing: bool = False
 
     def includes(self, folder: str) -> bool:
-        """Return whether a stored directory is one of them."""
+        """Return whether a stored directory may be one of them."""
         return folder in self.named or (self.includes_missing and is_missing(folder))
+
+
+def locate_files(locations: Sequence[str], store: PassageStore) -> dict[str, list[Listing]]:
+    """Return for each of these files a listing in each directory above it from which the collection has it."""
+    candidates: dict[Path, set[tuple[str, str]]] = defaultdict(set)  # a location and its path, by directory
+    for location in locations:
+        file = Path(location).absolute()
+        for spelling in (file, file.parent.resolve() / file.name):  # A directory may have it through a link.
+            for parent in spelling.parents:
+                candidates[parent.resolve()].add((location, spelling.relative_to(parent).as_posix()))
+    listings: dict[str, list[Listing]] = {}
+    for root, files in candidates.items():
+        rows = store.rows(stored_name(root), ("path",), [stored_name(path) for _, path in files])
+        stored_paths = {row["path"] for row in rows}
+        for location, path in sorted(files):
+            if stored_name(path) in stored_paths:
+                listings.setdefault(location, []).append(Listing(root, is_single_file=True, paths=[path]))
+    return listings
 
 
 def find_changes(
@@ -362,6 +399,7 @@ def find_changes(
     former = former or FormerFolders()
     comparison = _Comparison(listing, store, changes, former, [release, budget.model, budget.capacity, encoding])
     stored_files = comparison.read_stored_files()
+    is_new = not stored_files
     batch: list[_ParsedFile] = []
     for path in listing.paths:
         location = listing.root / path
@@ -387,6 +425,7 @@ def find_changes(
             comparison.compare(batch)
             batch = []
     comparison.compare(batch)
+    comparison.copy_or_adopt(comparison.find_equal_folder() if is_new else None)
     if not listing.is_single_file:
         comparison.remove_unlisted(stored_files)
 
@@ -403,6 +442,9 @@ class _Comparison:
         self._changes = changes
         self._former = former
         self._settings = settings
+        self._passage_count = 0
+        self._shared_counts: Counter[str] = Counter()
+        """How many of the compared passages each former directory has, with the same path and text."""
 
     def digest(self, content_hash: str | None, positions_hash: int) -> str:
         """Return a file's digest. Without a `content_hash`, none is ever stored."""
@@ -432,10 +474,13 @@ class _Comparison:
         sought = [row[TEXT] for row, _ in rows if row["id"] not in positions or self._former.named]
         keys_by_text, former_folders = self._find_sources(sought)
         replaced_keys = self._find_replaced_keys(files, {row["id"] for row, _ in rows})
+        self._passage_count += len(rows)
         for row, occurrence in rows:
             position = positions.pop(row["id"], None)
-            keys = (_key(folder, row["path"], row[TEXT], occurrence) for folder in former_folders)
-            former_key = next((key for key in keys if key in keys_by_text.get(row[TEXT], ())), None)
+            keys = {folder: _key(folder, row["path"], row[TEXT], occurrence) for folder in former_folders}
+            sharing = [folder for folder, key in keys.items() if key in keys_by_text.get(row[TEXT], ())]
+            self._shared_counts.update(sharing)
+            former_key = next((keys[folder] for folder in sharing if folder in self._former.named), None)
             if former_key is not None:
                 self._changes.adopted.append((row, former_key))
             elif position is not None:
@@ -443,11 +488,33 @@ class _Comparison:
             elif replaced_key := replaced_keys.get(_identify_body(row)):
                 self._changes.retitled.append((row, replaced_key))
             elif row[TEXT] in keys_by_text:
-                self._changes.copied.append((row, next(iter(keys_by_text[row[TEXT]]))))
+                self._changes.undecided.append((row, next(iter(keys_by_text[row[TEXT]])), occurrence))
             else:
                 self._changes.add_new(row)
         for key in positions:
             self._changes.gone.append(key)
+
+    def find_equal_folder(self) -> str | None:
+        """Return the only missing directory that has the compared passages, no more and no fewer."""
+        if self._store is None or self._former.named:
+            return None
+        folders = [
+            folder
+            for folder, count in self._shared_counts.items()
+            if count == self._passage_count == sum(1 for _ in self._store.rows(folder, ("id",)))
+        ]
+        return folders[0] if len(folders) == 1 and folders[0] not in self._changes.adopted_folders else None
+
+    def copy_or_adopt(self, equal_folder: str | None) -> None:
+        """Add the passages whose texts are stored: as copies, or in the place of that directory's rows."""
+        changes = self._changes
+        changes.related_folders.update(self._shared_counts)
+        for row, source_key, occurrence in changes.undecided.drain():
+            if equal_folder is None:
+                changes.copied.append((row, source_key))
+            else:
+                changes.adopted.append((row, _key(equal_folder, row["path"], row[TEXT], occurrence)))
+                changes.adopted_folders.add(equal_folder)
 
     def _build_rows(self, file: _ParsedFile) -> list[tuple[Row, int]]:
         """Return each passage's row, and which occurrence of its text in the file it is, from 1."""

@@ -107,6 +107,22 @@ def test_kept_key_replaces_its_row_in_any_partition(commands: Commands, client: 
     assert texts_of(client) == before and client.describe_collection("target") == description
 
 
+def test_import_says_how_many_rows_it_replaces(commands: Commands, client: MilvusClient) -> None:
+    before, path = texts_of(client), commands.export("target")
+    client.delete("target", ids=[min(before)])
+    printed = commands.load(path, "--dry-run")
+    assert "replaces 2 stored rows" in printed and "--new-keys" in printed
+    client.release_collection("target")
+    client.create_partition("target", "other")
+    assert "cannot be counted" in commands.load(path)
+    client.load_partitions("target", ["other"])
+    assert "cannot be counted" in commands.load(path)
+    client.load_collection("target")
+    assert texts_of(client) == before
+    pq.write_table(pq.read_table(path).drop_columns("vector"), path)
+    assert "vector" in commands.refuse(path)
+
+
 def test_server_without_the_option_gets_only_inserts(
     commands: Commands, client: MilvusClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

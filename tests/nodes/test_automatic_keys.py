@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from elanus.model.automatic_keys import KEYS_END, YEAR_MS, key_at_time
+from elanus.model.automatic_keys import KEYS_END, KEYS_PER_MS, YEAR_MS, key_at_time
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
 from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
-from elanus.nodes.coordinator.key_counter import START_SPREAD_MS
+from elanus.nodes.coordinator.key_counter import RESERVED_AHEAD, START_SPREAD_MS
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.client import FIELDS, ID, TEXT_ID, Client, python_values, row
 from elanus.testing.harness.standalone import World, play
@@ -97,3 +97,19 @@ def test_stores_that_start_together_draw_keys_that_are_far_apart() -> None:
     for seed in range(2):
         play(scenario, seed=seed)
     assert abs(first_keys[0] - first_keys[1]) > 10**7
+
+
+@pytest.mark.parametrize(("days_ahead", "spread"), [(29, START_SPREAD_MS * KEYS_PER_MS), (31, RESERVED_AHEAD)])
+def test_stores_that_move_past_one_key_stay_apart(days_ahead: int, spread: int) -> None:
+    distances: list[int] = []
+
+    async def scenario(world: World) -> None:
+        client = await create(world)
+        key = key_at_time(world.process.runtime.clock.now_ms() + days_ahead * 24 * 3_600_000)
+        await client.insert([KEYLESS | {"id": key}], keeps_keys=True)
+        distances.append((await draw(client))[0] - key - RESERVED_AHEAD)
+
+    for seed in range(4):
+        play(scenario, seed=seed, check=None)
+    assert len(set(distances)) == 4 and min(distances) >= 0
+    assert spread / 20 < max(distances) < spread

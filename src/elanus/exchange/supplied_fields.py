@@ -6,7 +6,7 @@ of the collection: it sets an option in each request (`wire.proto.own_options`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
@@ -21,7 +21,9 @@ from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.type_inference import ColumnSurvey
 from elanus.model.errors import BadParameterError
 from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
+from elanus.model.requests import ALL_PARTITIONS_PARAMETER
 from elanus.model.schema import CollectionSchema
+from elanus.model.types import ConsistencyLevel
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.own_options import KEEP_KEYS, KEEP_OUTPUTS, ON
 
@@ -112,6 +114,8 @@ class SupplyPlanner:
         keys = SuppliedFields()
         if self._schema.primary.auto_id and self._wants_keys(survey, sources, keep_keys, read_keys):
             keys = self._plan_keys(is_required=bool(keep_keys))
+        if KEEP_KEYS in keys.options:
+            keys = keys._replace(notes=(self._describe_replaced_rows(read_keys()),))
         is_upsert = KEEP_KEYS in keys.options or not self._schema.primary.auto_id
         embeddings = self._plan_embeddings(sources, keys.options, "Upsert" if is_upsert else "Insert")
         return SuppliedFields(
@@ -142,7 +146,7 @@ class SupplyPlanner:
         name = self._schema.name
         doubt = "the export does not say whether its keys were automatic"
         try:
-            has_key = any(map(self._has_any_key, key_arrays))
+            has_key = any(self._count_stored_rows(key_arrays))
         except call_errors() as error:
             if not int(self._client.get_collection_stats(name)["row_count"]):
                 return
@@ -151,17 +155,39 @@ class SupplyPlanner:
         if has_key:
             raise ElanusError(f"{doubt}, and {name} has some of them already. Nothing was written. {_CHOICE}")
 
-    def _has_any_key(self, keys: pa.Array) -> bool:
+    def _describe_replaced_rows(self, key_arrays: Iterable[pa.Array]) -> str:
+        """Return a note on the stored rows that have these keys. They may be unrelated rows of a copied store."""
+        advice = "--new-keys adds all rows with new keys instead"
+        try:
+            count = sum(self._count_stored_rows(key_arrays)) if self._has_rows() else 0
+        except call_errors() as error:
+            return f"the stored rows that are replaced cannot be counted ({describe_error(error)}); {advice}"
+        replaced = f"the import replaces {count:,} stored {'row' if count == 1 else 'rows'} with the same automatic key"
+        return f"{replaced}; {advice}"
+
+    def _count_stored_rows(self, key_arrays: Iterable[pa.Array]) -> Iterator[int]:
+        """Yield for each batch of the keys how many rows have one."""
         name, filter_ = self._schema.name, f"{self._schema.primary.name} in {{keys}}"
         options = {option: value for option, value in self._row_security.items() if value}
-        for start in range(0, len(keys), KEYS_PER_QUERY_MAX):
-            templates = {"keys": keys.slice(start, KEYS_PER_QUERY_MAX).to_pylist()}
-            (row,) = self._client.query(
-                name, filter_, ["count(*)"], filter_params=templates, consistency_level="Strong", **options
-            )
-            if row["count(*)"]:
-                return True
-        return False
+        for keys in key_arrays:
+            for start in range(0, len(keys), KEYS_PER_QUERY_MAX):
+                templates = {"keys": keys.slice(start, KEYS_PER_QUERY_MAX).to_pylist()}
+                (row,) = self._client.query(
+                    name, filter_, ["count(*)"], filter_params=templates, consistency_level="Strong", **options
+                )
+                yield row["count(*)"]
+
+    def _has_rows(self) -> bool:
+        """Raises the server's refusal if a partition is not loaded, which a plain query would take for empty."""
+        request = messages().QueryRequest(
+            collection_name=self._schema.name,
+            output_fields=["count(*)"],
+            consistency_level=int(ConsistencyLevel.STRONG),
+            **self._row_security,
+        )
+        request.query_params.add(key=ALL_PARTITIONS_PARAMETER, value="True")
+        reply = MilvusServer(self._client).call("Query", request.SerializeToString())
+        return bool(messages().methods["Query"].response.FromString(reply).fields_data[0].scalars.long_data.data[0])
 
     def _probe(self, options: Sequence[str], method: str) -> Support:
         try:

@@ -15,7 +15,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.records import KEY_BOUND, Collection, KeyBound
 from elanus.meta.store import Compare, MetaStore
-from elanus.model.automatic_keys import KEYS_END, YEAR_MS, key_at_time
+from elanus.model.automatic_keys import KEYS_END, KEYS_PER_MS, YEAR_MS, key_at_time
 from elanus.model.errors import RequestError
 from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Range
@@ -24,6 +24,8 @@ RESERVED_AHEAD: Final = 1 << 24
 """How far the counter moves beyond a key that is ahead of it, so that rising keys do not move it with each batch."""
 START_SPREAD_MS: Final = 12 * 3600 * 1000
 """A new counter starts at a random time within this much of the past, so that two stores' keys are far apart."""
+SPREAD_AHEAD_MS_MAX: Final = 30 * 24 * 3600 * 1000
+"""A move past a key that is further ahead of the clock is short, or many moves would take the counter a year ahead."""
 
 
 def draws_short_keys(collection: Collection, protocol: ClusterProtocol) -> bool:
@@ -80,8 +82,13 @@ class KeyCounter:
             if key < self.floor:
                 return
             first = self._next_key()
-            await self._store(first if key < first else key + RESERVED_AHEAD)
+            await self._store(first if key < first else key + RESERVED_AHEAD + self._draw_distance(key))
             self.floor = self.bound
+
+    def _draw_distance(self, key: int) -> int:
+        """Return a random number of keys to skip, so that two stores that move past one key stay apart."""
+        is_near = key < key_at_time(self._clock.now_ms() + SPREAD_AHEAD_MS_MAX)
+        return self._random.below(START_SPREAD_MS * KEYS_PER_MS if is_near else RESERVED_AHEAD)
 
     def _next_key(self) -> int:
         return self.bound or key_at_time(self._clock.now_ms() - self._random.below(START_SPREAD_MS))

@@ -121,7 +121,8 @@ async def completed(
     if physical_ms(point.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
         raise BadParameterError("the backup's timestamp is in the future; check this machine's clock")
     created = await leader.oracle.advance_past(point.timestamp)
-    await leader.keys.move_past(max((entry.key_bound for entry in point.collections), default=0))
+    # The bound itself was never drawn, so a fork leaves the counter where it is.
+    await leader.keys.move_past(max((entry.key_bound for entry in point.collections), default=0) - 1)
     databases = await _missing_databases(leader, point, created, is_whole)
     known = {name: stored.record.database_id for name, stored in leader.catalog.databases.items()}
     ids = {**known, **{one.name: one.database_id for one in databases}}

@@ -1,4 +1,4 @@
-"""The call queue shares time fairly, starts nothing that is cancelled or too late, and holds no turn for a wait."""
+"""The call queue gives all their turns, starts nothing that is cancelled or expired, and holds no turn for a wait."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
@@ -15,8 +16,10 @@ from elanus.base.call_ticket import CURRENT_TICKET, Ticket
 from elanus.base.errors import OverloadedError
 from elanus.base.process.memory_budget import Consumer, MemoryBudget
 from elanus.base.runtime import fair_queue
-from elanus.base.runtime.call_queue import TURN_S, CallQueue, ThreadQueue
+from elanus.base.runtime.call_queue import TURN_S, WAITING_SHARE_MAX, CallQueue, Charge, Lane, ThreadQueue
 from elanus.base.runtime.fair_queue import FairQueue
+
+USERS = ("ada", "bo", "cy")
 
 
 class Server:
@@ -43,26 +46,110 @@ class Server:
         return asyncio.create_task(run())
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_accounts_get_equal_time_and_then_their_connections(seed: int) -> None:
-    rng, queue = random.Random(seed), FairQueue[tuple[int, int, int]]()
-    flows = [(account, connection) for account in range(rng.randint(2, 4)) for connection in range(rng.randint(1, 6))]
-    costs_s = {flow: rng.choice((0.0002, 0.001, 0.005)) for flow in flows}
-    used_s, next_numbers = Counter[Any](), Counter[Any]()
-    for flow in flows:
-        for number in range(3):
-            queue.push(*flow, (*flow, number))
-    while sum(used_s[flow] for flow in flows) < 2:
-        (account, connection, number), share, estimate_s = queue.pop()
-        flow = account, connection
-        assert number == next_numbers[flow]
-        next_numbers[flow] += 1
-        share.settle(estimate_s, costs_s[flow])
-        used_s.update({account: costs_s[flow], flow: costs_s[flow]})
-        queue.push(*flow, (*flow, number + 3))
-    for account, connection in flows:
-        assert used_s[account] == pytest.approx(used_s[0], abs=0.015)
-        assert used_s[account, connection] == pytest.approx(used_s[account, 0], abs=0.015)
+@dataclass(eq=False)
+class Waiting:
+    """A call in a `Rounds`, and its waiter."""
+
+    rounds: Rounds
+    ticket: Ticket
+    late_s: float
+    cost_s: float
+    passed_by: Counter[Any] = field(default_factory=Counter)
+    """The starts of other accounts since its own had one, and those of its account's other connections likewise."""
+
+    def done(self) -> bool:
+        return self not in self.rounds.waiting
+
+    def set_result(self, charge: Charge | None) -> None:
+        self.rounds.end_wait(self, charge)
+
+
+class Rounds:
+    """A lane whose every start and refusal is checked."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.lane = Lane("loop", lambda: self.now_s)
+        self.waiting: list[Waiting] = []
+        self.outcomes = Counter[str]()
+
+    def add(self, user: str, connection: int, timeout_s: float, cost_s: float) -> None:
+        ticket = Ticket((user, ""), (user, connection), self.now_s + timeout_s)
+        self.waiting.append(Waiting(self, ticket, self.now_s + WAITING_SHARE_MAX * timeout_s, cost_s))
+        self.lane.add(ticket, self.waiting[-1])
+
+    def end_wait(self, call: Waiting, charge: Charge | None) -> None:
+        self.waiting.remove(call)
+        ticket, is_late = call.ticket, self.now_s > call.late_s
+        timely = [other for other in self.waiting if self.now_s <= other.late_s]
+        for other in timely:
+            if other.ticket.account == ticket.account:
+                for user in USERS:
+                    del other.passed_by[user]
+        if charge is None:
+            assert self.now_s > ticket.deadline_s or (is_late and timely), "a refusal was not needed"
+            self.outcomes["refused"] += 1
+            return
+        assert self.now_s <= ticket.deadline_s
+        self.outcomes["late" if is_late else "timely"] += 1
+        for other in timely:
+            if other.ticket.connection == ticket.connection:
+                assert not is_late, "a late read took the turn of a call that is not late"
+                other.passed_by.clear()
+            else:
+                rival = ticket.connection if other.ticket.account == ticket.account else ticket.account[0]
+                other.passed_by[rival] += 1
+                assert other.passed_by[rival] == 1, f"{rival} had two turns in one round"
+        self.now_s += call.cost_s
+        charge[0].record_usage(call.cost_s)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_next_call_that_is_not_late_starts_within_one_round(seed: int) -> None:
+    rng, rounds = random.Random(seed), Rounds()
+    for step in range(2000):
+        if rng.random() < 0.25:
+            user = rng.choice(USERS)
+            connection = rng.choice((-1, -2, step))  # The last is short-lived.
+            cost_s = rng.choices((0.0001, 0.003, 0.1), (10, 10, 1))[0]
+            for _ in range(rng.choice((1, 1, 1, 12))):
+                rounds.add(
+                    user, connection, rng.choices((0.01, 0.1, 0.3, inf), (9, 20, 9, 1))[0] * rng.uniform(1, 1.1), cost_s
+                )
+        if rounds.waiting:
+            rounds.lane.start_next()
+    assert rounds.outcomes.keys() == {"timely", "late", "refused"}
+
+
+def test_burst_that_fits_its_timeout_is_answered_even_if_it_arrives_gradually() -> None:
+    rounds = Rounds()
+    for number in range(300):
+        rounds.add("ada", 0, 0.32, 0.001)
+        if number % 4 == 0:
+            rounds.lane.start_next()
+    while rounds.waiting:
+        rounds.lane.start_next()
+    assert rounds.outcomes.keys() == {"timely", "late"}
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_late_read_makes_room_only_for_a_call_that_still_waits(is_cancelled: bool) -> None:
+    rounds = Rounds()
+    rounds.add("ada", 0, 1, 0)
+    rounds.now_s = 0.7
+    rounds.add("bo", 0, 1, 0)
+    if is_cancelled:
+        rounds.waiting.pop()
+    rounds.lane.start_next()
+    assert list(rounds.outcomes) == ["late" if is_cancelled else "refused"]
+
+
+def test_released_call_that_settles_a_cost_records_it() -> None:
+    queue = FairQueue[int]()
+    queue.push("ada", 0, 0)
+    _, flow, estimate_s = queue.pop()
+    flow.settle(estimate_s, 1.0)
+    assert queue.find_busiest() == ("ada", 0, 1.0)
 
 
 def test_idle_flows_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,9 @@ request that it has read, in order, whether or not its client still waits. Rules
    or the first would get a WAL append of its own. Any other call waits, where a cancellation reaches it.
 2. Each iteration has one *turn*, which starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A turn
    only starts them: a call that then waits for something holds up no other.
-3. A read that has waited for most of its remaining time is refused. So those that start still have time to finish.
+3. A read that has waited for most of its remaining time is *late*. It is refused if a call waits that will not be late
+   even at this read's deadline: calls keep coming, and those that start need time to finish. Otherwise it is part of a
+   burst, and runs unless it has expired. It never costs its flow's other calls their place in the round.
 4. For `NEWEST_FIRST_S` after a refusal, that flow's newest reads start first. Some must be refused anyway, and the
    others then keep their time for the nodes that they pass next. Calls without a deadline keep their order.
 5. When the serving threads are busy, calls wait for them by the same rules. Once a part of a call has had a thread, its
@@ -23,6 +25,8 @@ import types
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from dataclasses import dataclass
+from heapq import heapify, heappop, heappush
+from itertools import count
 from math import inf
 from typing import Any, Final, Protocol, TypeVar, cast
 
@@ -37,11 +41,11 @@ from elanus.base.telemetry.profile import stage
 T = TypeVar("T")
 Now = Callable[[], float]
 Charge = tuple[Flow[Any], float]
-"""A call's flow, and the estimate that it was charged."""
+"""A call's flow, and its estimated cost."""
 
 TURN_S: Final = 0.003
 WAITING_SHARE_MAX: Final = 0.6
-"""The part of its remaining time that a read may spend in one queue."""
+"""The part of its remaining time after which a read in one queue is late."""
 NEWEST_FIRST_S: Final = 1.0
 NEWEST_COMPARED_MAX: Final = 64
 """Of so many newest reads, the one with the latest deadline starts: a retry has little time left."""
@@ -65,7 +69,7 @@ class Waiter(Protocol):
     """The part of a future through which a lane starts a call."""
 
     def done(self) -> bool:
-        """Return whether the call was cancelled."""
+        """Return whether the call was cancelled, or has its result."""
         ...
 
     def set_result(self, charge: Charge | None, /) -> None:
@@ -73,8 +77,32 @@ class Waiter(Protocol):
         ...
 
 
-_Entry = tuple[Ticket, Waiter, float]
-"""A call, and the time since which it waits."""
+_Entry = tuple[Ticket, Waiter, float, float]
+"""A call, the time since which it waits, and the time after which it is late."""
+
+
+class _LateTimes:
+    """The times after which the waiting calls are late."""
+
+    def __init__(self) -> None:
+        self._heap: list[tuple[float, int, Waiter]] = []
+        """By the negated time. Calls that no longer wait are removed from the top, or once they are the majority."""
+        self._order = count()
+
+    def add(self, late_s: float, waiter: Waiter, waiting_count: int) -> None:
+        if len(self._heap) > 2 * waiting_count:
+            self._heap = [item for item in self._heap if not item[2].done()]
+            heapify(self._heap)
+        heappush(self._heap, (-late_s, next(self._order), waiter))
+
+    def find_last(self) -> float:
+        """Return the time after which all waiting calls are late."""
+        while self._heap:
+            negated_s, _, waiter = self._heap[0]
+            if not waiter.done():
+                return -negated_s
+            heappop(self._heap)
+        return -inf
 
 
 @dataclass(slots=True)
@@ -93,54 +121,72 @@ class Lane:
     def __init__(self, name: str, now_s: Now) -> None:
         self.waiters: FairQueue[_Entry] = FairQueue()
         self.now_s = now_s
+        self._late_times = _LateTimes()
         self._wait_seconds = _WAIT_SECONDS.of(name)
         self._refusals = _REFUSALS.of(name)
         self._overload: Overload | None = None
 
     def add(self, ticket: Ticket, waiter: Waiter) -> None:
         """Enqueue a call, whose waiter `start_next` settles."""
-        self.waiters.push(ticket.account, ticket.connection, (ticket, waiter, self.now_s()))
+        now_s = self.now_s()
+        late_s = now_s + WAITING_SHARE_MAX * (ticket.deadline_s - now_s)
+        self._late_times.add(late_s, waiter, self.waiters.length)
+        self.waiters.push(ticket.account, ticket.connection, (ticket, waiter, now_s, late_s))
 
     def start_next(self) -> tuple[Ticket | None, float]:
-        """Take the next call. Return its ticket, or None if it was cancelled or is refused, and its estimated cost."""
-        (ticket, waiter, since_s), flow, estimate_s = self.waiters.pop(self._choose_next)
+        """Start a call of the next flow. Return its ticket, or None if none could start, and the estimated cost."""
+        dropping_s = 0.0
+        while True:
+            entry, flow, estimate_s = self.waiters.pop(self._choose_next)
+            ticket, waiter, _, _ = entry
+            if self._admit(entry, flow):
+                waiter.set_result((flow, estimate_s))
+                return ticket, dropping_s + estimate_s
+            flow.record_usage(None)
+            dropping_s += COST_MIN_S
+            if not waiter.done():
+                waiter.set_result(None)
+            if not flow.waiting:
+                return None, dropping_s
+            self.waiters.repeat_turn(flow)
+
+    def _admit(self, entry: _Entry, flow: Flow[_Entry]) -> bool:
+        """Record the end of a call's wait, and return whether it may start."""
+        ticket, waiter, since_s, late_s = entry
         now_s = self.now_s()
         waited_s = now_s - since_s
         is_cancelled = waiter.done()
         if not (ticket.has_had_thread or ticket.is_refused):
-            ticket.is_refused = waited_s > _patience_s(ticket, since_s)
+            ticket.is_refused = now_s > late_s and not self._may_run_late(ticket, waiter, now_s)
             if ticket.is_refused:
-                flow.refused_s, flow.patience_s = now_s, _patience_s(ticket, since_s)
+                flow.refused_s, flow.patience_s = now_s, late_s - since_s
             if ticket.is_refused or waited_s >= LONG_WAIT_S:
                 self._note_overload(now_s, is_refused=ticket.is_refused)
             if not is_cancelled:
                 ticket.waited_s += waited_s
                 self._wait_seconds.observe(waited_s)
                 self._refusals.inc(int(ticket.is_refused))
-        if is_cancelled or ticket.is_refused or now_s > ticket.deadline_s:
-            flow.settle(estimate_s, None)
-            if not is_cancelled:
-                waiter.set_result(None)
-            return None, COST_MIN_S
-        waiter.set_result((flow, estimate_s))
-        return ticket, estimate_s
+        return not (is_cancelled or ticket.is_refused or now_s > ticket.deadline_s)
+
+    def _may_run_late(self, ticket: Ticket, waiter: Waiter, now_s: float) -> bool:
+        """Return whether a late read is still wanted, and need not make room (rule 3)."""
+        return not waiter.done() and max(now_s, self._late_times.find_last()) <= ticket.deadline_s
 
     def _choose_next(self, flow: Flow[_Entry]) -> int:
-        """Return the position of the flow's call that starts or is refused next (rule 4)."""
+        """Return the position of the flow's call that starts or is refused next (rules 3 and 4)."""
         now_s, waiting = self.now_s(), flow.waiting
-        if now_s - flow.refused_s > NEWEST_FIRST_S:
-            return 0
-        oldest, _, since_s = waiting[0]
+        oldest, waiter, since_s, late_s = waiting[0]
         if oldest.deadline_s == inf or oldest.has_had_thread:
             return 0
-        if now_s - since_s > min(PATIENCE_RATIO_MAX * flow.patience_s, _patience_s(oldest, since_s)):
+        if now_s > late_s:
+            if self._may_run_late(oldest, waiter, now_s) and now_s <= self._late_times.find_last():
+                return _find_first_timely(flow, now_s)
+            return 0
+        if now_s - flow.refused_s > NEWEST_FIRST_S:
+            return 0
+        if now_s - since_s > PATIENCE_RATIO_MAX * flow.patience_s:
             return 0  # A read with a long timeout must not hold up the calls behind it.
-        chosen, latest_s = 0, -inf
-        for position in range(max(0, len(waiting) - NEWEST_COMPARED_MAX), len(waiting)):
-            ticket, _, _ = waiting[position]
-            if latest_s < ticket.deadline_s < inf:
-                chosen, latest_s = position, ticket.deadline_s
-        return chosen
+        return _find_newest_read(flow, now_s)
 
     def find_overload(self) -> Overload | None:
         """Return the current overload, if there is one."""
@@ -159,9 +205,19 @@ class Lane:
             overload.delayed_count += 1
 
 
-def _patience_s(ticket: Ticket, since_s: float) -> float:
-    """Return how long a call that has waited since that time may wait."""
-    return WAITING_SHARE_MAX * (ticket.deadline_s - since_s)
+def _find_first_timely(flow: Flow[_Entry], now_s: float) -> int:
+    """Return the position of the first call that is not late, or else 0."""
+    return next((position for position, (_, _, _, late_s) in enumerate(flow.waiting) if now_s <= late_s), 0)
+
+
+def _find_newest_read(flow: Flow[_Entry], now_s: float) -> int:
+    """Return the position of the recent read with the latest deadline that is not late, or else 0."""
+    waiting, chosen, latest_s = flow.waiting, 0, -inf
+    for position in range(max(0, len(waiting) - NEWEST_COMPARED_MAX), len(waiting)):
+        ticket, _, _, late_s = waiting[position]
+        if latest_s < ticket.deadline_s < inf and now_s <= late_s:
+            chosen, latest_s = position, ticket.deadline_s
+    return chosen
 
 
 def describe_refusal(waited_s: float) -> OverloadedError:
@@ -248,11 +304,11 @@ class CallQueue:
     ) -> T:
         """Like `run`, for a call whose turn has come."""
         CURRENT_TICKET.set(ticket)
-        flow, estimate_s = charge
+        flow, _ = charge
         try:
             return await measure_steps(start(*arguments), ticket, self._now_s)
         finally:
-            flow.settle(estimate_s, ticket.used_s)
+            flow.record_usage(ticket.used_s)
 
     async def _run_in_turn(
         self, ticket: Ticket, start: Callable[..., Coroutine[Any, Any, T]], arguments: tuple[Any, ...]
@@ -319,7 +375,8 @@ class ThreadQueue:
         finally:
             ticket.used_s += sum(seconds)
             if charge is not None:
-                charge[0].settle(charge[1], sum(seconds) or charge[1])
+                flow, estimate_s = charge
+                flow.record_usage(sum(seconds) or estimate_s)
             self._pass_on()
 
     def _measure(self, seconds: list[float], function: Callable[..., T], arguments: tuple[Any, ...]) -> T:

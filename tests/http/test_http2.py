@@ -100,6 +100,28 @@ def test_client_cancellation_stops_reads_but_not_writes(serving: Serving) -> Non
         served.until(lambda: served.ended == 2)
 
 
+@pytest.mark.parametrize("end", [frames.DATA, frames.HEADERS])
+@pytest.mark.parametrize("message", [b"", b"hello"])
+def test_call_starts_with_its_message_and_its_stream_may_end_at_any_time(message: bytes, end: int) -> None:
+    def end_of(number: int) -> bytes:
+        return frame(end, frames.END_STREAM | (frames.END_HEADERS if end == frames.HEADERS else 0), number)
+
+    body = packed(message)
+    with sites.serving() as served, RawClient(served.port) as client:
+        client.send(client.request(1, HOLD), frame(frames.DATA, 0, 1, body))
+        numbers = range(3, 3 + 2 * len(body), 2)
+        for cut, number in enumerate(numbers):
+            client.send(
+                client.request(number), *(frame(frames.DATA, 0, number, part) for part in (body[:cut], body[cut:]))
+            )
+            assert client.answer(number) == (body, {"grpc-status": "0"})
+        client.send(*map(end_of, (1, *numbers)), frame(frames.PING, 0, 0, bytes(8)))
+        assert client.read() == (frames.PING, frames.ACKNOWLEDGED, 0, bytes(8))
+        served.loop.call_soon_threadsafe(served.gate.set)
+        assert client.answer(1)[1] == {"grpc-status": "0"}
+        assert served.begun == 1 and served.usage.buffered_bytes == 0
+
+
 def test_graceful_shutdown_finishes_calls_and_sends_goaway(serving: Serving) -> None:
     with serving() as served, RawClient(served.port) as client:
         client.send(client.call(1, b"late", HOLD))

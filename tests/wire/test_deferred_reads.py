@@ -11,15 +11,18 @@ import grpc
 import pytest
 
 from elanus.base.call_ticket import Ticket
+from elanus.base.errors import OverloadedError
 from elanus.base.runtime import call_queue
 from elanus.base.telemetry.call_codes import ABANDONED_CODE
 from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
+from elanus.quotas.errors import RateLimitError
 from elanus.wire.proto.messages import SERVICE, messages
 from tests.support.waiting import WAIT_S_MAX, wait_until
 from tests.wire.wire_serving import Serving, serving
 
 METHOD = "ListDatabases"
+NODE = [("grpc.primary_user_agent", "grpc-node-js/1.14.0")]
 
 
 class StalledQueue:
@@ -73,7 +76,7 @@ def stalled(monkeypatch: pytest.MonkeyPatch) -> Iterator[StalledQueue]:
 def test_reads_are_run_refused_or_dropped(stalled: StalledQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(call_queue, "WAITING_SHARE_MAX", 1e-12)
     task_count = stalled.count_tasks()
-    patient, hurried, cancelled = stalled.send(), stalled.send(timeout=WAIT_S_MAX), stalled.send()
+    hurried, patient, cancelled = stalled.send(timeout=WAIT_S_MAX), stalled.send(), stalled.send()
     assert stalled.count_tasks() == task_count
     assert stalled.queue._queued_bytes > 0
     cancelled.cancel()
@@ -98,3 +101,36 @@ def test_user_who_is_removed_during_the_wait_is_refused(stalled: StalledQueue) -
     future = stalled.send()
     stalled.resume()
     assert future.exception().code() is grpc.StatusCode.UNAUTHENTICATED
+
+
+def test_node_sdk_gets_a_refusal_of_the_queue_as_a_grpc_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(call_queue, "WAITING_SHARE_MAX", 1e-12)
+    with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}", NODE) as channel:
+        stalled = StalledQueue(served, channel, monkeypatch)
+        hurried, patient = stalled.send(timeout=WAIT_S_MAX), stalled.send()
+        stalled.resume()
+        assert hurried.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and "overloaded" in hurried.details()
+        assert patient.result().db_names == ["default"]
+        assert stalled.count_codes() == {0: 1, 8: 1}
+
+
+@pytest.mark.parametrize(
+    ("options", "method", "error", "status"),
+    [
+        (NODE, "Query", OverloadedError("busy"), "RESOURCE_EXHAUSTED"),
+        (NODE, "DescribeCollection", OverloadedError("busy"), "RESOURCE_EXHAUSTED"),
+        (NODE, "Delete", OverloadedError("busy"), "OK"),
+        (NODE, "Query", RateLimitError(1), "OK"),
+        ([], "Query", OverloadedError("busy"), "OK"),
+    ],
+)
+def test_refusal_of_a_role_is_a_grpc_status_only_for_reads_of_the_node_sdk(
+    options: Any, method: str, error: Exception, status: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(*_: Any) -> None:
+        raise error
+
+    with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}", options) as channel:
+        monkeypatch.setattr(served.server.calls, "_run_handler", refuse)
+        assert channel.unary_unary(f"/{SERVICE}/{method}").future(b"").code().name == status
+        assert [code for _, code, _ in served.observed] == [8]

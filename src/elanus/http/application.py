@@ -48,8 +48,8 @@ class GrpcError(Exception):
 
 UnaryHandler: TypeAlias = Callable[[bytes, GrpcCall], Awaitable[bytes]]
 StreamHandler: TypeAlias = Callable[[bytes, GrpcCall], AsyncIterator[bytes]]
-Resume: TypeAlias = Callable[[UnaryHandler | bytes], None]
-"""Ends a deferred call's wait: starts it with this handler, or answers it with this message."""
+Resume: TypeAlias = Callable[[UnaryHandler | bytes | GrpcError], None]
+"""Ends a deferred call's wait: starts it with this handler, or answers it with this message or status."""
 
 
 class Deferred(Protocol):

@@ -38,7 +38,7 @@ class ConnectionCalls:
         self._ended = ended
         self._left: set[Exchange] = set()
         """Calls that keep running after their client has gone."""
-        self._unsent_replies: list[tuple[Exchange, bytes]] = []
+        self._unsent_replies: list[tuple[Exchange, bytes | GrpcError]] = []
         """The deferred calls that were answered in this iteration of the loop. They share one system call."""
 
     @property
@@ -77,9 +77,11 @@ class ConnectionCalls:
         if exchange.deferred is None:
             self._start(exchange, self._grpc(exchange, method.handle, *grpc.split(parts)))
 
-    def _resume(self, exchange: Exchange, parts: list[bytes], received_s: float, outcome: UnaryHandler | bytes) -> None:
+    def _resume(
+        self, exchange: Exchange, parts: list[bytes], received_s: float, outcome: UnaryHandler | bytes | GrpcError
+    ) -> None:
         exchange.deferred = None
-        if isinstance(outcome, bytes):
+        if isinstance(outcome, (bytes, GrpcError)):
             if not self._unsent_replies:
                 self._host.loop.call_soon(self._send_replies)
             self._unsent_replies.append((exchange, outcome))
@@ -91,7 +93,9 @@ class ConnectionCalls:
         replies, self._unsent_replies = self._unsent_replies, []
         self._sender.hold()
         for exchange, reply in replies:
-            if exchange.number in self.open:
+            if isinstance(reply, GrpcError):
+                self.fail(exchange, reply.status, reply.message)
+            elif exchange.number in self.open:
                 self._reply(exchange, reply)
         self._sender.release()
 

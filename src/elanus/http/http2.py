@@ -5,6 +5,9 @@ deliberately short. A protocol violation ends the stream or the connection. `Htt
 the server without violating the protocol: frames that advance no request are counted, and a peer that keeps the server
 waiting must make regular progress.
 
+A gRPC call starts as soon as its one message is complete, because the Node.js SDK does not end the stream of a retry.
+So the end of a stream may come at any later time, even after the response.
+
 `retire` sends GOAWAY twice: first with the maximum stream id, so that requests in transit are still answered, and then,
 once a ping has been acknowledged, with the last accepted stream id. When the last response is written, the server
 closes its sending side and waits for the peer to close: a socket that receives data after it is closed resets the
@@ -403,13 +406,22 @@ class Http2Connection(asyncio.Protocol):
 
     def _trailers(self, flags: int, number: int, headers: Headers) -> None:
         exchange = self._calls.open.get(number)
+        is_valid = flags & frames.END_STREAM and not any(name.startswith(b":") for name, _ in headers)
         if exchange is None or exchange.is_received:
-            if number in self._forgotten:
+            if number in self._forgotten or (is_valid and self._accept_late_end(exchange)):
                 return
             raise ConnectionFault(Code.STREAM_CLOSED, "a HEADERS frame on a closed stream")
-        if not flags & frames.END_STREAM or any(name.startswith(b":") for name, _ in headers):
+        if not is_valid:
             raise StreamFault(number, Code.PROTOCOL)
         self._complete(exchange)
+
+    def _accept_late_end(self, exchange: Exchange | None) -> bool:
+        """Return whether a stream may end now that its request has started, or has been answered (None)."""
+        if exchange is None:
+            self._count_idle()
+            return True
+        was_awaited, exchange.awaits_end = exchange.awaits_end, False
+        return was_awaited
 
     def _replenish_window(self, number: int, size: int) -> None:
         """Account for received bytes, and return them to the peer's flow control window in batches."""
@@ -441,7 +453,11 @@ class Http2Connection(asyncio.Protocol):
             if number in self._forgotten:
                 return
             self._check_known(number)
-            raise StreamFault(number, Code.STREAM_CLOSED)
+            if not size and not flags & frames.END_STREAM:
+                self._count_idle()
+            elif size or not self._accept_late_end(exchange):
+                raise StreamFault(number, Code.STREAM_CLOSED)
+            return
         if size:
             exchange.body.append(payload)
             exchange.body_bytes += size
@@ -450,6 +466,9 @@ class Http2Connection(asyncio.Protocol):
         elif not flags & frames.END_STREAM:
             self._count_idle()
         if flags & frames.END_STREAM:
+            self._complete(exchange)
+        elif exchange.has_whole_message:
+            exchange.awaits_end = True
             self._complete(exchange)
         elif self._admit_body(exchange):
             if exchange.is_bidirectional and not self._calls.handle_received(exchange):

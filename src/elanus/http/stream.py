@@ -23,6 +23,7 @@ class Exchange(OutgoingResponse):
     """The state of one request and its response. gRPC methods see it as their `GrpcCall`."""
 
     __slots__ = (
+        "awaits_end",
         "body",
         "body_bytes",
         "deferred",
@@ -63,6 +64,8 @@ class Exchange(OutgoingResponse):
         """Whether the response headers were sent, so that messages may follow."""
         self.is_received = False
         """Whether the complete request was passed on, to `deferred` or to the handler's `task`."""
+        self.awaits_end = False
+        """Whether that happened before the end of the stream, which is still to come."""
         self.deferred: Deferred | None = None
         self.task: asyncio.Task[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
@@ -71,6 +74,13 @@ class Exchange(OutgoingResponse):
     def is_incomplete(self) -> bool:
         """Whether the peer owes the rest of a request. A bidirectional call may idle between messages."""
         return bool(self.body) if self.is_bidirectional else not self.is_received
+
+    @property
+    def has_whole_message(self) -> bool:
+        """Whether the only message of a gRPC call has arrived, and all that its `content-length` announces."""
+        if not self.is_grpc or self.is_bidirectional or self.expected_bytes not in (-1, self.body_bytes):
+            return False
+        return self.body_bytes == grpc.MESSAGE_HEAD_BYTES + self._read_message_length()
 
     def accept(self, headers: Headers) -> bool:
         """Validate and store the request headers; return False if they violate the protocol."""
@@ -112,8 +122,14 @@ class Exchange(OutgoingResponse):
         size = max(self.body_bytes, self.expected_bytes)
         if not self.is_grpc:
             return size
-        first = self.body[0] if self.body else b""
-        announced = (
-            int.from_bytes(first[1 : grpc.MESSAGE_HEAD_BYTES], "big") if len(first) >= grpc.MESSAGE_HEAD_BYTES else 0
-        )
-        return max(size - grpc.MESSAGE_HEAD_BYTES, announced)
+        return max(size - grpc.MESSAGE_HEAD_BYTES, self._read_message_length())
+
+    def _read_message_length(self) -> int:
+        """Return the length in the prefix of the first gRPC message, or 0 until that has arrived."""
+        body, head_bytes = self.body, grpc.MESSAGE_HEAD_BYTES
+        if self.body_bytes < head_bytes:
+            return 0
+        head = body[0]
+        if len(head) < head_bytes:  # Frames may split it. No part is empty.
+            head = b"".join(part[:head_bytes] for part in body[:head_bytes])
+        return int.from_bytes(head[1:head_bytes], "big")

@@ -24,6 +24,8 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
     tracestate: str = ""
     connection_id: int = 0
     """Tells apart the connections that have one address, as those of a Unix socket do."""
+    overlooks_refusals: bool = False
+    """Whether its SDK takes a read's response with code 8 for an empty result, as that for Node.js does."""
 
     def __repr__(self) -> str:
         return f"Caller({self.address!r})"

@@ -2,6 +2,7 @@
 
 - gRPC, REST and prepared statements differ only in their encoding: each is authenticated, queued and admitted here.
 - Every error is returned as a `Status` in the call's own response type. Only an unparsable request gets none.
+  If the caller would overlook it there, a read's refusal for overload becomes the gRPC status instead.
 - `RpcDispatcher.handle_bytes` turns every exception into a response. The client gets a generic message with code 5, and
   the exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
   reported too, but its message also goes to the client.
@@ -114,6 +115,17 @@ ReadHandler: TypeAlias = Callable[[bytes], Coroutine[Any, Any, bytes | None]]
 """`RpcDispatcher.handle_bytes` for one call."""
 
 
+class ReadRefusedError(CallerError):
+    """A read's OverloadedError, for a caller that `overlooks_refusals`."""
+
+    code = OverloadedError.code
+    grpc_status = "RESOURCE_EXHAUSTED"
+
+
+ReadOutcome: TypeAlias = ReadHandler | bytes | ReadRefusedError
+"""How a wait ends: with the read's handler, or with its refusal as a response or as a gRPC status."""
+
+
 class DeferredRead(msgspec.Struct):
     """A read that waits in the queue without a task. Implements `call_queue.Waiter`.
 
@@ -125,7 +137,7 @@ class DeferredRead(msgspec.Struct):
     caller: Caller
     ticket: Ticket
     received_s: float
-    resume: Callable[[ReadHandler | bytes], None] | None
+    resume: Callable[[ReadOutcome], None] | None
     """None once the read has left the queue."""
     charge: Charge | None = None
 
@@ -133,7 +145,7 @@ class DeferredRead(msgspec.Struct):
         return self.resume is None
 
     def set_result(self, charge: Charge | None) -> None:
-        """Pass the handler or the encoded refusal to the transport."""
+        """Pass the handler or the refusal to the transport."""
         resume, self.resume, self.charge = self.resume, None, charge
         assert resume is not None
         resume(self.calls._refuse_deferred(self) if charge is None else self.calls._start_deferred(self))
@@ -196,8 +208,8 @@ class RpcDispatcher:
     def handle_bytes(self, name: str, data: bytes, caller: Caller) -> Coroutine[Any, Any, bytes | None]:
         """Return the encoded response, or None if the request cannot be parsed.
 
-        Raises only CancelledError, and CallerError if the caller is not authenticated or authorized. The server must
-        let a mutating call run to its end.
+        Raises only CancelledError, ReadRefusedError, and CallerError if the caller is not authenticated or authorized.
+        The server must let a mutating call run to its end.
         """
         return self._run(caller, CALLS[name], None, data)
 
@@ -210,7 +222,7 @@ class RpcDispatcher:
         return self._run(caller, call, request, None)
 
     def defer_read(
-        self, name: str, caller: Caller, size_bytes: int, resume: Callable[[ReadHandler | bytes], None]
+        self, name: str, caller: Caller, size_bytes: int, resume: Callable[[ReadOutcome], None]
     ) -> DeferredRead | None:
         """Enqueue a read while the queue is busy. Return None if its user is not known yet: it needs `handle_bytes`."""
         user: str | None = ""
@@ -227,8 +239,10 @@ class RpcDispatcher:
         self._queue.release(read.ticket)
         return partial(self._run, read.caller, CALLS[read.name], None, deferred=read)
 
-    def _refuse_deferred(self, read: DeferredRead) -> bytes:
+    def _refuse_deferred(self, read: DeferredRead) -> bytes | ReadRefusedError:
         self._end_deferred(read, OverloadedError.code)
+        if read.caller.overlooks_refusals:
+            return ReadRefusedError(describe_refusal(read.ticket.waited_s).message)
         return _encode_refusal(self._status_numbers[read.name], round(1000 * read.ticket.waited_s))
 
     def _end_deferred(self, read: DeferredRead, code: int) -> None:
@@ -264,6 +278,8 @@ class RpcDispatcher:
             code = _code_of(error)
             if data is None or isinstance(error, CallerError):
                 raise
+            if caller.overlooks_refusals and isinstance(error, OverloadedError) and not call.mutates:
+                raise ReadRefusedError(error.message) from error
             return self._encode_error(call, progress.request, error)
         finally:
             self._record_end(name, caller, user, ticket, progress, code, started_s)

@@ -40,33 +40,37 @@ def fetch(directory: Path, *command: str) -> None:
         pytest.skip(f"{command[0]} cannot fetch the packages: {(done.stderr or done.stdout).strip()[-300:]}")
 
 
-def go(directory: Path) -> list[str]:
+def go(directory: Path, program: str) -> list[str]:
     needed("go")
     fetch(directory, "go", "mod", "download")
-    subprocess.run(["go", "build", "-o", "roundtrip", "."], cwd=directory, check=True, timeout=FETCH_S_MAX)
-    return [str(directory / "roundtrip")]
+    subprocess.run(
+        ["go", "build", "-o", "program", f"./{program.lower()}"], cwd=directory, check=True, timeout=FETCH_S_MAX
+    )
+    return [str(directory / "program")]
 
 
-def node(directory: Path) -> list[str]:
+def node(directory: Path, program: str) -> list[str]:
     needed("node", "npm")
     fetch(directory, "npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")
-    return ["node", str(directory / "roundtrip.js")]
+    return ["node", str(directory / f"{program.lower()}.js")]
 
 
-def java(directory: Path) -> list[str]:
+def java(directory: Path, program: str) -> list[str]:
     needed("java", "javac", "mvn")
     fetch(directory, "mvn", "-q", "-B", CLASSPATH, "-Dmdep.outputFile=classpath")
-    return ["java", "-cp", (directory / "classpath").read_text(), str(directory / "RoundTrip.java")]
+    return ["java", "-cp", (directory / "classpath").read_text(), str(directory / f"{program}.java")]
 
 
 @pytest.mark.extended
 @pytest.mark.long
 @pytest.mark.apart
 @pytest.mark.parametrize("language", [go, node, java])
-def test_a_round_trip(language: Callable[[Path], list[str]], serve: Callable[..., LocalServer], tmp_path: Path) -> None:
+def test_a_round_trip(
+    language: Callable[[Path, str], list[str]], serve: Callable[..., LocalServer], tmp_path: Path
+) -> None:
     directory = tmp_path / language.__name__
     shutil.copytree(HERE / language.__name__, directory)
-    program = language(directory)
+    program = language(directory, "RoundTrip")
     server = serve("--access", directory=tmp_path / "data")
     token = call(server, "/elanus/keys/create", userName="root")["token"]
     done = subprocess.run([*program, server.address, token], capture_output=True, text=True, timeout=RUN_S_MAX)

@@ -35,7 +35,7 @@ from elanus.wire.auth.oidc import OidcVerifier
 
 def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) -> Caller:
     """Return the caller of a gRPC request. `now_s` is the monotonic time from which its timeout counts."""
-    database = authorization = traceparent = b""
+    database = authorization = traceparent = user_agent = b""
     tracestate = ""
     deadline_s = inf
     for name, value in headers:
@@ -47,6 +47,8 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
             traceparent = value
         elif name == b"grpc-timeout":
             deadline_s = now_s + (seconds_of(value) or inf)
+        elif name == b"user-agent":
+            user_agent = value
         elif name == b"tracestate":  # It may be split over several headers.
             tracestate += f"{',' if tracestate else ''}{value.decode('latin-1')}"
     return Caller(
@@ -58,6 +60,7 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
         traceparent=traceparent.decode("latin-1"),
         tracestate=tracestate,
         connection_id=id(peer),
+        overlooks_refusals=b"grpc-node" in user_agent,
     )
 
 

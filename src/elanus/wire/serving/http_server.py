@@ -29,7 +29,7 @@ from elanus.wire.dispatch import (
     DeferredRead,
     Gate,
     Observe,
-    ReadHandler,
+    ReadOutcome,
     Report,
     RpcDispatcher,
     is_deferrable,
@@ -210,15 +210,24 @@ class HttpServer:
         )
 
 
-def _resume_read(resume: Resume, outcome: ReadHandler | bytes) -> None:
-    resume(outcome if isinstance(outcome, bytes) else lambda data, _: _respond(outcome(data)))
+def _resume_read(resume: Resume, outcome: ReadOutcome) -> None:
+    if isinstance(outcome, bytes):
+        resume(outcome)
+    elif isinstance(outcome, CallerError):
+        resume(_to_grpc_error(outcome))
+    else:
+        resume(lambda data, _: _respond(outcome(data)))
+
+
+def _to_grpc_error(error: CallerError) -> GrpcError:
+    return GrpcError(Status[error.grpc_status], error.message)
 
 
 async def _respond(handling: Awaitable[bytes | None]) -> bytes:
     try:
         response = await handling
     except CallerError as error:
-        raise GrpcError(Status[error.grpc_status], error.message) from error
+        raise _to_grpc_error(error) from error
     if response is None:
         raise GrpcError(Status.INTERNAL, "the request cannot be parsed")
     return response

@@ -1,4 +1,4 @@
-// Round trips of a few rows by Milvus's Go client: `go run . HOST:PORT`. Ends with status 1 where anything is not exact.
+// Round trips of a few rows by Milvus's Go client: `go run ./roundtrip HOST:PORT`. Ends with status 1 where anything is not exact.
 package main
 
 import (

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 import pytest
 
+from elanus.base.errors import ElanusError, StorageError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
+from elanus.model.channel import ORIGIN, pchannel_name
 from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
 from elanus.wal.mq.fencing import Claim, FencingState
 from elanus.wal.mq.log import BrokerLog
@@ -52,3 +56,31 @@ def test_each_half_of_the_rule_is_needed(broken: Callable[[FencingState, Claim],
 def test_owner_must_read_back_intervening_messages() -> None:
     with trusting_broker_acks():
         assert violates_guarantee(lambda: hostile(0.3, 0.05))
+
+
+@pytest.mark.parametrize("failing_call", ["open", "append"])
+def test_failed_call_makes_probes_append_until_one_passes(failing_call: str) -> None:
+    async def confirm() -> None:
+        pass
+
+    async def main() -> None:
+        topics: StoredTopics = {}
+        runtime, rates, pchannel = real_runtime(print), FaultRates(), pchannel_name(2)
+        log = BrokerLog(runtime, HostileBroker(runtime, topics, rates))
+        writer = await log.open(pchannel, 1, ORIGIN, confirm)
+        rates.losses = 1.0
+        await log.check_broker()
+        with pytest.raises(ElanusError):
+            await (log.open(pchannel, 2, ORIGIN, confirm) if failing_call == "open" else writer.append([b"record"]))
+        for _ in range(2):
+            with pytest.raises(StorageError, match=pchannel):
+                await log.check_broker()
+        rates.losses = 0.0
+        await log.check_broker()
+        message_count = len(topics[pchannel].messages)
+        await log.check_broker()
+        assert len(topics[pchannel].messages) == message_count
+        await runtime.stop_tasks()
+        runtime.close()
+
+    asyncio.run(main())

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import zlib
 from bisect import bisect_right, insort
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects.store import Content, ObjectStore, buffers
 from elanus.wal.log import (
+    AppendProbingLog,
     BrokeredLog,
     BucketLog,
     Confirm,
@@ -174,6 +175,10 @@ class RecordingLog:
     async def check_broker(self) -> None:
         if isinstance(self._log, BrokeredLog):
             await self._log.check_broker()
+
+    def doubt_channels(self, pchannels: Iterable[str]) -> None:
+        if isinstance(self._log, AppendProbingLog):
+            self._log.doubt_channels(pchannels)
 
     def replay_horizon(self, pchannel: str) -> Position:
         return self._log.replay_horizon(pchannel) if isinstance(self._log, BucketLog) else ORIGIN

@@ -10,7 +10,7 @@ the record's index in the batch. Positions are permanent and compare in log orde
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
@@ -229,7 +229,16 @@ class BrokeredLog(Protocol):
     """What a `Log` adds that depends on a message broker."""
 
     async def check_broker(self) -> None:
-        """Make a request that only reads. Raises StorageError if the broker does not serve it."""
+        """Probe the broker, without adding a record. Raises StorageError if it does not serve this process."""
+        ...
+
+
+@runtime_checkable
+class AppendProbingLog(BrokeredLog, Protocol):
+    """A log whose probes append to the channels on which an open or an append has failed."""
+
+    def doubt_channels(self, pchannels: Iterable[str]) -> None:
+        """Treat these channels as if that had happened."""
         ...
 
 

@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import faulthandler
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import pytest
 
+from elanus.base.errors import ElanusError, OutcomeUnknownError
+from elanus.model.channel import pchannel_of
 from elanus.model.status import WARNING, StatusWarning
 from elanus.nodes.cluster import evictions, verdicts
 from elanus.nodes.coordinator.api import monitoring
 from elanus.nodes.coordinator.coordinator import Coordinator
 from elanus.testing.client import Client, rows
+from elanus.testing.fakes.faulty_broker import HostileTopic
 from elanus.testing.sim.healing import HealingPlan, plan_healing, play_healing
 from elanus.testing.sim.lasting_faults import LastingFault, list_hosts
 from elanus.testing.sim.scenario import VirtualCluster, simulate
+from elanus.wal.mq.fencing import Kind
+from elanus.wal.mq.format import decode_message
 from tests.support.lowest_priority import AT_LOWEST_PRIORITY
-from tests.testing.sim.outages import leader, other, streaming
+from tests.testing.sim.outages import leader, other, owner, streaming
 
 PERIOD_S = 6.0
 """That of a scenario's checks."""
@@ -184,3 +191,47 @@ def test_new_coordinator_does_not_wait_for_a_channel_that_cannot_open(monkeypatc
         await cluster.sleep(2 * PERIOD_S)
 
     simulate(scenario)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_node_that_cannot_append_is_evicted_unless_the_topic_fails_for_all(is_shared: bool) -> None:
+    """Only appends fail, as when Pulsar's admin API is reachable and its data port is not."""
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        client, shape, append = Client(cluster), cluster.shape, HostileTopic.append
+        await client.create()
+        await cluster.sleep(2 * PERIOD_S)  # The channels are balanced by then.
+        broken = owner(cluster)
+        (shard,) = streaming(cluster, broken).shards()
+        rates = shape.broker.inject_faults(shape.hosts[broken])
+        kinds: set[Kind] = set()
+        has_begun = False
+
+        def refuse(topic: HostileTopic, message: bytes) -> Any:
+            kinds.add(decode_message(message, topic.name).claim.kind)
+            is_affected = topic.name == pchannel_of(shard.vchannel) and (is_shared or topic._fault_rates is rates)
+            if not (has_begun and is_affected):
+                return append(topic, message)
+            ack = asyncio.get_running_loop().create_future()
+            ack.set_exception(OutcomeUnknownError("connection refused"))
+            return ack
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(HostileTopic, "append", refuse)
+            await cluster.sleep(PERIOD_S)
+            assert Kind.MARK not in kinds, "probes append only after a failure"
+            has_begun = True
+            with suppress(ElanusError):
+                await client.upsert(rows(range(10)))
+            await cluster.sleep(4 * PERIOD_S)
+            evicted = [name for name, process in shape.processes.items() if process.eviction]
+            assert evicted == ([] if is_shared else [broken])
+            assert "node_unfit" in {warning.kind for warning in (await cluster.proxy.status_report()).warnings}
+        await wait_until(cluster, lambda: not shape.processes[broken].eviction)
+        await cluster.sleep(4 * PERIOD_S)
+        await client.upsert(rows(range(10)))
+        assert await client.count() == 10
+        assert "node_unfit" not in {warning.kind for warning in (await cluster.proxy.status_report()).warnings}
+
+    simulate(scenario, log_on_broker=True)

@@ -12,12 +12,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from elanus.app.config.settings import SettingsError
 from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError
 from elanus.meta.records import NodeRecord
+from elanus.model.channel import pchannel_name
 from elanus.model.errors import RequestError
 from elanus.model.fitness import BROKER, Check, Verdict
 from elanus.nodes.cluster.coordinator_client import RETRY_DEADLINE_S, active_coordinator
@@ -40,7 +42,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.replication import ReplicationPeers
 from elanus.objects.cache import CachedObjectStore
-from elanus.wal.log import BrokeredLog
+from elanus.wal.log import AppendProbingLog, BrokeredLog
 
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
 WRITING_ROLES: Final = ("coordinator", "streaming", "data")
@@ -239,6 +241,13 @@ class ClusterProcess:
                 run_election_loop(candidate, coordinator, self._roles.log_leadership_end), name="candidacy"
             )
 
+    async def _probe_broker(self, log: BrokeredLog, checks: SelfChecks) -> None:
+        """Check the broker. A witness appends to every channel, or a topic that fails for all would evict its owner."""
+        if checks.is_suspect(Check(BROKER)) and isinstance(log, AppendProbingLog):
+            count = await resolve_channel_count(self._context.meta, self._context.protocol, 0, is_cluster=True)
+            log.doubt_channels(map(pchannel_name, range(count)))
+        await log.check_broker()
+
     async def _start_fitness(self, registration: Registration) -> None:
         context, monitor = self._context, self._roles.monitor
         checks = SelfChecks(context.runtime, context.settings.cluster.lease_s)
@@ -246,7 +255,7 @@ class ClusterProcess:
         if isinstance(context.objects, CachedObjectStore):
             checks.add_disk(context.objects.directory, checks.period_s / 3)
         if self.streaming is not None and not self._has_wal_in_store and isinstance(context.log, BrokeredLog):
-            checks.add(Check(BROKER), context.log.check_broker, checks.period_s / 3)
+            checks.add(Check(BROKER), partial(self._probe_broker, context.log, checks), checks.period_s / 3)
         fitness = self._fitness = Fitness(
             context.runtime,
             context.events,

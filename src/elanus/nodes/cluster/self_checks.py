@@ -50,7 +50,7 @@ class _CheckState:
         self._period_s = period_s
         self._idle_s = idle_s
         self._woken = asyncio.Event()
-        self._is_suspect = False
+        self.is_suspect = False
         self._outages: deque[tuple[float, float]] = deque()
         """The start and end of each time of failure within the last two periods."""
         self._is_failing = False
@@ -64,10 +64,10 @@ class _CheckState:
 
     def set_suspect(self, is_suspect: bool) -> None:
         """Set whether another node's failure makes this check's result matter."""
-        if is_suspect and not self._is_suspect:
+        if is_suspect and not self.is_suspect:
             self._passes = None
             self._woken.set()
-        self._is_suspect = is_suspect
+        self.is_suspect = is_suspect
 
     def record_call(self, *, has_failed: bool) -> None:
         """Record the outcome of a request."""
@@ -101,7 +101,7 @@ class _CheckState:
                 is_failing=self._is_failing and has_outlasted_passes,
                 is_lasting=failed_s >= period_s,
             )
-        if not self._is_suspect or self._passes is None:
+        if not self.is_suspect or self._passes is None:
             return None
         first_s, latest_s = self._passes
         # A pass that is brief or old could have fallen between the phases of an outage that all nodes share.
@@ -118,7 +118,7 @@ class _CheckState:
         while True:
             # The first probe after a failed call may fall into the pause of a fault that is on and off.
             has_call_failed = self._runtime.clock.monotonic_s() - self._call_failed_s < self._period_s / 3
-            if not (self._is_suspect or has_call_failed or self._has_failed_lately()):
+            if not (self.is_suspect or has_call_failed or self._has_failed_lately()):
                 await self._wait_until_due()
             self._woken.clear()
             await self._run_probe()
@@ -227,6 +227,10 @@ class SelfChecks:
         """Set the checks whose passing would show that another node is at fault."""
         for check, state in self._states.items():
             state.set_suspect(check in suspects)
+
+    def is_suspect(self, check: Check) -> bool:
+        """Return whether another node fails the check, so that this one may be a witness."""
+        return self._states[check].is_suspect
 
     def list_results(self) -> tuple[CheckResult, ...]:
         """Return the results that others need to know. There are none while all is well."""

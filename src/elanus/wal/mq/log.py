@@ -27,7 +27,7 @@ Races that are handled:
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final
@@ -35,11 +35,12 @@ from typing import Final
 from elanus.base.errors import CorruptedError, FencedError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.model.channel import ORIGIN, Position, pchannel_name
+from elanus.model.channel import ORIGIN, Position
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
 from elanus.wal.mq.client import Broker, FirstMessage, Offset, Topic
 from elanus.wal.mq.fencing import CUT, WHOLE, FencingState, Kind
 from elanus.wal.mq.follower import BrokerFollower
+from elanus.wal.mq.probes import BrokerProbes
 from elanus.wal.mq.reader import (
     Entry,
     EntryAssembler,
@@ -132,15 +133,20 @@ class BrokerLog:
         self._broker = broker
         self._writers: dict[str, BrokerWriter] = {}
         self._opened: dict[str, _OpenState] = {}
-        self._checked_topic: Topic | None = None
+        self._probes = BrokerProbes(broker)
 
     async def check_broker(self) -> None:
-        if self._checked_topic is None:
-            self._checked_topic = await self._broker.topic(pchannel_name(0))
-        await self._checked_topic.beginning()
+        await self._probes.run()
+
+    def doubt_channels(self, pchannels: Iterable[str]) -> None:
+        self._probes.doubt(pchannels)
 
     # --- opening ----------------------------------------------------------------------------------------------------
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> BrokerWriter:
+        with self._probes.watch(pchannel):
+            return await self._open(pchannel, term, replay_from, confirm)
+
+    async def _open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> BrokerWriter:
         topic = await self._broker.topic(pchannel)
         token = int(self._runtime.random.token(), 16)
         own = await append_control_message(topic, Kind.OPEN, term, token)
@@ -161,7 +167,9 @@ class BrokerLog:
             raise FencedError(f"{pchannel}: term {term} was fenced by term {newer.term} while it was opening")
         report = OpenReport(files=opened.messages, bytes_read=opened.bytes_read)
         ownership = Ownership(self._runtime, topic, standing, own)
-        writer = BrokerWriter(self._runtime, pchannel, ownership, topic, (end, report), opened.landmarks.add)
+        writer = BrokerWriter(
+            self._runtime, pchannel, ownership, topic, (end, report), opened.landmarks.add, watch=self._probes.watch
+        )
         self._opened[pchannel], self._writers[pchannel] = opened, writer
         return writer
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import aclosing
+from contextlib import AbstractContextManager, aclosing, nullcontext
 from typing import TYPE_CHECKING, Final
 
 from elanus.base.errors import FencedError, OutcomeUnknownError, StorageError
@@ -76,7 +76,7 @@ class BrokerWriter:
     """A `LogWriter` for a topic.
 
     `found` is the log's last record and the report of the open. `stored` is called with the position and offset of each
-    accepted entry.
+    accepted entry. `watch` gets the pchannel, and encloses each append.
     """
 
     def __init__(
@@ -87,6 +87,8 @@ class BrokerWriter:
         topic: Topic,
         found: tuple[Position, OpenReport],
         stored: Callable[[Position, Offset], None],
+        *,
+        watch: Callable[[str], AbstractContextManager[object]] = nullcontext,
     ) -> None:
         self._runtime = runtime
         self._pchannel = pchannel
@@ -94,6 +96,7 @@ class BrokerWriter:
         self._topic = topic
         self._end, self._report = found
         self._stored = stored
+        self._watch = watch
         self._next_number = 0
         self._sending = asyncio.Lock()
         self._verifying = asyncio.Lock()
@@ -117,7 +120,8 @@ class BrokerWriter:
         return self._ownership.last
 
     async def append(self, records: Sequence[Payload]) -> Position:
-        return Position(self.term, await self._window.put(records), 0)
+        with self._watch(self._pchannel):
+            return Position(self.term, await self._window.put(records), 0)
 
     async def close(self) -> None:
         await self._window.wait_idle()

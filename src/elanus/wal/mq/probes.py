@@ -1,0 +1,55 @@
+"""Tests whether this process can use the broker.
+
+While all is well, a probe only reads, which may not touch the port or the rights that the WAL needs. So a channel is
+*doubted* after a failed open or append, and probes append a MARK to it until that succeeds. Readers skip a MARK.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+
+from elanus.base.errors import OutcomeUnknownError, StorageError
+from elanus.base.runtime.tasks import gather_all
+from elanus.model.channel import pchannel_name
+from elanus.wal.mq.client import Broker, Topic, UnsafeTopicError
+from elanus.wal.mq.fencing import Kind
+from elanus.wal.mq.reader import append_control_message
+
+
+class BrokerProbes:
+    """The doubted channels of one process."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self._topics: dict[str, Topic] = {}
+        self._doubted: set[str] = set()
+
+    def doubt(self, pchannels: Iterable[str]) -> None:
+        """Have the probes append to these channels."""
+        self._doubted.update(pchannels)
+
+    @contextmanager
+    def watch(self, pchannel: str) -> Iterator[None]:
+        """Doubt the channel if the block fails in a way that the broker could explain, or its caller stops waiting."""
+        try:
+            yield
+        except (StorageError, OutcomeUnknownError, asyncio.CancelledError):
+            self._doubted.add(pchannel)
+            raise
+
+    async def run(self) -> None:
+        """Probe once. Raises StorageError."""
+        await (await self._find_topic(pchannel_name(0))).beginning()
+        await gather_all([self._append_mark(pchannel) for pchannel in sorted(self._doubted)])
+
+    async def _append_mark(self, pchannel: str) -> None:
+        with suppress(UnsafeTopicError):  # A topic's settings say nothing about this process.
+            await append_control_message(await self._find_topic(pchannel), Kind.MARK)
+        self._doubted.discard(pchannel)
+
+    async def _find_topic(self, pchannel: str) -> Topic:
+        if pchannel not in self._topics:
+            self._topics[pchannel] = await self._broker.topic(pchannel)
+        return self._topics[pchannel]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import json
+import math
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from decimal import Decimal
@@ -327,6 +328,9 @@ def test_a_delta_table_is_refused_and_its_own_reader_gives_the_rows(loader: Load
     [
         ("metadata/v1.metadata.json", "Iceberg"),
         (".hoodie/hoodie.properties", "Hudi"),
+        ("data/day=1/base_0000005/000000_0", "Hive"),
+        ("data/day=1/delta_0000001_0000001_0000/000000_0", "Hive"),
+        ("data/day=1/delete_delta_0000001_0000004_v0000123/bucket_00000", "Hive"),
         ("_spark_metadata/0", "Spark stream"),
         ("_temporary/0/task_1/part-1.parquet", "has not committed"),
         ("data/day=1/_started_7", "has not committed"),
@@ -388,3 +392,27 @@ def test_further_columns_go_into_the_dynamic_field(
         assert sum(value == 1 for value in row.values()) == len(answers)
     names = [field["name"] for field in loader.client.describe_collection("wide")["fields"]]
     assert len(names) == 64 and {"id", "comment", "words"} <= set(names)
+
+
+@pytest.mark.parametrize("way", ["job", "command"])
+def test_directories_named_by_dates_are_no_hive_table(way: str, loader: Loader, directory: Path) -> None:
+    for key, name in enumerate(("base_1", "base_20260101", "delta_20260101_20260102")):
+        put(directory / name / "part-0.parquet", parquet(key))
+    assert len(loader.load(way, directory).rows) == 3
+
+
+@pytest.mark.parametrize("way", ["job", "write"])
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ((DataType.DOUBLE, {}), math.nan),
+        ((DataType.INT64, {}), math.nan),
+        ((DataType.ARRAY, {"element_type": DataType.FLOAT, "max_capacity": 2}), [math.nan]),
+        ((DataType.FLOAT_VECTOR, {"dim": 2}), [1, math.nan]),
+        ((DataType.BFLOAT16_VECTOR, {"dim": 2}), [1, math.nan]),
+        ((DataType.SPARSE_FLOAT_VECTOR, {}), {"indices": [1], "values": [math.nan]}),
+    ],
+)
+def test_error_for_a_nan_names_its_column(way: str, field: Any, value: Any, loader: Loader, directory: Path) -> None:
+    pq.write_table(table_of(1, price=[value]), directory / "a.parquet")
+    assert "price" in loader.load(way, directory, price=field).error

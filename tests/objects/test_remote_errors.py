@@ -30,6 +30,7 @@ PERMANENT = {
     (403, "RequestTimeTooSkewed"): "RequestTimeTooSkewed.*clock",
     (301, "PermanentRedirect"): "AWS_REGION",
     (404, "NoSuchBucket"): "create the bucket",
+    (409, "BlobArchived"): "BlobArchived.*rehydrate",
     (400, "NeverHeardOf"): "NeverHeardOf: The reason",
     (501, "NotImplemented"): "NotImplemented",
 }

@@ -606,9 +606,9 @@ class RemoteObjectStore:
 
     def _classify_failure(self, key: str, error: Exception) -> StorageError | ObjectExistsError:
         kinds = self._library.exceptions
-        if isinstance(error, kinds.AlreadyExistsError | kinds.PreconditionError):
-            return ObjectExistsError(f"object {key} exists")
         reply = parse_error_reply(error)
+        if isinstance(error, kinds.AlreadyExistsError | kinds.PreconditionError) and not reply.is_archived:
+            return ObjectExistsError(f"object {key} exists")
         if reply.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE or "StartTooLarge" in str(error):
             return _RangeError(f"object {key} has no such range")
         if reply.is_permanent or isinstance(error, kinds.PermissionDeniedError | kinds.UnauthenticatedError):

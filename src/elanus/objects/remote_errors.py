@@ -42,7 +42,7 @@ _EXPIRY: Final = re.compile(
     re.IGNORECASE,
 )
 """How stores say that credentials have expired, or that a clock is off. Azure does that only in a detail."""
-_ARCHIVED_CODES: Final = ("InvalidObjectState", "BlobArchived")
+_ARCHIVED_CODES: Final = ("InvalidObjectState", "BlobArchived", "BlobBeingRehydrated")
 _REGION: Final = "set AWS_REGION to the bucket's region"
 _KEYS: Final = "check the access key and its secret"
 _PERMISSIONS: Final = "check the permissions of these credentials, and the bucket's policy"
@@ -51,6 +51,8 @@ _REMEDIES: Final = {
     "AuthenticationFailed": _KEYS,
     "AuthorizationHeaderMalformed": _REGION,
     "AuthorizationPermissionMismatch": _PERMISSIONS,
+    "BlobArchived": "rehydrate the blob to an online tier",
+    "BlobBeingRehydrated": "try again once the blob is online",
     "ContainerNotFound": "create the container, or correct its name",
     "ExpiredToken": "renew the session's credentials",
     "InvalidAccessKeyId": _KEYS,
@@ -79,7 +81,7 @@ class ErrorReply(NamedTuple):
     @property
     def is_permanent(self) -> bool:
         """Whether the store did nothing, and will answer a retry in the same way."""
-        if self.lacks_bucket:
+        if self.lacks_bucket or self.is_archived:
             return True
         if self.code in _TRANSIENT_CODES or self.status in _TRANSIENT_STATUSES:
             return False
@@ -92,13 +94,18 @@ class ErrorReply(NamedTuple):
         return not self.status and self.code == "404"
 
     @property
+    def is_archived(self) -> bool:
+        """Whether the object is offline. Azure says so with the status of a conflict."""
+        return self.code in _ARCHIVED_CODES
+
+    @property
     def lacks_bucket(self) -> bool:
         return self.code in ("NoSuchBucket", "ContainerNotFound")
 
     @property
     def may_lack_first_byte(self) -> bool:
         """Whether this is how a store answers the read of a range of an empty, archived or transcoded object."""
-        if self.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE or self.code in _ARCHIVED_CODES:
+        if self.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE or self.is_archived:
             return True
         return not self.status and "range" in self.message.lower()
 

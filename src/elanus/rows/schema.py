@@ -338,7 +338,7 @@ def _check_default(field: FieldSchema) -> None:
         if not low <= value <= high:
             raise BadParameterError(f"[{low} {high}] is out of range, field {name}, default_value {value}")
     if kind.is_floating and not math.isfinite(value):
-        raise RequestError(f"value '{value}' is not a number or infinity")
+        raise RequestError(f"value '{value}' is not a number or infinity, in field '{name}'")
     if kind is DataType.VARCHAR and len(value.encode()) > field.max_length:
         raise BadParameterError(
             f"the length ({len(value.encode())}) of string exceeds max length ({field.max_length})",

@@ -35,6 +35,7 @@ class Log(StrEnum):
     """What keeps the record of which files count."""
 
     DELTA = "Delta Lake"
+    HIVE = "Hive with transactions"
     HUDI = "Hudi"
     ICEBERG = "Iceberg"
     STREAM = "stream"
@@ -57,6 +58,8 @@ _LOGS: Final = {
     Log.ICEBERG: re.compile(
         r"(^|.*/)metadata/((v\d+|\d+-[^/]*)(\.gz)?\.metadata\.json|snap-[^/]*\.avro|[^/]*-m\d+\.avro)"
     ),
+    # Hive pads its write ids to seven digits. Longer ones need its suffix too, since they may be a user's dates.
+    Log.HIVE: re.compile(r"(^|.*/)(base|(delete_)?delta_\d{7,})_(\d{7}(_\d{4})?|\d{7,}(_\d{4})?_v\d{7,})/"),
     Log.STREAM: re.compile(r"(^|.*/)_spark_metadata/"),
 }
 _STAGING: Final = re.compile(r"(^|.*?/)(_temporary|\.spark-staging-[^/=]*|__magic[^/=]*)/.")

@@ -202,7 +202,7 @@ def _numbers(field: FieldSchema, column: Column) -> Numbers:
         return _integers(values, kind, column.valid)
     if values.dtype.kind != "f":
         type_mismatch(field)
-    check_finite(values if column.valid is None else values[column.valid])
+    check_finite(values if column.valid is None else values[column.valid], field.name)
     return values.astype(NUMPY_DTYPES[kind], copy=False)
 
 
@@ -224,20 +224,21 @@ def _integers(values: Numbers, kind: DataType, valid: Mask | None) -> Numbers:
     return values.astype(dtype)
 
 
-def check_finite(values: Numbers) -> None:
+def check_finite(values: Numbers, field_name: str = "") -> None:
     """Reject NaN and infinities. A finite sum proves all terms finite, so only other sums are examined."""
     with np.errstate(over="ignore", invalid="ignore"):
         if np.isfinite(values.sum(dtype=values.dtype if values.dtype.itemsize > 2 else np.float32)):
             return
     wrong = ~np.isfinite(values)
     if wrong.any():
-        refuse_number(float(values[wrong][0]))
+        refuse_number(float(values[wrong][0]), field_name)
 
 
-def refuse_number(value: float) -> NoReturn:
+def refuse_number(value: float, field_name: str = "") -> NoReturn:
     """Raise the error for a value that is not a finite number."""
     text = "NaN" if np.isnan(value) else "+Inf" if value > 0 else "-Inf"
-    raise RequestError(f"value '{text}' is not a number or infinity")
+    where = f", in field '{field_name}'" if field_name else ""
+    raise RequestError(f"value '{text}' is not a number or infinity{where}")
 
 
 # --- strings --------------------------------------------------------------------------------------------------------
@@ -415,7 +416,7 @@ def _elements(field: FieldSchema, flat: pa.Array) -> pa.Array:
     if element.is_integer:
         checked = _integers(numbers, element, None)
         return flat if checked is numbers else pa.array(checked)
-    check_finite(numbers)
+    check_finite(numbers, field.name)
     return flat
 
 
@@ -439,18 +440,18 @@ def _dense(field: FieldSchema, values: Any) -> Numbers:
         )
     if values.dtype != np.dtype(NUMPY_DTYPES[kind]):
         type_mismatch(field)
-    check_finite_vectors(values, kind)
+    check_finite_vectors(values, kind, field.name)
     return values
 
 
-def check_finite_vectors(values: Numbers, kind: DataType) -> None:
+def check_finite_vectors(values: Numbers, kind: DataType, field_name: str = "") -> None:
     """Reject NaN and infinities in dense vectors in their stored form."""
     if kind in (DataType.FLOAT_VECTOR, DataType.FLOAT16_VECTOR):
-        check_finite(values)
+        check_finite(values, field_name)
     elif kind is DataType.BFLOAT16_VECTOR:
         wrong = (values & 0x7F80) == 0x7F80
         if wrong.any():
-            refuse_number(float((values[wrong][:1].astype("<u4") << 16).view("<f4")[0]))
+            refuse_number(float((values[wrong][:1].astype("<u4") << 16).view("<f4")[0]), field_name)
 
 
 def _vector_lists(field: FieldSchema, column: Column) -> pa.Array:
@@ -476,7 +477,7 @@ def _vector_lists(field: FieldSchema, column: Column) -> pa.Array:
     offsets = np.frombuffer(values.buffers()[1], "<i8")[values.offset : values.offset + len(values) + 1]
     vectors = element_vectors(field, memoryview(values.buffers()[2] or b"")[offsets[0] : offsets[-1]])
     check_finite_vectors(
-        vectors[~is_nan(vectors).all(axis=1)] if field.element_nullable else vectors, field.vector_type
+        vectors[~is_nan(vectors).all(axis=1)] if field.element_nullable else vectors, field.vector_type, field.name
     )
     return values
 
@@ -493,7 +494,7 @@ def _sparse(field: FieldSchema, column: Column) -> pa.Array:
     data = memoryview(values.buffers()[2] or b"")[offsets[0] : offsets[-1]]
     entries = np.frombuffer(data, _SPARSE_ENTRY)
     indices, weights = entries["index"], entries["value"]
-    check_finite(weights)
+    check_finite(weights, field.name)
     if (weights < 0).any():
         raise BadParameterError(f"negative value in sparse float vector of field {field.name}")
     starts = (offsets[:-1] - offsets[0]) // _SPARSE_ENTRY.itemsize

@@ -14,6 +14,7 @@ from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
 from elanus.nodes.coordinator.key_counter import RESERVED_AHEAD, START_SPREAD_MS
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.client import FIELDS, ID, TEXT_ID, Client, python_values, row
+from elanus.testing.harness.cluster import play_cluster
 from elanus.testing.harness.standalone import World, play
 from tests.backup.backup_worlds import restore_into_world, take
 from tests.timeline.test_import_commit import begin_import, wait_for
@@ -113,3 +114,15 @@ def test_stores_that_move_past_one_key_stay_apart(days_ahead: int, spread: int) 
         play(scenario, seed=seed, check=None)
     assert len(set(distances)) == 4 and min(distances) >= 0
     assert spread / 20 < max(distances) < spread
+
+
+def test_block_from_before_a_failover_yields_no_supplied_key() -> None:
+    async def scenario(world: Any) -> None:
+        client = await create(world)
+        key = (await draw(client))[0] + 3
+        await client.insert([KEYLESS | {"id": key}], keeps_keys=True)
+        world.process.leader.step_down()
+        await world.sleep(30)
+        assert min(await draw(client, 5)) > key
+
+    play_cluster(scenario, check=None)

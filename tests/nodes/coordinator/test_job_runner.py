@@ -11,7 +11,7 @@ import pytest
 from elanus.app.server import roles
 from elanus.base.errors import StorageError
 from elanus.model.errors import BadParameterError
-from elanus.model.jobs import CancelJobRequest, JobKind, JobState
+from elanus.model.jobs import CancelJobRequest, JobDescription, JobKind, JobOwner, JobState
 from elanus.model.snapshots import SnapshotRequest
 from elanus.nodes.coordinator.jobs import compaction_jobs
 from elanus.nodes.coordinator.jobs.runner import READ_ONLY, RequestedJob
@@ -108,7 +108,7 @@ async def cancel(case: Case) -> None:
 
 def test_every_kind_has_a_case() -> None:
     assert {kind.kind for kind in CASES} == set(JobKind)
-    assert {job.kind for job in RequestedJob.__subclasses__()} == set(JobKind)
+    assert {job.kind for job in RequestedJob.__subclasses__() if job is not UnsureJob} == set(JobKind)
 
 
 @each_case
@@ -190,6 +190,44 @@ def test_an_export_to_a_silent_store_is_cancelled_at_once() -> None:
         await case.world.proxy.drop_snapshot(SnapshotRequest(**SNAPSHOT))
 
     run_case(Export, steps)
+
+
+class UnsureJob(RequestedJob):
+    """Its commit has succeeded, but its steps fail with `error` until its clean-up finds that out."""
+
+    kind = JobKind.RESTORE
+
+    def __init__(self, world: World, error: Exception) -> None:
+        super().__init__(1, world.process.runtime.tasks)
+        self._world, self._error = world, error
+
+    def describe(self) -> JobDescription:
+        return JobDescription(database="default", collection="c", owner=JobOwner("Import", "default"), progress=0.5)
+
+    async def step(self) -> bool:
+        await self._world.sleep(0.1)
+        self.check_cancelled()
+        if not self.has_committed:
+            raise self._error
+        return True
+
+    async def clean_up(self, reason: str) -> None:
+        self.has_committed = True
+
+
+@pytest.mark.parametrize(
+    "error", [StorageError("the reply was lost"), BadParameterError("the name is taken")], ids=repr
+)
+def test_a_job_that_turns_out_to_have_committed_is_neither_cancelled_nor_failed(error: Exception) -> None:
+    async def scenario(world: World) -> None:
+        runner, job = world.process.leader.jobs, UnsureJob(world, error)
+        runner.add(job)
+        await world.sleep(1)
+        assert not await runner.cancel(job.job_id)
+        await world.sleep(5)
+        assert [report.state for report in runner.list_all()] == [JobState.COMPLETED]
+
+    play(scenario, check=None)
 
 
 def test_a_finished_erasure_does_not_run_again() -> None:

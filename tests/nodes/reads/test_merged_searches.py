@@ -127,6 +127,33 @@ def test_merge_across_a_difference_is_detected(varied: str, monkeypatch: pytest.
         play_bursts(0, [varied])
 
 
+def test_merged_read_waits_for_the_newest_timestamp_of_its_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a lagging replica would answer a Session read without that session's writes."""
+    search_together = merged_searches.SearchMerger._search_together
+    timestamps: list[tuple[int, set[int]]] = []
+
+    async def record(merger: Any, group: Any) -> Any:
+        def run_read(entry: Any, read: Any) -> Any:
+            timestamps.append((read.guarantee_timestamp, {member.read.guarantee_timestamp for member in group.members}))
+            return merger._search(entry, read)
+
+        return await search_together(merged_searches.SearchMerger(merger._runtime, run_read), group)
+
+    async def scenario(world: Any) -> None:
+        await fill(world, 1)
+        calls, request = open_dispatcher(world), draw_request(random.Random(0), "")
+        writes = [await Client(world).insert([row(key)], skip_rls=True) for key in range(200, 203)]
+        await world.sleep(1)
+        sessions = [Consistency(ConsistencyLevel.SESSION, write.timestamp) for write in writes] * 7
+        await search(calls, 0, request)
+        await asyncio.gather(*[search(calls, 0, replace(request, consistency=session)) for session in sessions])
+
+    monkeypatch.setattr(merged_searches.SearchMerger, "_search_together", record)
+    play(scenario, check=None)
+    assert any(len(wanted) > 1 for _, wanted in timestamps)
+    assert all(awaited == max(wanted) for awaited, wanted in timestamps)
+
+
 def test_members_of_a_read_that_fails_run_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     async def refuse(*_: Any) -> None:
         raise ElanusError("the merged answer is too large")

@@ -4,13 +4,14 @@
 
 This release and the previous one hold the same chunks, and take turns. The capacity is a server's rate with 32 callers
 that each wait for their reply. Past it, calls arrive at a steady rate, and each is cancelled at its deadline. The
-cluster needs `etcd` on the PATH.
+cluster needs `etcd` on the PATH. `--turn-ms 3,12` adds this release with other lengths of its call queue's turn.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import re
 import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -110,17 +111,21 @@ def measure_cpu_us(target: Target, name: str, caller_count: int, call_count: int
 
 
 def compare_cpu(targets: Mapping[str, Target], options: argparse.Namespace) -> None:
-    print_table(["CPU µs of a search", "Callers", "Previous", "This", "Ratio"])
-    pair = targets["Previous"], targets["This"]
+    releases = {label: target for label, target in targets.items() if label.startswith(("Previous", "This"))}
+    _, *labels = releases
+    headings = [heading for label in labels for heading in (label, "Ratio")]
+    print_table(["CPU µs of a search", "Callers", "Previous", *headings])
     for name in ("top 10", "top 100, keys", "top 10 of a tenant"):
         for caller_count, call_count in ((1, 100), (CALLERS, 320)):
             turns = [
-                [measure_cpu_us(target, name, caller_count, call_count) for target in pair]
+                [measure_cpu_us(target, name, caller_count, call_count) for target in releases.values()]
                 for _ in range(options.turns)
             ]
-            previous_us, this_us = np.median(turns, axis=0)
-            ratio = median(this / previous for previous, this in turns)
-            print_row(name, caller_count, f"{previous_us:.0f}", f"{this_us:.0f}", f"{ratio:.2f}")
+            previous_us, *others_us = np.transpose(turns)
+            cells = [f"{median(previous_us):.0f}"]
+            for costs_us in others_us:
+                cells += [f"{median(costs_us):.0f}", f"{median(costs_us / previous_us):.2f}"]
+            print_row(name, caller_count, *cells)
 
 
 # --- overload -------------------------------------------------------------------------------------------------------
@@ -189,6 +194,8 @@ def compare_overload(targets: Mapping[str, Target], options: argparse.Namespace)
     curves: dict[str, list[tuple[float, float]]] = {label: [] for label in targets}
     print_table([f"Answers within {1000 * TIMEOUT_S:.0f} ms, over the capacity", *targets])
     loads = [*((factor, CALLERS, False) for factor in LOAD_FACTORS), (2.0, 1, False), (2.0, CALLERS, True)]
+    if options.loads:
+        loads = [(factor, CALLERS, False) for factor in options.loads]
     for factor, connection_count, retries in loads:
         cells = []
         for label, target in targets.items():
@@ -256,9 +263,25 @@ def list_pids(pid: int) -> list[int]:
     return [pid, *(child.pid for child in psutil.Process(pid).children(recursive=True))]
 
 
+def copy_with_turn(directory: Path, turn_ms: float) -> Path:
+    """Return a copy of this release's package whose call queue has turns of this length."""
+    package = Path(shutil.copytree(PACKAGE, directory / "elanus"))
+    module = package / "base/runtime/call_queue.py"
+    text, count = re.subn(r"^(TURN_S: Final =) .*", rf"\1 {turn_ms / 1000}", module.read_text(), flags=re.MULTILINE)
+    assert count == 1
+    module.write_text(text)
+    return package
+
+
+def parse_numbers(text: str) -> list[float]:
+    return [float(number) for number in text.split(",")]
+
+
 def start_targets(stack: ExitStack, directory: Path, options: argparse.Namespace) -> dict[str, Target]:
     corpus, targets = Corpus(options.data, options.rows), {}
     packages = {"Previous": previous_release(directory / "src"), "This": PACKAGE}
+    for turn_ms in options.turn_ms:
+        packages[f"This-{turn_ms:g}ms"] = copy_with_turn(directory / f"src-{turn_ms:g}", turn_ms)
     filled = Path(options.keep or directory) / f"documents-{options.rows}"
     if not options.cluster and not filled.exists():
         with serve(packages["Previous"], filled, settings=()) as server:
@@ -294,6 +317,8 @@ def main() -> None:
     parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
     parser.add_argument("--turns", type=int, default=9)
     parser.add_argument("--only", default=",".join(sections))
+    parser.add_argument("--loads", type=parse_numbers, help="offer only these multiples of the capacity")
+    parser.add_argument("--turn-ms", type=parse_numbers, default=[], help="also run with these lengths of a turn")
     parser.add_argument("--milvus", action="store_true", help="put Milvus under the same load")
     parser.add_argument("--cluster", action="store_true", help="run one process for each role")
     parser.add_argument("--chart", type=Path, help="draw the answers in time into this PNG file")

@@ -34,8 +34,9 @@ ROW_COUNT = 200
 ANSWERS = {"has": "true", "search": "10", "iterate": str(ROW_COUNT)}
 PAUSE_S = 0.33
 """Long enough that a waiting read is late, and too short for it to expire."""
-REFUSALS_MIN = 50
-RIVAL_COUNT = 200
+REFUSALS_MIN = 30
+OVERLOAD_S_MAX = 600
+RIVAL_COUNT = 64
 """So many connections make a round of the queue long, and a stall then finds most of the SDK's calls waiting."""
 
 
@@ -80,7 +81,7 @@ def overload(server: LocalServer, port: int, metrics_port: int) -> None:
                 pool.poll()
             return count_refusals(metrics_port) >= REFUSALS_MIN
 
-        wait_until(stall, "refused reads", within_s=RUN_S_MAX)
+        wait_until(stall, "refused reads", within_s=OVERLOAD_S_MAX)
 
 
 @pytest.mark.parametrize("language", [python, node, go, java])

@@ -15,11 +15,18 @@ import pytest
 from elanus.base.call_ticket import CURRENT_TICKET, Ticket
 from elanus.base.errors import OverloadedError
 from elanus.base.process.memory_budget import Consumer, MemoryBudget
-from elanus.base.runtime import fair_queue
-from elanus.base.runtime.call_queue import TURN_S, WAITING_SHARE_MAX, CallQueue, Charge, Lane, ThreadQueue
+from elanus.base.runtime import call_queue, fair_queue
+from elanus.base.runtime.call_queue import WAITING_SHARE_MAX, CallQueue, Charge, Lane, ThreadQueue
 from elanus.base.runtime.fair_queue import FairQueue
 
 USERS = ("ada", "bo", "cy")
+TURN_S = 0.003
+"""The scenarios' costs and timeouts are chosen for turns of this length."""
+
+
+@pytest.fixture(autouse=True)
+def _fix_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(call_queue, "TURN_S", TURN_S)
 
 
 class Server:

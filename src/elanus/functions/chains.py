@@ -13,7 +13,16 @@ from enum import IntEnum
 from typing import Any, Final
 
 from elanus.functions.providers.models import ranking_provider
-from elanus.functions.rankers import AVERAGE, MAX, RRF_K_DEFAULT, SUM, ReciprocalRank, WeightedRanker
+from elanus.functions.rankers import (
+    AVERAGE,
+    MAX,
+    MIN_MAX,
+    RRF_K_DEFAULT,
+    SUM,
+    MinMaxRanker,
+    ReciprocalRank,
+    WeightedRanker,
+)
 from elanus.functions.score_parameters import RRF_K_MAX, SHAPES
 from elanus.model.chains import (
     KEY,
@@ -76,7 +85,7 @@ def chains_of(sent: Sequence[FunctionChain], schema: CollectionSchema, query_cou
 
 def merging_chain(
     sent: Sequence[FunctionChain], schema: CollectionSchema, query_count: int, search_count: int
-) -> tuple[ReciprocalRank | WeightedRanker, Chain]:
+) -> tuple[ReciprocalRank | WeightedRanker | MinMaxRanker, Chain]:
     """Return the ranker that merges a hybrid search, and the chain that runs on the merged hits."""
     if len(sent) != 1 or sent[0].stage != Stage.WHOLE:
         raise BadParameterError("hybrid search takes exactly one function chain, of stage L2Rerank")
@@ -86,7 +95,7 @@ def merging_chain(
     return _merging(first.params, search_count), _Binder(schema, Stage.WHOLE, query_count).chain(further)
 
 
-def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | WeightedRanker:
+def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | WeightedRanker | MinMaxRanker:
     strategy, weights = params.get("strategy", "rrf"), params.get("weights", [])
     if weights and (not isinstance(weights, list) or not all(_is_number(one) and 0 <= one <= 1 for one in weights)):
         raise BadParameterError("merge weights must be numbers in range [0, 1]")
@@ -100,13 +109,14 @@ def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | W
     if strategy not in ("weighted", MAX, SUM, AVERAGE):
         raise BadParameterError(f"merge strategy {strategy} is not supported, expect rrf|weighted|max|sum|avg")
     normalises = params.get("norm_score", True)
-    if not isinstance(normalises, bool):
-        raise BadParameterError("merge param norm_score should be true or false")
-    return WeightedRanker(
+    if not isinstance(normalises, bool) and normalises != MIN_MAX:
+        raise BadParameterError(f"merge param norm_score should be true or false, or {MIN_MAX}")
+    ranker = WeightedRanker(
         tuple(map(float, weights or [1.0] * search_count)),
-        normalises=normalises,
+        normalises=normalises is True,
         merge=SUM if strategy == "weighted" else str(strategy),
     )
+    return MinMaxRanker(ranker) if normalises == MIN_MAX else ranker
 
 
 def _is_number(value: object) -> bool:

@@ -24,6 +24,8 @@ RRF_K_DEFAULT: Final = 60.0
 SUM: Final = "sum"
 MAX: Final = "max"
 AVERAGE: Final = "avg"
+MIN_MAX: Final = "min_max"
+"""A value of `norm_score`. Milvus and earlier releases refuse it, whereas they would ignore a new parameter."""
 
 
 class Ranker(Protocol):
@@ -100,6 +102,18 @@ class WeightedRanker(msgspec.Struct, frozen=True):
 
     def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
         return np.ones(len(values), np.float32)
+
+
+class MinMaxRanker(msgspec.Struct, frozen=True):
+    """Applies `fusion` to the scores as `search.ranking.min_max` scales them.
+
+    This is not a `Ranker`, because a hit's contribution depends on the other hits. `limits` are those of the searches
+    of a hybrid search, once they are known.
+    """
+
+    fusion: WeightedRanker
+    limits: tuple[int, ...] = (0,)
+    input_field_id: int = 0
 
 
 class Decay(msgspec.Struct, frozen=True, kw_only=True):
@@ -185,4 +199,4 @@ class MmrRanker(msgspec.Struct, frozen=True, kw_only=True):
     """Each run of this many candidates is used up before the next; 0 means all."""
 
 
-AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | Decay | ModelRanker | MmrRanker
+AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | MinMaxRanker | Decay | ModelRanker | MmrRanker

@@ -19,10 +19,12 @@ from elanus.functions.providers.models import ranking_provider
 from elanus.functions.rankers import (
     AVERAGE,
     MAX,
+    MIN_MAX,
     RRF_K_DEFAULT,
     SUM,
     AnyRanker,
     Decay,
+    MinMaxRanker,
     MmrRanker,
     ModelRanker,
     ReciprocalRank,
@@ -143,10 +145,14 @@ def _reciprocal(k: float | None, weights: Any, text: str) -> ReciprocalRank:
     return ReciprocalRank(k, weights=_checked_weights(weights, text))
 
 
-def _weighted(function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> WeightedRanker:
+def _weighted(
+    function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]
+) -> WeightedRanker | MinMaxRanker:
     if inputs:
         raise RequestError(f"the weighted function does not support input parameters, but got {_listed(function)}")
     text = params.get("weights", "[]")
+    if params.get("norm_score") == MIN_MAX:
+        return MinMaxRanker(_weighted_by(_listed_weights(text), text, normalises=False))
     return _weighted_by(_listed_weights(text), text, _truth(params, "norm_score"))
 
 
@@ -197,19 +203,20 @@ def legacy_ranker(rank_params: Mapping[str, str]) -> AnyRanker:
         if not _is_number(k):
             raise RequestError("the type of rank param k should be float")
         return _reciprocal(k, params.get("weights") or [], json.dumps(params.get("weights")))
-    normalises = params.get("norm_score", False)
+    weights, normalises = params.get("weights", []), params.get("norm_score", False)
+    if normalises == MIN_MAX:
+        return MinMaxRanker(_weighted_by(weights, json.dumps(weights), normalises=False))
     if not isinstance(normalises, bool):
         raise RequestError(
             "weighted rerank err, norm_score should been bool type, "
-            f"but [norm_score:{normalises}]'s type is {type(normalises).__name__}"
+            f"but [norm_score:{normalises}]'s type is {type(normalises).__name__}; use true, false or {MIN_MAX}"
         )
-    weights = params.get("weights", [])
     return _weighted_by(weights, json.dumps(weights), normalises)
 
 
 def check_search_count(ranker: AnyRanker | None, count: int) -> None:
     """Raise BadParameterError unless the ranker has no weights or one per search."""
-    ranker = ranker.fusion if isinstance(ranker, MmrRanker) else ranker
+    ranker = ranker.fusion if isinstance(ranker, MmrRanker | MinMaxRanker) else ranker
     weights = ranker.weights if isinstance(ranker, WeightedRanker | ReciprocalRank) else ()
     if weights and len(weights) != count:
         raise BadParameterError(

@@ -536,6 +536,8 @@ class OutgoingField(msgspec.Struct, frozen=True):
 
     field: FieldSchema
     column: Column
+    is_computed: bool = False
+    """Whether it is no stored field. Brackets in its name then mean no struct array, and its JSON holds scalars."""
 
 
 class FieldHighlights(msgspec.Struct, frozen=True):

@@ -68,7 +68,7 @@ def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False)
     """
     structs: dict[str, list[writer.Part]] = {}
     for one in fields:
-        if "[" not in one.field.name:
+        if "[" not in one.field.name or one.is_computed:
             yield encode_field(one.field, one.column, omits_nulls=omits_nulls)
             continue
         part = msgspec.structs.replace(one.field, name=subfield_name(one.field))

@@ -88,7 +88,7 @@ def rows_of(
     static = {one.field.name for one in columns if not one.field.is_dynamic}
     structs: dict[str, dict[str, Sequence[list[Any] | None]]] = {}
     for one in columns:
-        if one.field.struct_name:
+        if one.field.struct_name and not one.is_computed:
             lists = _element_lists(one, takes_int64=takes_int64)
             structs.setdefault(one.field.struct_name, {})[one.field.part_name] = lists
             continue

@@ -15,13 +15,13 @@ import msgspec
 from elanus.base.limits import TOP_K_MAX
 from elanus.base.runtime.offload import run_or_offload
 from elanus.functions.chains import Stage, merging_chain
-from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, MmrRanker
+from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, MinMaxRanker, MmrRanker
 from elanus.functions.score_parameters import check_search_count, fit_to_window, legacy_ranker, ranker_of
 from elanus.model.chains import Chain
 from elanus.model.columns import Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.reads import Grouping, Hits, ShardRead
-from elanus.model.requests import HybridSearchRequest, SearchReply, SearchRequest
+from elanus.model.requests import HybridSearchRequest, OutgoingField, SearchReply, SearchRequest
 from elanus.model.types import Metric
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
@@ -31,6 +31,7 @@ from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
 from elanus.nodes.proxy.reads.outputs import outgoing, resolve_outputs
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, with_fields
 from elanus.nodes.proxy.reads.reduce import page_of, round_half_up
+from elanus.nodes.proxy.reads.request_scores import build_score_field, parse_score_names
 from elanus.nodes.proxy.reads.rerank import check_model, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, spread
 from elanus.nodes.proxy.reads.search_plan import (
@@ -91,6 +92,13 @@ class _SubSearch(NamedTuple):
         return Metric.IP if vector is not None and vector.is_rescored else Metric(self.plan.metric)
 
 
+class _Fused(NamedTuple):
+    """The requested page, and the hits of each sub-search from which it was ranked."""
+
+    page: Hits
+    parts: Sequence[Hits]
+
+
 class HybridReader:
     """Runs sub-searches with a `Reader` and fuses their hits."""
 
@@ -108,23 +116,32 @@ class HybridReader:
         query_count = _query_count(request)
         ranking = _ranking(entry, request, query_count)
         check_model(entry, ranking.ranker)
+        score_numbers = parse_score_names(request.output_fields, len(request.requests))
+        if score_numbers:
+            stored_names = tuple(name for name in request.output_fields if name not in score_numbers)
+            request = msgspec.structs.replace(request, output_fields=stored_names)
         outputs = resolve_outputs(entry, request.output_fields, with_primary=False)
         time_form = time_form_of(_time_params(request), entry.timezone)
         fresh = freshness(request.consistency, entry)
         singles = [await self._single(entry, request, one, ranking, fresh) for one in request.requests]
-        hits = None
+        fused = None
         if _fetches_late(singles, ranking, query_count):
-            hits = await self._fuse_and_fetch(entry, singles, ranking, query_count)
-        if hits is None:
-            hits = await self._fuse(entry, singles, ranking, query_count)
+            fused = await self._fuse_and_fetch(entry, singles, ranking, query_count)
+        if fused is None:
+            fused = await self._fuse(entry, singles, ranking, query_count)
+        hits = fused.page
+        fields = outgoing(outputs, hits.fields, len(hits.keys), time_form)
+        if score_numbers:
+            cost_us = merging_us(fused.parts) + len(score_numbers) * merging_us([hits])
+            fields += await run_or_offload(self._reader.compute, cost_us, _score_fields, score_numbers, singles, fused)
         return SearchReply(
             collection=entry.name,
             primary_field=entry.primary.name,
             counts=hits.counts,
             keys=hits.keys,
             scores=round_half_up(hits.scores, ranking.decimals),
-            fields=outgoing(outputs, hits.fields, len(hits.keys), time_form),
-            output_fields=outputs.names,
+            fields=fields,
+            output_fields=(*outputs.names, *score_numbers),
             groups=outgoing_groups(entry, ranking.grouping, hits, time_form),
             session_timestamp=hits.read_timestamp,
             searched_row_count=hits.searched_row_count,
@@ -138,32 +155,37 @@ class HybridReader:
         ranking: _Ranking,
         query_count: int,
         read_at: list[int] | None = None,
-    ) -> Hits:
+    ) -> _Fused:
         """Run the sub-searches and return the requested page. `read_at` receives each shard's read timestamp."""
         finds_elements = _find_one_struct(singles)
         parts = await self._hits(entry, singles, query_count, read_at)
         metrics = [single.metric for single in singles]
         if not finds_elements:
             parts = await run_or_offload(self._reader.compute, merging_us(parts), _rows_of, singles, parts)
-        fused = await rank(entry, self._reader.compute, parts, metrics, ranking.ranker, ranking.order)
+        ranker = ranking.ranker
+        if isinstance(ranker, MinMaxRanker):
+            # A limit of elements says nothing about the number of their rows.
+            limits = (single.plan.limit if single.plan.finds_elements == finds_elements else 0 for single in singles)
+            ranker = msgspec.structs.replace(ranker, limits=tuple(limits))
+        fused = await rank(entry, self._reader.compute, parts, metrics, ranker, ranking.order)
         if ranking.chain is not None:
             fused = await chained_hits(entry, self._reader.compute, fused, ranking.chain)
-        return page_of(fused, ranking.limit, ranking.offset)
+        return _Fused(page_of(fused, ranking.limit, ranking.offset), parts)
 
     async def _fuse_and_fetch(
         self, entry: AdmittedEntry, singles: Sequence[_SubSearch], ranking: _Ranking, query_count: int
-    ) -> Hits | None:
+    ) -> _Fused | None:
         """Like `_fuse`, but fetch the output fields for the page alone. Return None if its keys are ambiguous."""
         read_at: list[int] = []
-        hits = await self._fuse(
+        hits, parts = await self._fuse(
             entry, [_without_outputs(single, ranking) for single in singles], ranking, query_count, read_at
         )
         if not len(hits.keys):
-            return hits
+            return _Fused(hits, parts)
         search = singles[0].read
         assert search is not None
         fields = await fetch_by_key(self._reader.compute, self._shards, entry, search, hits.keys, read_at)
-        return None if fields is None else msgspec.structs.replace(hits, fields=fields)
+        return None if fields is None else _Fused(msgspec.structs.replace(hits, fields=fields), parts)
 
     async def _single(
         self,
@@ -200,6 +222,15 @@ class HybridReader:
             hits = next(responses)
             parts.append(hits if single.positions is None else spread(hits, single.positions, query_count))
         return parts
+
+
+def _score_fields(
+    numbers: Mapping[str, int], singles: Sequence[_SubSearch], fused: _Fused
+) -> tuple[OutgoingField, ...]:
+    return tuple(
+        build_score_field(name, fused.page, fused.parts[number], singles[number].plan.round_decimal)
+        for name, number in numbers.items()
+    )
 
 
 def _fetches_late(singles: Sequence[_SubSearch], ranking: _Ranking, query_count: int) -> bool:

@@ -16,6 +16,7 @@ from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
 from elanus.model.statements import PLAIN_TYPES
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.dynamic_keys import with_keys
+from elanus.nodes.proxy.reads.request_scores import SCORE_PREFIX
 from elanus.rows.time_and_geometry import TimeForm, to_output_field
 
 _DYNAMIC_NAME: Final = re.compile(r"""(?:\w+|\$meta)(?:\[(?:"[^"]*"|'[^']*'|\d+)\])*""")
@@ -89,6 +90,8 @@ def _resolved(entry: CollectionEntry, name: str) -> FieldSchema:
         if field.holds_terms:
             raise RequestError(f"not allowed to retrieve raw data of field {name}")
         return field
+    if name.startswith(SCORE_PREFIX):
+        raise RequestError(f"output field {name} is the score of a request, which only a hybrid search has")
     base, bracket, _ = name.partition("[")
     if bracket and base in entry.fields and base != DYNAMIC_FIELD_NAME:
         raise RequestError(f"not support getting subkeys of json field yet, field name: {name}")

@@ -10,7 +10,7 @@ import msgspec
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.profile import stage
-from elanus.functions.rankers import AnyRanker, BestScoreRanker, MmrRanker, ModelRanker
+from elanus.functions.rankers import AnyRanker, BestScoreRanker, MinMaxRanker, MmrRanker, ModelRanker
 from elanus.functions.score_parameters import fit_to_window
 from elanus.model.errors import UnsupportedError
 from elanus.model.reads import Hits
@@ -19,6 +19,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.search_plan import SearchPlan
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder, fuse
+from elanus.search.ranking.min_max import scale_min_max
 from elanus.search.ranking.mmr import diversify, diversifying_us
 
 
@@ -64,6 +65,9 @@ async def _rank(
     cost_us = merging_us(parts)
     if isinstance(ranker, MmrRanker):
         return await _rank_by_mmr(compute, parts, metrics, ranker)
+    if isinstance(ranker, MinMaxRanker):
+        scaled = await run_or_offload(compute, cost_us, scale_min_max, parts, metrics, ranker.limits)
+        return await run_or_offload(compute, cost_us, fuse, scaled, [Metric.IP] * len(parts), ranker.fusion, order)
     if not isinstance(ranker, ModelRanker):
         return await run_or_offload(compute, cost_us, fuse, parts, metrics, ranker, order)
     found = await run_or_offload(compute, cost_us, fuse, parts, metrics, BestScoreRanker(), None)

@@ -11,7 +11,7 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.reads.reference import ROW_COUNT, Rows, made_rows
-from tests.support.servers import LocalServer
+from tests.support.servers import LocalServer, cluster
 
 
 @pytest.fixture(scope="module")
@@ -21,6 +21,19 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusClient]:
     client = MilvusClient(server.uri)
     yield client
     client.close()
+    server.kill()
+
+
+@pytest.fixture(scope="module")
+def uri(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of an empty deployment of the kind that the parameter names."""
+    directory: Path = tmp_path_factory.mktemp(request.param)
+    if request.param == "cluster":
+        with cluster(directory) as address:
+            yield address
+        return
+    server = LocalServer(directory / "data").wait_ready()
+    yield server.uri
     server.kill()
 
 

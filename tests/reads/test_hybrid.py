@@ -232,7 +232,7 @@ def test_decay_refusals(client: MilvusClient, rows: Rows) -> None:
         return reranker("decay", inputs, **{key: value for key, value in params.items() if value is not None})
 
     refused("unsupported rerank function: \\[nothing\\] , list of supported", reranker("nothing"))
-    refused("function input field not found: kind", decay(["kind"]))
+    refused("function input field not found: x y", decay(["x y"]))
     refused("function input field cannot be nullable: field group", decay(["group"]))
     refused(r"decay function only supports single input, but gets \[\[number id\]\] input", decay(["number", "id"]))
     refused("decay rerank: unsupported input field type:VarChar, only support numeric field", decay(["name"]))

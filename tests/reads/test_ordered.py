@@ -107,7 +107,7 @@ def test_nulls_first_and_last(client: MilvusClient, rows: Rows) -> None:
         (["json"], {"group_by_fields": "json"}, "group by field 'json' has unsupported data type JSON"),
         (["sum(name)"], {}, "aggregate sum is not supported on field 'name' of type VarChar"),
         (["sum(*)"], {}, "aggregate sum(*) is not supported"),
-        (["sum(nothing)"], {}, "aggregate field 'nothing' does not exist in collection schema"),
+        (["count(distinct name)"], {}, "aggregate field 'distinct name' does not exist in collection schema"),
         (["count(*)", "name"], {}, "count(*) must be the only output field"),
         (["count(*)"], {"limit": 3}, "count entities with pagination is not allowed"),
     ],

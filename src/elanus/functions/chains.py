@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, Final
 
+from elanus.expr.field_paths import resolve_name
 from elanus.functions.providers.models import ranking_provider
 from elanus.functions.rankers import (
     AVERAGE,
@@ -38,6 +39,7 @@ from elanus.model.chains import (
     Sort,
 )
 from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.reads import JsonPath
 from elanus.model.requests import ChainOperation, FunctionChain
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
@@ -132,6 +134,7 @@ class _Binder:
         self._query_count = query_count
         self._kinds = {SCORE: DataType.FLOAT, KEY: schema.primary.data_type}
         self._field_ids: dict[str, int] = {}
+        self._paths: dict[str, JsonPath] = {}
         self._functions: Mapping[str, Callable[[ChainOperation], Expression]] = {
             "num_combine": self._combine,
             "decay": self._fall,
@@ -143,7 +146,7 @@ class _Binder:
         """Bind the operations in order."""
         if len(operations) > STEP_COUNT_MAX:
             raise BadParameterError(f"a function chain may have {STEP_COUNT_MAX} ops, got {len(operations)}")
-        return Chain(tuple(self._step(one) for one in operations), self._field_ids)
+        return Chain(tuple(self._step(one) for one in operations), self._field_ids, self._paths)
 
     def _step(self, operation: ChainOperation) -> Map | Sort | Limit:
         if self._stage is Stage.SEGMENT and operation.name != "map":
@@ -239,7 +242,12 @@ class _Binder:
         return Combine(tuple(names), mode, tuple(map(float, weights)))
 
     def _fall(self, operation: ChainOperation) -> DecayFactor:
-        (name,) = self._numbers(operation, 1, 1)
+        (name,) = self._inputs(operation, 1, 1)
+        target = None if name in self._kinds else resolve_name(self._schema, name)
+        if target is not None and target.path:
+            self._field_ids[name], self._paths[name] = target.identity
+        else:
+            self._numbers(operation, 1, 1)
         params = {"offset": 0, "decay": 0.5} | operation.function_params
         for key in ("origin", "scale", "offset", "decay"):
             if not _is_number(params.get(key)):

@@ -18,6 +18,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.functions.scores import Scores, are_mixed, as_similarity, is_similarity, normalised
+from elanus.model.reads import JsonPath
 from elanus.model.types import Metric
 
 RRF_K_DEFAULT: Final = 60.0
@@ -120,7 +121,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
     """A ranker whose scores decay with the distance of a field's value from `origin`.
 
     The factor is 1 within `offset`, and `decay` at `scale` beyond it. `shape` is gauss, exp or linear; linear never
-    falls below `decay`.
+    falls below `decay`. A row without a number at `input_path` is infinitely distant.
     """
 
     shape: str
@@ -131,6 +132,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
     normalises: bool = False
     merge: str = MAX
     input_field_id: int
+    input_path: JsonPath = ()
 
     def descends(self, metrics: Sequence[Metric]) -> bool:
         return True

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from elanus.expr.field_paths import FieldPath, check_path_count, resolve_name
 from elanus.functions.parameters import BOOLEANS, Parameters, lowercase_keys
 from elanus.functions.providers.models import ranking_provider
 from elanus.functions.rankers import (
@@ -33,7 +34,7 @@ from elanus.functions.rankers import (
 from elanus.model.errors import BadParameterError, FieldNotFoundError, RequestError
 from elanus.model.reads import Boost, BoostSet
 from elanus.model.requests import FunctionScore
-from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import CollectionSchema, FunctionSchema
 from elanus.model.types import DataType
 
 RERANK_FUNCTION_TYPE: Final = 3
@@ -77,7 +78,7 @@ def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int
         case "weighted":
             return _weighted(function, _inputs(function, schema), params)
         case "decay":
-            return _decay(function, _inputs(function, schema), params)
+            return _decay(function, _inputs(function, schema, takes_paths=True), params)
         case "model":
             return _by_model(function, _inputs(function, schema), query_count)
         case "mmr":
@@ -87,9 +88,11 @@ def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int
     raise RequestError(f"unsupported rerank function: [{kind}] , list of supported [decay,mmr,model,rrf,weighted]")
 
 
-def _inputs(function: FunctionSchema, schema: CollectionSchema) -> list[FieldSchema]:
+def _inputs(function: FunctionSchema, schema: CollectionSchema, *, takes_paths: bool = False) -> list[FieldPath]:
     names = function.input_field_names
-    fields = []
+    if takes_paths:
+        check_path_count(schema, names)
+    targets = []
     for name in names:
         if not name:
             raise RequestError("rerank input field name cannot be empty string")
@@ -97,13 +100,13 @@ def _inputs(function: FunctionSchema, schema: CollectionSchema) -> list[FieldSch
             raise RequestError(
                 f"each function input field should be used exactly once in the same function, input field: {name}"
             )
-        field = schema.field(name)
-        if field is None:
+        target = resolve_name(schema, name)
+        if target is None or (target.path and not takes_paths):
             raise RequestError(f"function input field not found: {name}")
-        if field.nullable:
+        if target.field.nullable and not target.path:
             raise RequestError(f"function input field cannot be nullable: field {name}")
-        fields.append(field)
-    return fields
+        targets.append(target)
+    return targets
 
 
 def _listed(function: FunctionSchema) -> str:
@@ -130,7 +133,7 @@ def _truth(params: Mapping[str, str], key: str) -> bool:
 
 # --- fusion ---------------------------------------------------------------------------------------------------------
 def _reciprocal_rank(
-    function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]
+    function: FunctionSchema, inputs: Sequence[FieldPath], params: Mapping[str, str]
 ) -> ReciprocalRank:
     if inputs:
         raise RequestError(f"the rrf function does not support input parameters, but got {_listed(function)}")
@@ -146,7 +149,7 @@ def _reciprocal(k: float | None, weights: Any, text: str) -> ReciprocalRank:
 
 
 def _weighted(
-    function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]
+    function: FunctionSchema, inputs: Sequence[FieldPath], params: Mapping[str, str]
 ) -> WeightedRanker | MinMaxRanker:
     if inputs:
         raise RequestError(f"the weighted function does not support input parameters, but got {_listed(function)}")
@@ -225,11 +228,12 @@ def check_search_count(ranker: AnyRanker | None, count: int) -> None:
 
 
 # --- decay and model rerankers --------------------------------------------------------------------------------------
-def _decay(function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> Decay:
+def _decay(function: FunctionSchema, inputs: Sequence[FieldPath], params: Mapping[str, str]) -> Decay:
     if len(inputs) != 1:
         raise RequestError(f"decay function only supports single input, but gets [{_listed(function)}] input")
-    kind = inputs[0].data_type
-    if not kind.is_number and kind is not DataType.TIMESTAMPTZ:
+    field, path = inputs[0]
+    kind = field.data_type
+    if not (path or kind.is_number or kind is DataType.TIMESTAMPTZ):
         raise RequestError(f"decay rerank: unsupported input field type:{kind.label}, only support numeric field")
     origin, scale = _number(params, "origin"), _number(params, "scale")
     offset, decay = _number(params, "offset", 0.0), _number(params, "decay", 0.5)
@@ -258,15 +262,16 @@ def _decay(function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapp
         decay=decay,
         normalises=normalises,
         merge=mode,
-        input_field_id=inputs[0].field_id,
+        input_field_id=field.field_id,
+        input_path=path,
     )
 
 
-def _by_model(function: FunctionSchema, inputs: Sequence[FieldSchema], query_count: int) -> ModelRanker:
+def _by_model(function: FunctionSchema, inputs: Sequence[FieldPath], query_count: int) -> ModelRanker:
     if len(inputs) != 1:
         raise RequestError(f"rerank model only supports single input, but gets [{_listed(function)}] input")
-    if inputs[0].data_type is not DataType.VARCHAR:
-        raise RequestError(f"rerank model only support varchar, bug got [{inputs[0].data_type.label}]")
+    if inputs[0].field.data_type is not DataType.VARCHAR:
+        raise RequestError(f"rerank model only support varchar, bug got [{inputs[0].field.data_type.label}]")
     ranking_provider(function.params)
     try:
         queries = json.loads(Parameters(function.params).text("queries", "[]"))
@@ -282,12 +287,12 @@ def _by_model(function: FunctionSchema, inputs: Sequence[FieldSchema], query_cou
             f"nq must equal to queries size, but got nq [{query_count}], queries size [{len(queries)}], "
             f"queries: [{queries}]"
         )
-    return ModelRanker(queries=tuple(queries), params=function.params, input_field_id=inputs[0].field_id)
+    return ModelRanker(queries=tuple(queries), params=function.params, input_field_id=inputs[0].field.field_id)
 
 
 # --- maximal marginal relevance -------------------------------------------------------------------------------------
-def _mmr(inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> MmrRanker:
-    if len(inputs) != 1 or inputs[0].data_type not in _MMR_TYPES:
+def _mmr(inputs: Sequence[FieldPath], params: Mapping[str, str]) -> MmrRanker:
+    if len(inputs) != 1 or inputs[0].field.data_type not in _MMR_TYPES:
         raise RequestError("the mmr reranker takes one dense vector field as its input")
     if unknown := sorted(params.keys() - _MMR_KEYS):
         raise RequestError(
@@ -302,7 +307,9 @@ def _mmr(inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> MmrRanker:
         )
     text = params.get("weights", "")
     fusion = _reciprocal(_number(params, "k", RRF_K_DEFAULT), _listed_weights(text) if text else [], text)
-    return MmrRanker(weight=weight, candidates=int(candidates or 0), fusion=fusion, input_field_id=inputs[0].field_id)
+    return MmrRanker(
+        weight=weight, candidates=int(candidates or 0), fusion=fusion, input_field_id=inputs[0].field.field_id
+    )
 
 
 def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool, offset: int = 0) -> MmrRanker:

@@ -77,6 +77,8 @@ class Chain(msgspec.Struct, frozen=True):
 
     steps: tuple[Map | Sort | Limit, ...]
     field_ids: dict[str, int] = {}
+    paths: dict[str, tuple[str | int, ...]] = {}
+    """The JSON path of each name that stands for the numbers there."""
 
     @property
     def writes_score(self) -> bool:

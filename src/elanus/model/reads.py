@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 import numpy as np
@@ -18,6 +18,14 @@ from elanus.model.types import ConsistencyLevel, DataType, Metric
 ELEMENT_POSITIONS_ID: Final = -1
 PARTITION_IDS_ID: Final = -2
 
+JsonPath: TypeAlias = tuple[str | int, ...]
+"""The keys and indexes that lead to a value in a JSON field. Empty for a field's own value."""
+
+
+def pair_with_paths(field_ids: tuple[int, ...], paths: tuple[JsonPath, ...]) -> tuple[tuple[int, JsonPath], ...]:
+    """Return each field id with its path. `paths` may be empty if no field has one."""
+    return tuple(zip(field_ids, paths or ((),) * len(field_ids), strict=True))
+
 
 class Grouping(msgspec.Struct, frozen=True, kw_only=True):
     """Grouping search: hits are grouped by equal value, with at most `size` hits per group.
@@ -30,7 +38,7 @@ class Grouping(msgspec.Struct, frozen=True, kw_only=True):
 
     field_id: int
     data_type: DataType
-    path: tuple[str | int, ...] = ()
+    path: JsonPath = ()
     further_field_ids: tuple[int, ...] = ()
     is_strict_cast: bool = False
     size: int = 1
@@ -38,6 +46,15 @@ class Grouping(msgspec.Struct, frozen=True, kw_only=True):
     is_by_key: bool = False
     """Whether each row forms one group, made of its elements."""
     among: Column | None = None
+    key_paths: tuple[JsonPath, ...] = ()
+    """In place of `path`: the path in the field and in each further one, if any has one. Values keep their types."""
+
+    @property
+    def joined_keys(self) -> tuple[tuple[int, JsonPath], ...]:
+        """The field ids and paths whose values are joined to make the group's value. Empty if it is not joined."""
+        if not (self.further_field_ids or self.key_paths):
+            return ()
+        return pair_with_paths((self.field_id, *self.further_field_ids), self.key_paths)
 
 
 class Boost(msgspec.Struct, frozen=True, kw_only=True):
@@ -111,7 +128,7 @@ class OrderKey(msgspec.Struct, frozen=True):
     field_id: int
     descending: bool = False
     nulls_first: bool = False
-    path: tuple[str | int, ...] = ()
+    path: JsonPath = ()
 
 
 class Aggregate(msgspec.Struct, frozen=True):
@@ -119,6 +136,7 @@ class Aggregate(msgspec.Struct, frozen=True):
 
     function: str
     field_id: int = 0
+    path: JsonPath = ()
 
 
 class Aggregation(msgspec.Struct, frozen=True):
@@ -126,6 +144,12 @@ class Aggregation(msgspec.Struct, frozen=True):
 
     group_field_ids: tuple[int, ...]
     aggregates: tuple[Aggregate, ...]
+    group_paths: tuple[JsonPath, ...] = ()
+
+    @property
+    def group_keys(self) -> tuple[tuple[int, JsonPath], ...]:
+        """The field id and path of each GROUP BY key."""
+        return pair_with_paths(self.group_field_ids, self.group_paths)
 
 
 class TermStatisticsRequest(msgspec.Struct, frozen=True):
@@ -235,6 +259,16 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
         if self.vector is not None and self.vector.grouping is not None:
             ids |= {self.vector.grouping.field_id, *self.vector.grouping.further_field_ids}
         return ids
+
+    @property
+    def computes_on_paths(self) -> bool:
+        """Whether the nodes have to aggregate, join group keys or decay by a JSON path."""
+        if self.aggregation is not None:
+            return any(self.aggregation.group_paths) or any(one.path for one in self.aggregation.aggregates)
+        if self.vector is None:
+            return False
+        grouping, chains = self.vector.grouping, (self.vector.segment_chain, self.vector.node_chain)
+        return bool(grouping and grouping.key_paths) or any(chain and chain.paths for chain in chains)
 
     @property
     def filters(self) -> tuple[str, ...]:

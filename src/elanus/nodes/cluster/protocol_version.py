@@ -75,6 +75,8 @@ LISTS_LAKES: Final = 5
 """From this version, an import reads Parquet without an extension, and may keep its listing in the object store."""
 MERGES_WAL_OBJECTS: Final = 5
 """From this version, the owner of a WAL in an object store merges its small objects, in format version 6."""
+COMPUTES_ON_PATHS: Final = 6
+"""From this version, every node obeys the JSON paths in a read's groups, aggregates and function chains."""
 REPORTS_FITNESS: Final = 5
 """A node that supports this version publishes the results of its checks, whatever version is active."""
 

@@ -1,4 +1,4 @@
-"""Group keys of a grouped search: a field, several fields, or a JSON path cast to one type.
+"""Group keys of a grouped search: a field, several fields or JSON paths, or a JSON path cast to one type.
 
 Computing the groups of all rows of a segment is slow, because it compares all values. Sealed segments are immutable, so
 they cache the result.
@@ -21,9 +21,12 @@ from elanus.expr.execution import json_shredding
 from elanus.index.contract import RowMask
 from elanus.model.columns import NUMPY_DTYPES, Column, Rows
 from elanus.model.errors import RequestError
-from elanus.model.reads import Grouping
+from elanus.model.reads import Grouping, JsonPath
 from elanus.model.types import DataType
 from elanus.search.grouping.reduce import Codes, group_codes, is_among
+from elanus.search.merging.path_values import (
+    encode_sort_keys,
+)
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
@@ -33,9 +36,8 @@ KNOWN_ROW_US: Final = 0.003
 
 def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Column:
     """Return the group key of each row; null if the row has no value of the requested type."""
-    if grouping.further_field_ids:
-        field_ids = (grouping.field_id, *grouping.further_field_ids)
-        return Column(joined_values([reader.column(field_id).take(rows) for field_id in field_ids]))
+    if keys := grouping.joined_keys:
+        return Column(joined_values([_key_values(reader, field_id, path, rows) for field_id, path in keys]))
     if not grouping.path:
         return reader.column(grouping.field_id).take(rows)
     found = json_shredding.scalars(Scope(reader, rows), grouping.field_id, grouping.path, texts=True)
@@ -50,6 +52,12 @@ def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Colum
     if grouping.is_strict_cast and column.valid is not None and not column.valid.all():
         raise RequestError(f"failed to cast json value to {grouping.data_type.label}, wrong json data inner type")
     return column
+
+
+def _key_values(reader: SegmentReader, field_id: int, path: JsonPath, rows: Rows) -> Column:
+    if not path:
+        return reader.column(field_id).take(rows)
+    return encode_sort_keys(json_shredding.scalars(Scope(reader, rows), field_id, path, texts=True))
 
 
 def joined_values(columns: Sequence[Column]) -> pa.Array:
@@ -146,4 +154,4 @@ def _lenient(grouping: Grouping) -> Grouping:
 
 
 def _key(one: Grouping) -> tuple[object, ...]:
-    return ("groups", one.field_id, one.further_field_ids, one.path, one.data_type)
+    return ("groups", one.field_id, one.further_field_ids, one.path, one.key_paths, one.data_type)

@@ -240,7 +240,7 @@ class GroupedSearch:
         fields = take_fields(self.reader, field_ids, rows)
         if position is not None:
             fields |= encode_locations(position, rows)
-        is_output = self.grouping.field_id in fields and not self.grouping.path and not self.grouping.further_field_ids
+        is_output = self.grouping.field_id in fields and not self.grouping.path and not self.grouping.joined_keys
         return Hits(
             counts=np.bincount(seen.queries, minlength=len(self.vector.queries)).astype(np.int64),
             keys=self.reader.key_column.take(rows),

@@ -3,12 +3,13 @@
 A partial result is a table with one row per group: the group's values, then the aggregate states. `count` and `sum`
 add up, `min` and `max` compare, and `avg` is carried as a sum and a count until it is finished. NULL forms its own
 group and is skipped by every aggregate except `count(*)`; the sum of no values is NULL. A query fails if an integer
-sum, partial or final, does not fit INT64.
+sum, partial or final, does not fit INT64. `path_values` turns the values at a JSON path into such columns.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -16,28 +17,40 @@ import pyarrow.compute as pc
 
 from elanus.base.errors import check
 from elanus.base.limits import QUERY_GROUP_COUNT_MAX
-from elanus.model.columns import Column, Rows, arrow_type, from_arrow, to_arrow
+from elanus.expr.column_source import Scope
+from elanus.expr.execution.json_shredding import Shred, classify_values, scalars
+from elanus.model.columns import BINARY, STRING, Column, Rows, arrow_type, from_arrow, to_arrow
 from elanus.model.errors import BadParameterError, RequestError
-from elanus.model.reads import Aggregate, Aggregation, QueryResult
+from elanus.model.reads import Aggregate, Aggregation, JsonPath, QueryResult
 from elanus.model.schema import CollectionSchema
+from elanus.search.merging.path_values import (
+    STATE_FUNCTIONS,
+    combine_states,
+    encode_sort_keys,
+    list_state_inputs,
+)
 from elanus.segment.reader import SegmentReader
 
 _MERGED = {"count": "sum", "sum": "sum", "min": "min", "max": "max"}
+_Source: TypeAlias = tuple[int, JsonPath]
 
 
 def partial_groups(reader: SegmentReader, rows: Rows, aggregation: Aggregation, read_timestamp: int) -> QueryResult:
     """Return the partial aggregates of these rows of one segment."""
     valued = {
-        *aggregation.group_field_ids,
-        *(one.field_id for one in aggregation.aggregates if one.function != "count"),
+        *aggregation.group_keys,
+        *((one.field_id, one.path) for one in aggregation.aggregates if one.function != "count"),
     }
-    columns = {
-        field_id: to_arrow(reader.column(field_id).take(rows))
-        if field_id in valued
-        else _presence(reader, field_id, rows)
-        for field_id in _field_ids(aggregation)
-    }
-    return _partial(columns, len(rows), aggregation, read_timestamp)
+    inputs: dict[_Source, pa.Array | Shred] = {}
+    for field_id, path in _list_sources(aggregation):
+        needs_values = (field_id, path) in valued
+        if path:
+            inputs[field_id, path] = scalars(Scope(reader, rows), field_id, path, texts=needs_values)
+        elif needs_values:
+            inputs[field_id, path] = to_arrow(reader.column(field_id).take(rows))
+        else:
+            inputs[field_id, path] = _presence(reader, field_id, rows)
+    return _partial(inputs, len(rows), aggregation, read_timestamp)
 
 
 def _presence(reader: SegmentReader, field_id: int, rows: Rows) -> pa.Array:
@@ -48,29 +61,35 @@ def _presence(reader: SegmentReader, field_id: int, rows: Rows) -> pa.Array:
 
 def no_groups(schema: CollectionSchema, aggregation: Aggregation, read_timestamp: int) -> QueryResult:
     """Return the partial aggregates of an empty input."""
-    columns = {}
-    for field_id in _field_ids(aggregation):
+    inputs: dict[_Source, pa.Array | Shred] = {}
+    for field_id, path in _list_sources(aggregation):
         field = schema.field_by_id(field_id)
         check(field is not None, f"no field {field_id}")
         assert field is not None
-        columns[field_id] = pa.array([], arrow_type(field.data_type, field.element_type))
-    return _partial(columns, 0, aggregation, read_timestamp)
+        kind = arrow_type(field.data_type, field.element_type)
+        inputs[field_id, path] = classify_values([]) if path else pa.array([], kind)
+    return _partial(inputs, 0, aggregation, read_timestamp)
 
 
-def _field_ids(aggregation: Aggregation) -> set[int]:
-    return {*aggregation.group_field_ids, *(one.field_id for one in aggregation.aggregates if one.field_id)}
+def _list_sources(aggregation: Aggregation) -> list[_Source]:
+    aggregated = [(one.field_id, one.path) for one in aggregation.aggregates if one.field_id]
+    return list(dict.fromkeys([*aggregation.group_keys, *aggregated]))
 
 
 def _partial(
-    columns: Mapping[int, pa.Array], row_count: int, aggregation: Aggregation, read_timestamp: int
+    inputs: Mapping[_Source, pa.Array | Shred], row_count: int, aggregation: Aggregation, read_timestamp: int
 ) -> QueryResult:
-    names = _group_names(aggregation)
-    arrays = [columns[field_id] for field_id in aggregation.group_field_ids]
-    folds: list[tuple[str, str]] = []
-    for one, kind in _states(aggregation):
-        values = columns[one.field_id] if one.field_id else pa.array(np.zeros(row_count, np.int8))
-        arrays.append(pc.cast(values, pa.float64(), safe=False) if one.function == "avg" and kind == "sum" else values)
-        folds.append((f"s{len(folds)}", kind))
+    keys = [inputs[source] for source in aggregation.group_keys]
+    arrays = [to_arrow(encode_sort_keys(key)) if isinstance(key, Shred) else key for key in keys]
+    for one in aggregation.aggregates:
+        values = inputs[one.field_id, one.path] if one.field_id else pa.array(np.zeros(row_count, np.int8))
+        if isinstance(values, Shred):
+            arrays += map(to_arrow, list_state_inputs(one.function, values))
+        elif one.function == "avg":
+            arrays += [pc.cast(values, pa.float64(), safe=False), values]
+        else:
+            arrays.append(values)
+    names, folds = _group_names(aggregation), _list_folds(aggregation)
     table = pa.Table.from_arrays(arrays, [*names, *(name for name, _ in folds)])
     return _fold(table, names, folds, read_timestamp)
 
@@ -78,7 +97,7 @@ def _partial(
 def merge_aggregates(parts: Sequence[QueryResult], aggregation: Aggregation) -> QueryResult:
     """Merge several partial aggregates."""
     names = _group_names(aggregation)
-    folds = [(f"s{position}", _MERGED[kind]) for position, (_, kind) in enumerate(_states(aggregation))]
+    folds = [(name, _MERGED[function]) for name, function in _list_folds(aggregation)]
     tables = [
         pa.Table.from_arrays([to_arrow(column) for column in part.groups], [*names, *(name for name, _ in folds)])
         for part in parts
@@ -89,29 +108,33 @@ def merge_aggregates(parts: Sequence[QueryResult], aggregation: Aggregation) -> 
 def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[list[Column], list[Column]]:
     """Return the group keys and the final aggregates, in the requested order. The count of no rows is 0."""
     group_count = len(aggregation.group_field_ids)
-    states = list(found.groups[group_count:])
-    results = []
-    for one in aggregation.aggregates:
-        state = states.pop(0)
-        if one.function == "avg":
-            state = _divide(state, states.pop(0))
-        elif one.function == "count":
-            state = Column(state.values)
-        results.append(state)
+    states = iter(found.groups[group_count:])
+    results = [finish_aggregate(one, [next(states) for _ in _state_functions(one)]) for one in aggregation.aggregates]
     return list(found.groups[:group_count]), results
+
+
+def finish_aggregate(aggregate: Aggregate, states: Sequence[Column]) -> Column:
+    """Return an aggregate's values, given its merged states."""
+    if aggregate.function == "avg":
+        return _divide(*states)
+    if aggregate.function == "count":
+        return Column(states[0].values)
+    return combine_states(aggregate.function, states) if aggregate.path else states[0]
 
 
 def _group_names(aggregation: Aggregation) -> list[str]:
     return [f"g{position}" for position in range(len(aggregation.group_field_ids))]
 
 
-def _states(aggregation: Aggregation) -> list[tuple[Aggregate, str]]:
-    """Return each aggregate state as (aggregate, function that computes the state)."""
-    states = []
-    for one in aggregation.aggregates:
-        kinds = ("sum", "count") if one.function == "avg" else (one.function,)
-        states += [(one, kind) for kind in kinds]
-    return states
+def _state_functions(aggregate: Aggregate) -> tuple[str, ...]:
+    is_composite = aggregate.path or aggregate.function == "avg"
+    return STATE_FUNCTIONS[aggregate.function] if is_composite else (aggregate.function,)
+
+
+def _list_folds(aggregation: Aggregation) -> list[tuple[str, str]]:
+    """Return each aggregate state as (column name, function that computes the state)."""
+    functions = [function for one in aggregation.aggregates for function in _state_functions(one)]
+    return [(f"s{position}", function) for position, function in enumerate(functions)]
 
 
 def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> QueryResult:
@@ -135,7 +158,7 @@ def _aggregate(table: pa.Table, names: list[str], folds: list[tuple[str, str]]) 
     """Group by the columns in `names`. Strings are grouped by their codes, as Arrow's fast hash table requires."""
     dictionaries = {}
     for name in names:
-        if pa.types.is_large_string(table[name].type) and table.num_rows:
+        if table[name].type in (STRING, BINARY) and table.num_rows:
             encoded = table[name].dictionary_encode().combine_chunks()
             dictionaries[name] = encoded.dictionary
             table = table.drop_columns(name).append_column(name, encoded.indices)

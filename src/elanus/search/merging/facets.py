@@ -13,11 +13,17 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from elanus.expr.execution.json_shredding import shred_column
 from elanus.model.columns import Column, Rows
-from elanus.model.reads import Aggregate, Hits, OrderKey
+from elanus.model.reads import Aggregate, Hits, JsonPath, OrderKey, pair_with_paths
 from elanus.search.grouping.reduce import Codes, group_begins, group_by_code, group_codes
-from elanus.search.merging.aggregate import check_sums
+from elanus.search.merging.aggregate import check_sums, finish_aggregate
 from elanus.search.merging.order_by import sorted_within
+from elanus.search.merging.path_values import (
+    STATE_FUNCTIONS,
+    list_state_inputs,
+    read_keys,
+)
 from elanus.search.merging.reduce import position_in_run, queries_of
 
 SCORE_ID: Final = -1
@@ -44,6 +50,12 @@ class BoundLevel(NamedTuple):
     order: tuple[OrderKey, ...] = ()
     top: int = 0
     sort: tuple[OrderKey, ...] = ()
+    key_paths: tuple[JsonPath, ...] = ()
+
+    def take_keys(self, columns: Mapping[int, Column], rows: Rows) -> tuple[Column, ...]:
+        """Return the values of each key in these rows. Those of a JSON path are sort keys (`path_values`)."""
+        keys = pair_with_paths(self.key_ids, self.key_paths)
+        return tuple(read_keys(columns[field_id].take(rows), path) for field_id, path in keys)
 
 
 class Buckets(NamedTuple):
@@ -75,7 +87,7 @@ def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = No
         return [_build_level(columns, levels[0], _BucketedRows(rows, parents, rows, counts), parent_count)[0]]
     found = []
     for level in levels:
-        codes = _codes(parents, [columns[field_id] for field_id in level.key_ids], rows)
+        codes = _codes(parents, level.take_keys(columns, rows))
         buckets, rows, parents = _build_level(
             columns, level, _BucketedRows(rows, parents, *group_by_code(codes)), parent_count
         )
@@ -123,7 +135,7 @@ def _build_level(
         shown = shown[position_in_run(numbers[shown]) < level.top]
     buckets = Buckets(
         per_parent=np.bincount(owners[selected], minlength=parent_count),
-        keys=tuple(columns[field_id].take(examples[selected]) for field_id in level.key_ids),
+        keys=level.take_keys(columns, examples[selected]),
         counts=counts[selected],
         metrics=tuple(made[metric_id(position)].take(selected) for position in range(len(level.metrics))),
         per_bucket=np.bincount(numbers[shown], minlength=len(selected)),
@@ -132,9 +144,9 @@ def _build_level(
     return buckets, rows, numbers
 
 
-def _codes(parents: Rows, keys: Sequence[Column], rows: Rows) -> Codes:
+def _codes(parents: Rows, keys: Sequence[Column]) -> Codes:
     """Return a code for each row; rows of the same bucket get the same code."""
-    first, *further = [group_codes(key)[rows] + 1 for key in keys]  # null is 0
+    first, *further = [group_codes(key) + 1 for key in keys]  # null is 0
     codes = parents * (first.max(initial=0) + 1) + first
     for values in further:  # Renumber each time to avoid overflow.
         codes = np.unique(codes, return_inverse=True)[1] * (values.max(initial=0) + 1) + values
@@ -152,6 +164,10 @@ class _BucketHits(NamedTuple):
         """Return the metric of each bucket. NULLs are ignored; sum, avg, min and max of no values are NULL."""
         if column is None:
             return Column(self.counts)
+        if one.path:
+            inputs = list_state_inputs(one.function, shred_column(column, one.path))
+            parts = map(Aggregate, STATE_FUNCTIONS[one.function])
+            return finish_aggregate(one, list(map(self.metric, parts, inputs)))
         column = column.take(self.hits)
         if one.function in ("min", "max"):
             key = OrderKey(one.field_id, descending=one.function == "max")

@@ -12,6 +12,9 @@ from elanus.model.chains import KEY, SCORE, Chain, Combine, DecayFactor, Limit, 
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, OrderKey
 from elanus.search.merging.order_by import sorted_within
+from elanus.search.merging.path_values import (
+    read_numbers,
+)
 from elanus.search.merging.reduce import position_in_run, queries_of, take_hits
 
 Numbers = npt.NDArray[np.float64]
@@ -47,7 +50,9 @@ class ChainRun:
         """Return a computed column, the key or a field by name."""
         if name in self._made:
             return self._made[name]
-        return self._hits.keys if name == KEY else self._hits.fields[self._chain.field_ids[name]]
+        if name == KEY:
+            return self._hits.keys
+        return read_numbers(self._hits.fields[self._chain.field_ids[name]], self._chain.paths.get(name, ()))
 
     def write(self, name: str, column: Column) -> None:
         """Store a computed column, with one value per hit."""

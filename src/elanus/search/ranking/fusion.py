@@ -18,12 +18,15 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import InvariantError
-from elanus.functions.rankers import AVERAGE, MAX, SUM, Ranker
+from elanus.functions.rankers import AVERAGE, MAX, SUM, Decay, Ranker
 from elanus.functions.scores import Scores
 from elanus.model.columns import Rows
 from elanus.model.reads import Hits
 from elanus.model.types import Metric
 from elanus.search.grouping.reduce import group_codes, grouped_rows, groups_of
+from elanus.search.merging.path_values import (
+    read_numbers,
+)
 from elanus.search.merging.reduce import concatenate_hits, hit_ranks, key_ranks, position_in_run, queries_of, take_hits
 
 
@@ -58,8 +61,7 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
     sign = np.float32(-1 if ranker.descends(metrics) else 1)
     tie_costs = np.zeros_like(scores)
     if ranker.input_field_id:
-        values = hits.fields[ranker.input_field_id].take(first).values
-        unscaled, scores = scores, scores * ranker.factors(np.asarray(values, np.float64))
+        unscaled, scores = scores, scores * ranker.factors(_read_input(hits, first, ranker))
         tie_costs = np.where(np.abs(scores) < np.finfo(np.float32).tiny, sign * unscaled, tie_costs)
     costs = sign * scores
     by_cost = np.lexsort((ranks[first], tie_costs, costs, queries[first]))
@@ -73,6 +75,14 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
         read_timestamp=max(part.read_timestamp for part in parts),
         searched_row_count=sum(part.searched_row_count for part in parts),
     )
+
+
+def _read_input(hits: Hits, rows: Rows, ranker: Ranker) -> npt.NDArray[np.float64]:
+    """Return the ranker's input in these hits, with infinity where there is no number."""
+    path = ranker.input_path if isinstance(ranker, Decay) else ()
+    column = read_numbers(hits.fields[ranker.input_field_id].take(rows), path)
+    numbers = np.asarray(column.values, np.float64)
+    return numbers if column.valid is None else np.where(column.valid, numbers, np.inf)
 
 
 def _distinct(queries: Rows, ranks: Rows) -> tuple[Rows, Rows]:

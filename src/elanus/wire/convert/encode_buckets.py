@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import InvariantError
+from elanus.expr.execution import json_shredding
 from elanus.model.columns import Column
 from elanus.model.requests import BucketsReply, OutgoingField
 from elanus.model.types import DataType
@@ -100,9 +101,30 @@ def _message(number: int, parts: _Parts) -> _Parts:
 def _values(one: OutgoingField, members: Mapping[DataType, int]) -> _Parts:
     """Encode each value as the member for its type. NULL is omitted."""
     kind, column = one.field.data_type, one.column
+    if kind is DataType.JSON and one.is_computed:
+        return _json_scalars(column, members)
     number = members.get(kind, 0)
     if not number:
         raise InvariantError(f"no wire form for a value of type {kind.label} in a bucket")
+    return _nullable(number, column)
+
+
+def _json_scalars(column: Column, members: Mapping[DataType, int]) -> _Parts:
+    """Encode each JSON scalar as the member for its own type. A key has none for a float, which is sent as text."""
+    values = json_shredding.decoded_column(column, ())
+    text, double = members[DataType.VARCHAR], members[DataType.DOUBLE]
+    forms = {
+        json_shredding.BOOL: (members[DataType.BOOL], values.integers),
+        json_shredding.INTEGER: (members[DataType.INT64], values.integers),
+        json_shredding.FLOAT: (double, values.numbers) if double else (text, column.values),
+        json_shredding.STRING: (text, values.strings),
+    }
+    return [
+        part for kind, (number, own) in forms.items() for part in _nullable(number, Column(own, values.kinds == kind))
+    ]
+
+
+def _nullable(number: int, column: Column) -> _Parts:
     if column.valid is None:
         return _present(number, column)
     present = column.take(np.flatnonzero(column.valid))

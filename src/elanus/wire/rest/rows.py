@@ -141,6 +141,8 @@ def values_of(one: OutgoingField, *, takes_int64: bool) -> list[Any]:
     """Return a column's values in their JSON form, with None for nulls."""
     column, kind = one.column, one.field.data_type
     values = _plain(kind, one.field.element_type, column.values, takes_int64=takes_int64)
+    if kind is DataType.JSON and one.is_computed:  # Like a dynamic key, it is a value and not a document's text.
+        values = list(map(msgspec.json.decode, values))
     if column.valid is None:
         return values
     return [value if valid else None for value, valid in zip(values, column.valid, strict=True)]

@@ -14,9 +14,10 @@ import msgspec
 import numpy as np
 
 from elanus.base.runtime.offload import run_or_offload
+from elanus.expr.field_paths import FieldPath, check_path_count, require_name
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, UnsupportedError
-from elanus.model.reads import Aggregate, Grouping, Hits, OrderKey
+from elanus.model.reads import Aggregate, Grouping, Hits, JsonPath, OrderKey
 from elanus.model.requests import (
     BucketLevel,
     BucketMetric,
@@ -31,7 +32,7 @@ from elanus.model.types import DataType, Metric
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.grouping import GROUPED_TYPES, grouping_by
 from elanus.nodes.proxy.reads.ordering import ORDERED_TYPES
-from elanus.nodes.proxy.reads.outputs import empty_column
+from elanus.nodes.proxy.reads.outputs import describe_aggregate, describe_key, empty_column, to_computed_field
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, check_grouped, search_plan
 from elanus.nodes.proxy.shard_router import ShardRouter
@@ -44,6 +45,7 @@ KEY_COUNT_MAX: Final = 10
 ENTRY_COUNT_MAX: Final = 10_000
 """Limit on queries × buckets of all levels × hits per bucket."""
 _SCORE: Final = "_score"
+_SCORE_FIELD: Final = FieldPath(FieldSchema(SCORE_ID, _SCORE, DataType.FLOAT))
 _FUNCTIONS: Final = ("count", "sum", "avg", "min", "max")
 _DIRECTIONS: Final = {"": False, "asc": False, "desc": True}
 _SHOWN_TYPES: Final = ORDERED_TYPES | {DataType.JSON, DataType.GEOMETRY}
@@ -104,10 +106,13 @@ def facets_of(entry: CollectionEntry, request: SearchRequest, query_count: int) 
             f"number of search_aggregation result entries is too large: {query_count} queries, {k} buckets and {top} "
             f"hits of each make more than {ENTRY_COUNT_MAX}; ask for fewer"
         )
-    keys = tuple(tuple(_key(entry, name) for name in level.fields) for level in requested)
-    made = [_level(entry, level, own) for level, own in zip(requested, keys, strict=True)]
+    measured = [metric.field for level in requested for metric in level.metrics]
+    check_path_count(entry.schema, [*names, *measured, *(key.name for level in requested for key in level.sort)])
+    targets = {name: _key(entry, name) for name in names}
+    keys = tuple(tuple(describe_key(name, targets[name]) for name in level.fields) for level in requested)
+    made = [_level(entry, level, [targets[name] for name in level.fields]) for level in requested]
     levels = tuple(level for level, _ in made)
-    grouping = grouping_by([field for own in keys for field in own], top, is_strict=True)
+    grouping = grouping_by(list(targets.values()), top, is_strict=True)
     return Facets(
         grouping, k, levels, keys, tuple(fields for _, fields in made), tuple(dict.fromkeys(_read_ids(levels)))
     )
@@ -137,62 +142,57 @@ def _searched_size(level: BucketLevel) -> int:
     return level.search_size or level.size
 
 
-def _key(entry: CollectionEntry, name: str) -> FieldSchema:
-    field = _field(entry, name, "search_aggregation")
-    if field.data_type not in GROUPED_TYPES:
+def _key(entry: CollectionEntry, name: str) -> FieldPath:
+    field, path = target = require_name(entry.schema, name, "search_aggregation", any_key=True)
+    if not path and field.data_type not in GROUPED_TYPES:
         raise BadParameterError(f"search_aggregation field '{name}' has unsupported type {field.data_type.label}")
-    return field
-
-
-def _field(entry: CollectionEntry, name: str, use: str) -> FieldSchema:
-    field = entry.fields.get(name)
-    if field is None or field.is_dynamic:
-        raise BadParameterError(f"{use} field '{name}' does not exist in collection schema")
-    return field
+    return target
 
 
 def _level(
-    entry: CollectionEntry, requested: BucketLevel, keys: tuple[FieldSchema, ...]
+    entry: CollectionEntry, requested: BucketLevel, keys: Sequence[FieldPath]
 ) -> tuple[BoundLevel, tuple[FieldSchema, ...]]:
     if not keys:
         raise BadParameterError("search_aggregation needs at least one field")
     metrics = [_metric(entry, one) for one in requested.metrics]
     positions = {one.alias: metric_id(position) for position, one in enumerate(requested.metrics)}
-    key_ids = tuple(field.field_id for field in keys)
+    positions["_count"] = COUNT_ID
     order: list[OrderKey] = []
     for one in requested.order:
-        ids = key_ids if one.name == "_key" else (COUNT_ID,) if one.name == "_count" else (positions.get(one.name),)
-        for found in ids:
-            if found is None:
-                raise BadParameterError(f'order key "{one.name}" is neither reserved key nor metric alias')
-            order.append(_directed(found, one))
+        if one.name == "_key":
+            order += [_directed(one, *key.identity) for key in keys]
+        elif one.name in positions:
+            order.append(_directed(one, positions[one.name]))
+        else:
+            raise BadParameterError(f'order key "{one.name}" is neither reserved key nor metric alias')
     level = BoundLevel(
-        key_ids=key_ids,
+        key_ids=tuple(key.field.field_id for key in keys),
+        key_paths=tuple(key.path for key in keys),
         size=requested.size,
         metrics=tuple(aggregate for aggregate, _ in metrics),
         order=tuple(order),
         top=requested.top_hits or 0,
-        sort=tuple(_directed(_sorted_id(entry, one.name), one) for one in requested.sort),
+        sort=tuple(_sort_key(entry, one) for one in requested.sort),
     )
     return level, tuple(field for _, field in metrics)
 
 
-def _directed(found: int, requested: NamedOrder) -> OrderKey:
+def _directed(requested: NamedOrder, field_id: int, path: JsonPath = ()) -> OrderKey:
     descending = _DIRECTIONS.get(requested.direction.lower())
     if descending is None:
         raise BadParameterError(
             f"invalid order direction '{requested.direction}' for '{requested.name}', expect asc or desc"
         )
-    return OrderKey(found, descending, requested.nulls_first)
+    return OrderKey(field_id, descending, requested.nulls_first, path)
 
 
-def _sorted_id(entry: CollectionEntry, name: str) -> int:
-    if name == _SCORE:
-        return SCORE_ID
-    field = _field(entry, name, "top_hits sort")
-    if field.data_type not in ORDERED_TYPES:
-        raise BadParameterError(f"top_hits sort field '{name}' has unsortable type {field.data_type.label}")
-    return field.field_id
+def _sort_key(entry: CollectionEntry, requested: NamedOrder) -> OrderKey:
+    if requested.name == _SCORE:
+        return _directed(requested, SCORE_ID)
+    field, path = require_name(entry.schema, requested.name, "top_hits sort")
+    if not path and field.data_type not in ORDERED_TYPES:
+        raise BadParameterError(f"top_hits sort field '{requested.name}' has unsortable type {field.data_type.label}")
+    return _directed(requested, field.field_id, path)
 
 
 def _metric(entry: CollectionEntry, requested: BucketMetric) -> tuple[Aggregate, FieldSchema]:
@@ -204,20 +204,15 @@ def _metric(entry: CollectionEntry, requested: BucketMetric) -> tuple[Aggregate,
         )
     if name == "*" and function == "count":
         return Aggregate("count"), FieldSchema(0, requested.alias, DataType.INT64)
-    field_id, kind = SCORE_ID, DataType.FLOAT
-    if name != _SCORE:
-        field = _field(entry, name, "metric")
-        field_id, kind = field.field_id, field.data_type
+    field, path = _SCORE_FIELD if name == _SCORE else require_name(entry.schema, name, "metric")
+    kind = field.data_type
     compares = function in ("min", "max") and kind in (DataType.VARCHAR, DataType.TIMESTAMPTZ)
     counts = function == "count" and kind is not DataType.JSON and name != _SCORE and not kind.is_vector
-    if not (counts or compares or (kind.is_number and function != "count")):
+    if not (path or counts or compares or (kind.is_number and function != "count")):
         raise BadParameterError(
             f"metric '{requested.alias}': {function} is not supported on '{name}' of type {kind.label}"
         )
-    outcomes = {"count": DataType.INT64, "avg": DataType.DOUBLE}
-    if function == "sum":
-        kind = DataType.DOUBLE if kind.is_floating else DataType.INT64
-    return Aggregate(function, field_id), FieldSchema(0, requested.alias, outcomes.get(function, kind))
+    return Aggregate(function, field.field_id, path), describe_aggregate(requested.alias, function, kind)
 
 
 def _read_ids(levels: Sequence[BoundLevel]) -> Iterator[int]:
@@ -262,7 +257,7 @@ def _reply(
             per_bucket=level.per_bucket,
             hit_keys=hits.keys.take(level.hits),
             scores=hits.scores[level.hits],
-            fields=_shown(fields, [hits.fields[field.field_id].take(level.hits) for field in fields], form),
+            fields=tuple(to_output_field(field, columns[field.field_id].take(level.hits), form) for field in fields),
         )
         for position, level in enumerate(found)
     ]
@@ -279,4 +274,4 @@ def _reply(
 
 
 def _shown(fields: Sequence[FieldSchema], columns: Sequence[Column], form: TimeForm) -> tuple[OutgoingField, ...]:
-    return tuple(to_output_field(field, column, form) for field, column in zip(fields, columns, strict=True))
+    return tuple(to_computed_field(field, column, form) for field, column in zip(fields, columns, strict=True))

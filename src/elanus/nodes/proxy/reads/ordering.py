@@ -6,9 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from elanus.expr.binding.bound_tree import Exists
-from elanus.expr.errors import FilterError
-from elanus.expr.filters import parse_filter
+from elanus.expr.field_paths import require_name
 from elanus.model.errors import BadParameterError
 from elanus.model.reads import OrderKey
 from elanus.model.types import DataType
@@ -62,15 +60,7 @@ def _part(name: str, words: Sequence[str]) -> OrderPart:
 
 def order_key(entry: CollectionEntry, part: OrderPart, unsortable: str) -> OrderKey:
     """Resolve a sort key against the schema. `unsortable` is the error text for a type that has no order."""
-    field = entry.fields.get(part.name)
-    if field is not None:
-        if field.data_type not in ORDERED_TYPES:
-            raise BadParameterError(f"order_by field '{part.name}' {unsortable.format(field.data_type.label)}")
-        return OrderKey(field.field_id, part.descending, part.nulls_first)
-    try:
-        root = parse_filter(f"exists {part.name}", entry.schema).root
-    except FilterError:
-        raise BadParameterError(f"order_by field '{part.name}' does not exist in collection schema") from None
-    if not isinstance(root, Exists) or not root.operand.path:
-        raise BadParameterError(f"invalid JSON path in order_by field '{part.name}'")
-    return OrderKey(root.operand.field_id, part.descending, part.nulls_first, root.operand.path)
+    field, path = require_name(entry.schema, part.name, "order_by")
+    if not path and field.data_type not in ORDERED_TYPES:
+        raise BadParameterError(f"order_by field '{part.name}' {unsortable.format(field.data_type.label)}")
+    return OrderKey(field.field_id, part.descending, part.nulls_first, path)

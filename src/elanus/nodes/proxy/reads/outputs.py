@@ -6,18 +6,24 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
+from elanus.expr.field_paths import FieldPath
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.errors import RequestError
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
 from elanus.model.statements import PLAIN_TYPES
+from elanus.model.types import DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.dynamic_keys import with_keys
 from elanus.nodes.proxy.reads.request_scores import SCORE_PREFIX
 from elanus.rows.time_and_geometry import TimeForm, to_output_field
+from elanus.search.merging.path_values import (
+    decode_sort_keys,
+)
 
 _DYNAMIC_NAME: Final = re.compile(r"""(?:\w+|\$meta)(?:\[(?:"[^"]*"|'[^']*'|\d+)\])*""")
 
@@ -118,6 +124,26 @@ def outgoing(
             column = columns[field.field_id]
         fields.append(to_output_field(field, column, time_form))
     return tuple(fields)
+
+
+def describe_key(name: str, target: FieldPath) -> FieldSchema:
+    """Return the reply's field for the values of a group key."""
+    return FieldSchema(target.field.field_id, name, DataType.JSON, nullable=True) if target.path else target.field
+
+
+def describe_aggregate(name: str, function: str, input_type: DataType) -> FieldSchema:
+    """Return the reply's field for an aggregate. The `input_type` of a path is JSON."""
+    result_types = {"count": DataType.INT64, "avg": DataType.DOUBLE}
+    if input_type.is_number:
+        result_types["sum"] = DataType.DOUBLE if input_type.is_floating else DataType.INT64
+    return FieldSchema(0, name, result_types.get(function, input_type), nullable=function != "count")
+
+
+def to_computed_field(field: FieldSchema, column: Column, time_form: TimeForm) -> OutgoingField:
+    """Build the reply's column of group keys or aggregates. If `field` is JSON, `column` has a path's sort keys."""
+    if field.data_type is DataType.JSON:
+        column = decode_sort_keys(column)
+    return msgspec.structs.replace(to_output_field(field, column, time_form), is_computed=True)
 
 
 def empty_column(field: FieldSchema) -> Column:

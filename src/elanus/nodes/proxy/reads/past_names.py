@@ -46,7 +46,10 @@ def _check_request(entry: CollectionEntry, request: SearchRequest | QueryRequest
         _check_dropped(entry, names, timestamp)
         names.clear()
     names.update(_NAME.findall(request.params.get("order_by_fields", "")))
+    names.update(_NAME.findall(request.params.get("group_by_fields", "")))
     if isinstance(request, SearchRequest):
+        for function in request.function_score.functions if request.function_score is not None else ():
+            names.update(_NAME.findall(",".join(function.input_field_names)))
         searched = request.params.get("anns_field", "")
         names.update(_NAME.findall(searched) or (field.name for field in entry.schema.vector_fields))
     _check_names(entry, names, timestamp)

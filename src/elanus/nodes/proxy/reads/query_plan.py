@@ -11,24 +11,27 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from elanus.expr.field_paths import FieldPath, check_path_count, require_name, split_names
 from elanus.model.errors import BadParameterError
 from elanus.model.read_shape import check_plan, shape_of
-from elanus.model.reads import Aggregate, Aggregation, OrderKey, ShardRead
+from elanus.model.reads import Aggregate, Aggregation, JsonPath, OrderKey, ShardRead
 from elanus.model.requests import ALL_PARTITIONS_PARAMETER, QueryRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.reads.grouping import GROUPED_TYPES
 from elanus.nodes.proxy.reads.ordering import order_key, order_parts
-from elanus.nodes.proxy.reads.outputs import Outputs, resolve_outputs
+from elanus.nodes.proxy.reads.outputs import (
+    Outputs,
+    describe_aggregate,
+    describe_key,
+    resolve_outputs,
+)
 from elanus.nodes.proxy.reads.search_plan import boolean, integer, result_window
 from elanus.rows.time_and_geometry import TimeForm, time_form_of
 
 COUNT_FIELD: Final = FieldSchema(field_id=0, name="count(*)", data_type=DataType.INT64)
-_AGGREGATE: Final = re.compile(r"(count|sum|avg|min|max)\s*\(\s*(\*|\w+)\s*\)", re.IGNORECASE)
-_GROUPED_TYPES: Final = frozenset(
-    {DataType.BOOL, DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64, DataType.VARCHAR,
-     DataType.TIMESTAMPTZ}
-)  # fmt: skip
+_AGGREGATE: Final = re.compile(r"(count|sum|avg|min|max)\s*\((.+)\)", re.IGNORECASE)
 
 
 class Cursor(NamedTuple):
@@ -64,6 +67,8 @@ class QueryPlan(NamedTuple):
     """The names of the output fields, if all are numbers or strings."""
     identity: object = None
     """Unused, like the two fields above. Programs for release 0.2.0 may pass or read them."""
+    group_paths: Mapping[str, JsonPath] = {}
+    """The path of each group key, by its name in `results`."""
 
     @property
     def needs_limit(self) -> bool:
@@ -104,8 +109,10 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
     is_iterator = boolean(params, {}, "iterator", "value for iterator field is invalid")
     boolean(params, {}, "reduce_stop_for_best", "value for reduce_stop_for_best is invalid")
     limit, offset = _window(params, entry.window_max)
-    groups = _fields_of(entry, params.get("group_by_fields", ""))
+    group_names = split_names(params.get("group_by_fields", ""))
     aggregates = [(name, found) for name in request.output_fields if (found := _AGGREGATE.fullmatch(name.strip()))]
+    check_path_count(entry.schema, [*group_names, *(match[2].strip() for _, match in aggregates)])
+    groups = {name: require_name(entry.schema, name, "group by", any_key=True) for name in dict.fromkeys(group_names)}
     is_count = bool(aggregates) and not groups and [_is_row_count(found) for _, found in aggregates] == [True]
     if is_count and len(request.output_fields) > 1:
         raise BadParameterError(f"{COUNT_FIELD.name} must be the only output field")
@@ -133,6 +140,7 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
         aggregation=aggregation,
         results=results,
         cursor=_cursor(params, is_iterator),
+        group_paths={name: target.path for name, target in groups.items()},
     )
     read = ShardRead(
         vchannel=entry.shards[0].vchannel,
@@ -177,12 +185,12 @@ def _cursor(params: Mapping[str, str], is_iterator: bool) -> Cursor | None:
 
 # --- aggregates -----------------------------------------------------------------------------------------------------
 def _aggregation(
-    entry: CollectionEntry, request: QueryRequest, groups: tuple[FieldSchema, ...]
+    entry: CollectionEntry, request: QueryRequest, groups: Mapping[str, FieldPath]
 ) -> tuple[Aggregation, tuple[FieldSchema, ...]]:
     if not request.output_fields:
         raise BadParameterError("group_by_fields needs output fields: grouped fields or aggregates")
-    for field in groups:
-        if field.data_type not in _GROUPED_TYPES:
+    for field, path in groups.values():
+        if not path and field.data_type not in GROUPED_TYPES:
             raise BadParameterError(f"group by field '{field.name}' has unsupported data type {field.data_type.label}")
     results: list[FieldSchema] = []
     aggregates: list[Aggregate] = []
@@ -191,65 +199,49 @@ def _aggregation(
         if found is not None:
             aggregate, kind = _aggregate(entry, found)
             aggregates.append(aggregate)
-            results.append(FieldSchema(field_id=0, name=name, data_type=kind, nullable=aggregate.function != "count"))
-            continue
-        grouped = next((one for one in groups if one.name == name), None)
-        if grouped is None:
+            results.append(describe_aggregate(name, aggregate.function, kind))
+        elif name in groups:
+            results.append(describe_key(name, groups[name]))
+        else:
             raise BadParameterError(f"output field '{name}' must be a group by field or an aggregate")
-        results.append(grouped)
-    return Aggregation(tuple(field.field_id for field in groups), tuple(aggregates)), tuple(results)
+    keys = dict.fromkeys(target.identity for target in groups.values())
+    field_ids, paths = tuple(field_id for field_id, _ in keys), tuple(path for _, path in keys)
+    return Aggregation(field_ids, tuple(aggregates), paths if any(paths) else ()), tuple(results)
 
 
 def _is_row_count(found: re.Match[str]) -> bool:
-    return found.group(1).lower() == "count" and found.group(2) == "*"
+    return found.group(1).lower() == "count" and found.group(2).strip() == "*"
 
 
 def _aggregate(entry: CollectionEntry, found: re.Match[str]) -> tuple[Aggregate, DataType]:
-    """Return the aggregate and its result type."""
-    function, name = found.group(1).lower(), found.group(2)
+    """Return the aggregate and the type of its input."""
+    function, name = found.group(1).lower(), found.group(2).strip()
     if name == "*":
         if function != "count":
             raise BadParameterError(f"aggregate {function}(*) is not supported, name a field")
         return Aggregate("count"), DataType.INT64
-    field = _field(entry, name, f"aggregate field '{name}' does not exist in collection schema")
+    field, path = require_name(entry.schema, name, "aggregate")
     kind = field.data_type
     comparable = kind.is_number or kind is DataType.VARCHAR or kind is DataType.TIMESTAMPTZ
-    if not (kind.is_number or function == "count" or (function in ("min", "max") and comparable)):
+    if not (path or kind.is_number or function == "count" or (function in ("min", "max") and comparable)):
         raise BadParameterError(f"aggregate {function} is not supported on field '{name}' of type {kind.label}")
-    outcomes = {
-        "count": DataType.INT64,
-        "avg": DataType.DOUBLE,
-        "sum": DataType.DOUBLE if kind.is_floating else DataType.INT64,
-    }
-    return Aggregate(function, field.field_id), outcomes.get(function, kind)
-
-
-def _fields_of(entry: CollectionEntry, text: str) -> tuple[FieldSchema, ...]:
-    names = [name.strip() for name in text.split(",") if name.strip()]
-    return tuple(
-        _field(entry, name, f"group by field '{name}' does not exist in collection schema")
-        for name in dict.fromkeys(names)
-    )
-
-
-def _field(entry: CollectionEntry, name: str, fault: str) -> FieldSchema:
-    field = entry.fields.get(name)
-    if field is None or field.is_dynamic:
-        raise BadParameterError(fault)
-    return field
+    return Aggregate(function, field.field_id, path), kind
 
 
 # --- order ----------------------------------------------------------------------------------------------------------
-def _order(entry: CollectionEntry, text: str, groups: tuple[FieldSchema, ...] | None) -> tuple[OrderKey, ...]:
+def _order(entry: CollectionEntry, text: str, groups: Mapping[str, FieldPath] | None) -> tuple[OrderKey, ...]:
     """Resolve the ORDER BY keys. With an aggregation, they must be grouping fields."""
     parts = order_parts(text)
     for part in parts:
         if _AGGREGATE.fullmatch(part.name):
             raise BadParameterError(f"ORDER BY on aggregate expression '{part.name}' is not yet supported")
-    keys = tuple(order_key(entry, part, "has type {} which is not sortable") for part in parts)
-    if groups is not None:
-        grouped = [field.name for field in groups]
-        for part in parts:
-            if part.name not in grouped:
-                raise BadParameterError(f"order_by field '{part.name}' must be one of the group by fields")
-    return keys
+    keys = []
+    for part in parts:
+        if groups is not None and part.name in groups:
+            field, path = groups[part.name]
+            keys.append(OrderKey(field.field_id, part.descending, part.nulls_first, path))
+            continue
+        keys.append(order_key(entry, part, "has type {} which is not sortable"))
+        if groups is not None:
+            raise BadParameterError(f"order_by field '{part.name}' must be one of the group by fields")
+    return tuple(keys)

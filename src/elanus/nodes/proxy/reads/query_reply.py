@@ -16,10 +16,9 @@ from elanus.model.errors import RequestError, UnsupportedError
 from elanus.model.reads import ELEMENT_POSITIONS_ID, OrderKey, QueryResult, ShardRead
 from elanus.model.requests import OutgoingField, QueryReply
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.nodes.proxy.reads.outputs import outgoing
+from elanus.nodes.proxy.reads.outputs import outgoing, to_computed_field
 from elanus.nodes.proxy.reads.query_plan import COUNT_FIELD, Cursor, QueryPlan
 from elanus.nodes.proxy.reads.reduce import cut_found, merge_parts
-from elanus.rows.time_and_geometry import to_output_field
 from elanus.search.merging.aggregate import finalize_aggregates
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.reduce import taken_rows
@@ -82,19 +81,25 @@ def _groups_reply(
     """Build an aggregation's reply, with groups in the requested order, else by value with nulls last."""
     assert plan.aggregation is not None
     groups, aggregates = finalize_aggregates(found, plan.aggregation)
-    by_id = dict(zip(plan.aggregation.group_field_ids, groups, strict=True))
+    by_key = dict(zip(plan.aggregation.group_keys, groups, strict=True))
     if groups:
-        keys_by_field = {key.field_id: key for key in plan.order}
-        order = [*plan.order, *(OrderKey(field_id) for field_id in by_id if field_id not in keys_by_field)]
-        columns = [by_id[key.field_id] for key in order]
+        requested = [(key.field_id, key.path) for key in plan.order]
+        others = [key for key in by_key if key not in requested]
+        # The columns of paths hold sort keys already.
+        order = [OrderKey(0, key.descending, key.nulls_first) for key in plan.order] + [OrderKey(0)] * len(others)
+        columns = [by_key[key] for key in (*requested, *others)]
         limit = plan.limit + plan.offset if plan.limit >= 0 else -1
         rows = ordered_rows(columns, order, np.arange(found.row_count), limit)[plan.offset :]
-        by_id = {field_id: column.take(rows) for field_id, column in by_id.items()}
+        by_key = {key: column.take(rows) for key, column in by_key.items()}
         aggregates = [column.take(rows) for column in aggregates]
-    _check_size([*by_id.values(), *aggregates])
+    _check_size([*by_key.values(), *aggregates])
     rest = iter(aggregates)
     fields = tuple(
-        to_output_field(field, by_id[field.field_id] if field.field_id else next(rest), plan.time_form)
+        to_computed_field(
+            field,
+            by_key[field.field_id, plan.group_paths.get(field.name, ())] if field.field_id else next(rest),
+            plan.time_form,
+        )
         for field in plan.results
     )
     return _reply(entry, parts, fields, tuple(field.name for field in plan.results))

@@ -276,9 +276,7 @@ def _target_recall(entry: CollectionEntry, engine: Mapping[str, Any], checked: M
 
 def _read_ids(outputs: Outputs, order: Sequence[OrderKey], grouping: Grouping | None) -> tuple[int, ...]:
     """Return the ids of the fields to fetch: outputs, sort keys, and the fields of a multi-field grouping."""
-    groups: tuple[int, ...] = ()
-    if grouping is not None and grouping.further_field_ids:
-        groups = (grouping.field_id, *grouping.further_field_ids)
+    groups = () if grouping is None else [field_id for field_id, _ in grouping.joined_keys]
     return tuple(dict.fromkeys((*outputs.ids, *(key.field_id for key in order), *groups)))
 
 

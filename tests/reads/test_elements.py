@@ -199,7 +199,7 @@ def test_fusion_of_elements_of_one_struct(client: MilvusClient, structs: Structs
     (hits,) = client.hybrid_search("s", request, RRFRanker(10), limit=12, output_fields=["$score[1]"])
     alone = {(key, position): value for value, key, position in elements_by_score(structs, query, "w", "l2")[:depth]}
     own_scores = [alone.get((hit["id"], hit["offset"])) for hit in hits]
-    assert [hit["entity"]["$score[1]"] for hit in hits] == pytest.approx(own_scores, rel=1e-4)
+    assert [hit["entity"]["$score[1]"] for hit in hits] == pytest.approx(own_scores, abs=1e-4)
     fused: dict[tuple[int, int], float] = {}
     for part, metric in (("v", "cosine"), ("w", "l2")):
         for number, (_, key, position) in enumerate(elements_by_score(structs, query, part, metric)[:depth], 1):

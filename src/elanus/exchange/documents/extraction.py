@@ -13,7 +13,8 @@ from typing import Final
 from elanus.base.limits import MIB
 from elanus.exchange.delimited import UnreadableError, find_encoding
 from elanus.exchange.documents.converters import OFFICE_EXTENSIONS, mail_sections, notebook_sections, office_sections
-from elanus.exchange.documents.markup import markdown_sections, rst_sections, take_front_matter
+from elanus.exchange.documents.markdown_files import read_markdown
+from elanus.exchange.documents.markup import rst_sections
 from elanus.exchange.documents.pdf import read_pdf
 from elanus.exchange.documents.sections import DOCUMENT_BYTES_MAX, Document, build_sections, normalize, number_lines
 from elanus.exchange.documents.web_pages import html_sections
@@ -44,10 +45,10 @@ def read_document(path: Path, encoding: str = "") -> Document:
         if extension in _CONVERTERS:
             return Document(_CONVERTERS[extension](path, name))
         text, guessed_encoding = _decode(path, encoding)
+        if extension in _MARKDOWN:
+            return read_markdown(text, name)._replace(guessed_encoding=guessed_encoding)
         if extension in _HTML:
             sections = html_sections(text, name)
-        elif extension in _MARKDOWN:
-            sections = markdown_sections(*take_front_matter(text), name)
         elif extension == ".rst":
             sections = rst_sections(text, name)
         else:

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from itertools import pairwise
 from typing import Final
 
-import yaml
+from elanus.exchange.documents.front_matter import read_front_matter
+from elanus.exchange.documents.sections import Heading, Section, build_sections, number_lines
 
-from elanus.exchange.documents.sections import Heading, Section, build_sections, normalize, number_lines
-
-_FRONT_MATTER: Final = re.compile(r"---[ \t]*\n(.{1,8192}?)\n---[ \t]*(?=\n|\Z)", re.DOTALL)
 _DATA_URL: Final = re.compile(r"data:[\w/+.-]{1,80};base64,[\w+/=]+", re.ASCII)
 _ADORNMENT: Final = re.compile(r"([!-/:-@\[-`{-~])\1+")
 _ADORNMENT_CHARACTERS_MIN: Final = 4
@@ -20,14 +17,10 @@ _ADORNMENT_CHARACTERS_MIN: Final = 4
 
 def take_front_matter(text: str) -> tuple[str, str]:
     """Return the title in the YAML front matter, and the text with empty lines in its place."""
-    if match := _FRONT_MATTER.match(text):
-        with suppress(yaml.YAMLError):  # Then it is text between two rules.
-            members = yaml.load(match[1], yaml.BaseLoader)
-            if isinstance(members, dict):
-                title = members.get("title")
-                blanked = "\n" * match[0].count("\n") + text[match.end() :]
-                return normalize(title) if isinstance(title, str) else "", blanked
-    return "", text
+    if not text.startswith("---"):
+        return "", text
+    title, _, body = read_front_matter(text)
+    return title.text, body
 
 
 def markdown_sections(stated_title: str, text: str, name: str) -> list[Section]:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
-from itertools import islice
+from functools import lru_cache
+from itertools import islice, pairwise
 from math import ceil
 from typing import Final, NamedTuple
 
@@ -22,6 +23,7 @@ from elanus.exchange.documents.token_budget import TokenBudget
 
 HEADING_SEPARATOR: Final = " > "
 _HEADING_SHARE_MAX: Final = 1 / 4
+_TABLE_HEADER_SHARE_MAX: Final = 1 / 2
 _PASSAGE_SHARE_MIN: Final = 1 / 6
 """Of the capacity. A cut leaves at least this much on both sides, if it can."""
 _PIECES_PER_CALL: Final = 1024
@@ -30,10 +32,15 @@ _SENTENCE_GAP: Final = re.compile(r"((?<=[^\s\d.]{2}[.!?।]) +(?=[^\sa-z])|(?<=
 _BLOCK: Final = re.compile(r".{1,16384}(?:\s|\Z)|.{16384}", re.DOTALL)
 """What the library splits at once. Its time grows with the square of a word's length."""
 _ITEM_START: Final = re.compile(r"\s*([-*+•|]|\d+[.)])\s")
+_TABLE_RULE: Final = re.compile(r"[\s>]*+(?=.*\|)\|?(?:\s*+:?-++:?\s*+(?:\||$))++")
+"""The line below the header of a Markdown table."""
 
 
 class Passage(NamedTuple):
-    """`text` is what the model reads: the `heading`, an empty line and the body. `line` is where the body begins."""
+    """`text` is what the model reads: the `heading`, an empty line and the body. `line` is where the body begins.
+
+    A body that begins within a table comes after that table's header.
+    """
 
     text: str
     heading: str
@@ -61,14 +68,17 @@ class _Piece(NamedTuple):
     text: str
     line: int | None
     strength: _Break
+    header: str = ""
+    """The first line of the table that it is in, with its line end."""
 
 
-def split_section(section: Section, budget: TokenBudget) -> Iterator[Passage]:
+def split_section(section: Section, budget: TokenBudget, *, repeats_headers: bool = True) -> Iterator[Passage]:
     """Yield passages that together have all of the section's text, each under its heading."""
     heading, lines = _fit_heading(section, budget)
     prefix = f"{heading}\n\n" if heading else ""
     capacity = budget.capacity - budget.size(prefix)
-    measured = list(_measure_pieces(_split_lines(lines), capacity, budget))
+    headers = _find_table_headers(lines, _TABLE_HEADER_SHARE_MAX * capacity, budget) if repeats_headers else {}
+    measured = list(_measure_pieces(_split_lines(lines, headers), capacity, budget))
     pieces = [piece for piece, _ in measured]
     offsets = np.cumsum([0, *(tokens for _, tokens in measured)])
     ranks = np.array([piece.strength << 32 | zlib.crc32(piece.text.encode()) for piece in pieces], np.int64)
@@ -76,10 +86,11 @@ def split_section(section: Section, budget: TokenBudget) -> Iterator[Passage]:
     while pending:
         start, stop = pending.pop()
         if offsets[stop] - offsets[start] <= capacity:
-            text = prefix + pieces[start].text + "".join(piece.gap + piece.text for piece in pieces[start + 1 : stop])
-            # The sum leaves out the gaps, which are tokens for some models.
+            first, *rest = pieces[start:stop]
+            text = prefix + first.header + first.text + "".join(piece.gap + piece.text for piece in rest)
+            # The sum leaves out the header and the gaps, which are tokens for some models.
             if stop - start == 1 or budget.size(text) <= budget.capacity:
-                yield Passage(text, heading, section.page, pieces[start].line)
+                yield Passage(text, heading, section.page, first.line)
                 continue
         cut = _choose_cut(offsets, ranks, start, stop, _PASSAGE_SHARE_MIN * capacity)
         pending += [(cut, stop), (start, cut)]
@@ -106,10 +117,25 @@ def _fit_heading(section: Section, budget: TokenBudget) -> tuple[str, Sequence[L
     return HEADING_SEPARATOR.join(shortened), [Line(parts[-1], first_line.number), *section.lines]
 
 
-def _split_lines(lines: Sequence[Line]) -> Iterator[_Piece]:
+def _find_table_headers(lines: Sequence[Line], tokens_max: float, budget: TokenBudget) -> dict[int, str]:
+    """Return the header to repeat for each further line of a table, by the line's index."""
+    headers = {}
+    header = ""
+    for index, (above, line) in enumerate(pairwise(lines), 1):
+        if "|" not in line.text:
+            header = ""
+        elif not header and "|" in above.text and _TABLE_RULE.fullmatch(line.text):
+            is_useful = any(map(str.isalnum, above.text)) and budget.size(above.text) <= tokens_max
+            header = f"{above.text}\n" if is_useful else ""
+        if header:
+            headers[index] = header
+    return headers
+
+
+def _split_lines(lines: Sequence[Line], headers: Mapping[int, str]) -> Iterator[_Piece]:
     previous, gap = "", "\n"
     is_code = False
-    for line in lines:
+    for index, line in enumerate(lines):
         if not line.text:
             gap = "\n\n"
             continue
@@ -117,10 +143,13 @@ def _split_lines(lines: Sequence[Line]) -> Iterator[_Piece]:
         if is_code:
             yield _Piece(gap, line.text, line.number, _Break.LINE if gap == "\n" else _Break.ITEM)
         else:
+            header = headers.get(index, "")
+            if header:  # A header stays with its rule and its first row.
+                strength = _Break.ITEM if index - 2 in headers else _Break.WORD
             first, *rest = _SENTENCE_GAP.split(line.text)
-            yield _Piece(gap, first, line.number, strength)
+            yield _Piece(gap, first, line.number, strength, header)
             for space, sentence in zip(rest[::2], rest[1::2], strict=True):
-                yield _Piece(space, sentence, line.number, _Break.SENTENCE)
+                yield _Piece(space, sentence, line.number, _Break.SENTENCE, header)
         if line.text.lstrip().startswith("```") and line.text.count("```") == 1:
             is_code = not is_code
         previous, gap = line.text, "\n"
@@ -128,17 +157,17 @@ def _split_lines(lines: Sequence[Line]) -> Iterator[_Piece]:
 
 def _measure_pieces(pieces: Iterator[_Piece], capacity: int, budget: TokenBudget) -> Iterator[tuple[_Piece, int]]:
     """Yield each piece with its tokens. One that would nearly fill a passage is divided."""
+    measure_header = lru_cache(maxsize=1)(budget.size)
     while batch := list(islice(pieces, _PIECES_PER_CALL)):
         for piece, tokens in zip(batch, budget.measure([piece.text for piece in batch]), strict=True):
-            if tokens < (1 - _PASSAGE_SHARE_MIN) * capacity:
+            free = capacity - measure_header(piece.header) if piece.header else capacity
+            if tokens < (1 - _PASSAGE_SHARE_MIN) * free:
                 yield piece, tokens
                 continue
             end = 0
-            for offset, text in _split_words(piece.text, max(1, capacity // 2), budget):
-                part = (
-                    _Piece(piece.text[end:offset], text, piece.line, _Break.WORD) if end else piece._replace(text=text)
-                )
-                yield part, budget.size(text)
+            for offset, text in _split_words(piece.text, max(1, free // 2), budget):
+                part = piece._replace(gap=piece.text[end:offset], strength=_Break.WORD) if end else piece
+                yield part._replace(text=text), budget.size(text)
                 end = offset + len(text)
 
 

@@ -40,6 +40,10 @@ class Document(NamedTuple):
     guessed_encoding: str = ""
     unread_pages: tuple[int, ...] = ()
     """The pages, from 1, that have no text, or much that cannot be decoded."""
+    source_sections: list[Section] | None = None
+    """A Markdown file as release 0.5.0 read it: with its HTML, and with TOML front matter as text."""
+    front_matter: Section | None = None
+    """The one of `sections` that has the searchable values of the front matter."""
 
 
 class Heading(NamedTuple):

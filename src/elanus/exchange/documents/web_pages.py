@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
+from contextlib import suppress
 from dataclasses import dataclass
 from html.parser import HTMLParser
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from elanus.exchange.delimited import UnreadableError
@@ -23,6 +25,9 @@ _MARGIN_NAMES: Final = frozenset(
     {"nav", "aside", "header", "footer", "navigation", "complementary", "banner", "contentinfo"}
 )
 """Tags, and the ARIA roles that stand for them."""
+_STRUCTURE_TAGS: Final = frozenset({"table", "ul", "ol", "dl", "pre", "h1", "h2", "h3", "h4", "h5", "h6"})
+_INLINE_TAGS: Final = frozenset({"a", "b", "strong", "i", "em", "u", "span", "code", "kbd", "sub", "sup", "mark"})
+_LABEL_ATTRIBUTES: Final = frozenset({"alt", "title", "label", "caption", "description"})
 
 
 def html_sections(html: str, name: str) -> list[Section]:
@@ -54,6 +59,24 @@ def convert_html(html: str) -> str:
     if any("depth" in str(warning.kind).lower() for warning in converted.warnings):
         raise UnreadableError("its elements are nested too deeply, so some of its text would be lost")
     return normalize(converted.content or "")
+
+
+def convert_fragment(html: str, first_number: int) -> list[Line]:
+    """Convert HTML that stands in another file from this line on. None of its words are lost.
+
+    It may be half of an element, or a component of MDX, so the plain text serves where the converter fails.
+    """
+    source = _HtmlFragment(html)
+    markdown = ""
+    # Markdown within a tag would lose its line ends.
+    if source.has_structure:
+        with suppress(UnreadableError):
+            markdown = convert_html(html).strip("\n")
+    if markdown and source.is_covered_by(markdown):
+        lines = [*((source.locate(text), text) for text in markdown.split("\n")), *source.labels]
+    else:
+        lines = source.list_plain_lines()
+    return [Line(normalize(text).replace("\n", " "), first_number + number - 1) for number, text in lines]
 
 
 class _Position(NamedTuple):
@@ -162,3 +185,42 @@ class _HtmlSource(HTMLParser):
             if offset == self._cursor or len(start) >= self._LETTERS_TRUSTED:
                 self._cursor = offset + len(letters if self._letters.startswith(letters, offset) else start)
         return self._last_number
+
+
+class _HtmlFragment(_HtmlSource):
+    """Also collects the plain text, and the `labels` that readers see in attributes, each with its line number."""
+
+    def __init__(self, html: str) -> None:
+        self.has_structure = False
+        self.labels: list[tuple[int, str]] = []
+        self._texts: dict[int, list[str]] = defaultdict(list)  # by line number
+        super().__init__(html)
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        super().handle_starttag(tag, attrs)
+        self.has_structure |= tag in _STRUCTURE_TAGS
+        self.labels += [(self.getpos()[0], value) for name, value in attrs if value and name in _LABEL_ATTRIBUTES]
+        self._separate(tag)
+
+    def handle_endtag(self, tag: str) -> None:
+        super().handle_endtag(tag)
+        self._separate(tag)
+
+    def _separate(self, tag: str) -> None:
+        if tag not in _INLINE_TAGS:
+            self._texts[self.getpos()[0]].append(" ")
+
+    def handle_data(self, data: str) -> None:
+        super().handle_data(data)
+        if self._open_tag not in ("script", "style"):
+            for number, text in enumerate(data.split("\n"), self.getpos()[0]):
+                self._texts[number].append(text)
+
+    def is_covered_by(self, markdown: str) -> bool:
+        """Return whether a conversion has all letters of the text."""
+        return Counter(normalize(self._letters)) <= Counter(markdown)
+
+    def list_plain_lines(self) -> list[tuple[int, str]]:
+        """Return the labels and the text of each line that has any."""
+        lines = [*self.labels, *((number, "".join(texts)) for number, texts in self._texts.items())]
+        return [(number, " ".join(text.split())) for number, text in sorted(lines, key=itemgetter(0)) if text.strip()]

@@ -23,7 +23,7 @@ from elanus.exchange.importing import (
     metric_for,
     text_search_parameters,
 )
-from elanus.exchange.proposal import EMBEDDED, MODEL_DIMENSION, WORDS, FieldProposal, Proposal
+from elanus.exchange.proposal import EMBEDDED, MODEL_DIMENSION, FieldProposal, Proposal
 from elanus.exchange.writing import write_requests
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
@@ -114,11 +114,11 @@ def collection_body(proposal: Proposal) -> b.CreateCollectionBody:
         if field.data_type.is_vector
     ]
     functions = []
-    if proposal.words:
-        fields.append(b.FieldBody(field_name=WORDS, data_type="SparseFloatVector"))
-        indexes.append(b.IndexBody(field_name=WORDS, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25"))
-        names = {"input_field_names": [proposal.words], "output_field_names": [WORDS]}
-        functions.append(b.FunctionBody(name="count_words", type="BM25", params={}, description="", **names))
+    for name, terms in proposal.term_fields.items():
+        fields.append(b.FieldBody(field_name=terms, data_type="SparseFloatVector"))
+        indexes.append(b.IndexBody(field_name=terms, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25"))
+        names = {"input_field_names": [name], "output_field_names": [terms]}
+        functions.append(b.FunctionBody(name=f"count_{terms}", type="BM25", params={}, description="", **names))
     if proposal.embed:
         dimension, model = {"dim": MODEL_DIMENSION}, proposal.model_parameters
         fields.append(b.FieldBody(field_name=EMBEDDED, data_type="FloatVector", element_type_params=dimension))

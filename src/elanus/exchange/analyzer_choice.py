@@ -7,7 +7,7 @@ import unicodedata
 from collections import Counter
 from collections.abc import Sequence
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from elanus.text.characters import marks
 
@@ -54,6 +54,31 @@ _ENGLISH_ASCII_SHARE_MIN: Final = 0.9
 _ENGLISH_WORD_SHARE_MIN: Final = 0.01
 _ENGLISH_WORDS_MIN: Final = 100
 """Fewer words may be English without any function word."""
+_URL: Final = re.compile(
+    r"(?<![\w.+-])(?:[\w.+-]++(?:://|@\w)|www\.|data:\w++/|(?:[\w-]++\.)++(?:[a-z]{2,}+/|(?:com|org|net)\b))[!-~]*+",
+    re.ASCII,
+)
+"""Also without its scheme, and a mail address."""
+_UNSPACED: Final = "|".join(script.pattern for name, script in _UNSPACED_SCRIPTS if name != "korean")
+_UNSPACED_PAIR: Final = re.compile(f"(?:{_UNSPACED}){{1,2}}")
+_WHOLE_WORD: Final = re.compile(r"\b[^\W\d_]++\b")
+"""The letters of a hash or a serial number are none."""
+_PHRASE_SHARE_MIN: Final = 0.25
+
+
+class Wordiness(NamedTuple):
+    """How well a column serves full-text search. Greater is better."""
+
+    has_phrases: bool
+    """Whether a good share of its values have several words."""
+    distinct_count: int
+
+
+def measure_wordiness(texts: Sequence[str]) -> Wordiness:
+    """Count the alphabetic words outside URLs. In a script without spaces, two characters count as a word."""
+    spaced = [_UNSPACED_PAIR.sub(r" \g<0> ", _URL.sub(" ", text.lower())) for text in texts if text]
+    phrase_count = sum(len(list(filter(_WHOLE_WORD.search, text.split()))) > 1 for text in spaced)
+    return Wordiness(phrase_count > _PHRASE_SHARE_MIN * len(spaced), len(set(_WHOLE_WORD.findall(" ".join(spaced)))))
 
 
 def choose_analyzer(texts: Sequence[str]) -> str:
@@ -90,7 +115,7 @@ def is_english(texts: Sequence[str]) -> bool:
 
 
 def _words(texts: Sequence[str]) -> list[str]:
-    return re.findall(r"[^\W\d_]+", " ".join(texts).lower())
+    return re.findall(r"[^\W\d_]+", _URL.sub(" ", " ".join(texts).lower()))
 
 
 def _count_function_words(words: Sequence[str]) -> dict[str, int]:

@@ -19,7 +19,6 @@ from elanus.exchange.proposal import (
     EMBEDDED,
     FAULTS_SHOWN,
     MODEL_DIMENSION,
-    WORDS,
     FieldProposal,
     Proposal,
     ProposalError,
@@ -49,9 +48,9 @@ def metric_for(vector_type: DataType) -> str:
 
 def text_search_parameters(proposal: Proposal, name: str) -> dict[str, Any]:
     """Return the parameters that give the field full-text search and `text_match`, if it is to have them."""
-    if name != proposal.words:
+    if name not in proposal.analyzers:
         return {}
-    return {"enable_analyzer": True, "enable_match": True, "analyzer_params": ANALYZERS[proposal.analyzer]}
+    return {"enable_analyzer": True, "enable_match": True, "analyzer_params": ANALYZERS[proposal.analyzers[name]]}
 
 
 def make_collection(client: Any, proposal: Proposal) -> None:
@@ -83,10 +82,10 @@ def _create_collection(client: Any, proposal: Proposal, model_dimension: int) ->
         schema.add_field(name, kinds[field.data_type.name], **_parameters(field), **more)
         if field.data_type.is_vector:
             indexes.add_index(name, index_type="AUTOINDEX", metric_type=field.metric or metric_for(field.data_type))
-    if proposal.words:
-        schema.add_field(WORDS, kinds.SPARSE_FLOAT_VECTOR)
-        schema.add_function(pymilvus.Function("count_words", pymilvus.FunctionType.BM25, [proposal.words], [WORDS]))
-        indexes.add_index(WORDS, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
+    for name, terms in proposal.term_fields.items():
+        schema.add_field(terms, kinds.SPARSE_FLOAT_VECTOR)
+        schema.add_function(pymilvus.Function(f"count_{terms}", pymilvus.FunctionType.BM25, [name], [terms]))
+        indexes.add_index(terms, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
     if proposal.embed:
         schema.add_field(EMBEDDED, kinds.FLOAT_VECTOR, dim=model_dimension)
         kind, params = pymilvus.FunctionType.TEXTEMBEDDING, proposal.model_parameters

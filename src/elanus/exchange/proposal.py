@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 from elanus.base.errors import ElanusError
 from elanus.base.limits import FIELD_COUNT_MAX, JSON_BYTES_MAX
 from elanus.base.platform import SYSTEM
-from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice
+from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice, measure_wordiness
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.json_tables import list_names
 from elanus.exchange.table_detection import UNNAMED, RowFault
@@ -88,6 +88,21 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The local model for `embed`, if it is not `MODEL`. The prompts replace that model's own."""
     ingestion_prompt: str = ""
     search_prompt: str = ""
+    more_words: dict[str, str] = {}
+    """Further text fields to index, each with its analyzer."""
+
+    @property
+    def analyzers(self) -> dict[str, str]:
+        """The analyzer of each text field that gets full-text search."""
+        return ({self.words: self.analyzer} if self.words else {}) | self.more_words
+
+    @property
+    def term_fields(self) -> dict[str, str]:
+        """The name of the BM25 function's output for each of those fields."""
+        outputs: dict[str, str] = {}
+        for name in self.analyzers:
+            outputs[name] = _free(f"{WORDS}_{name}" if outputs else WORDS, [*self.fields, *outputs.values()])
+        return outputs
 
     @property
     def model_parameters(self) -> dict[str, str]:
@@ -137,12 +152,12 @@ def convert_proposal(members: Mapping[str, Any]) -> Proposal:
     for field in found.fields.values():
         if field.data_type is DataType.ARRAY:
             _type_named(field.element)
-    missing = {found.words, found.embed} - {"", *found.fields}
+    missing = {*found.analyzers, found.embed} - {"", *found.fields}
     if missing or found.decimal not in (".", ","):
         wrong = f"no field {min(missing)}" if missing else "a decimal mark other than . and ,"
         raise ProposalError(f"the import schema has {wrong}")
-    if found.analyzer not in ANALYZERS:
-        raise ProposalError(f"unknown analyzer {found.analyzer}; the analyzers are {', '.join(ANALYZERS)}")
+    if unknown := {found.analyzer, *found.more_words.values()} - ANALYZERS.keys():
+        raise ProposalError(f"unknown analyzer {min(unknown)}; the analyzers are {', '.join(ANALYZERS)}")
     keys = [name for name, field in found.fields.items() if field.key]
     if len(keys) != 1:
         raise ProposalError(f"one field is the key, and here there are {len(keys)}")
@@ -154,7 +169,7 @@ def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], n
     lines = [f"# {_one_line(note)}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
     roles = {"words": proposal.words, "analyzer": proposal.words and proposal.analyzer, "embed": proposal.embed}
-    roles |= {name: getattr(proposal, name) for name in ("model", "ingestion_prompt", "search_prompt")}
+    roles |= {name: getattr(proposal, name) for name in ("more_words", "model", "ingestion_prompt", "search_prompt")}
     lines += [f"{name} = {_toml(value)}" for name, value in (plain | {k: v for k, v in roles.items() if v}).items()]
     lines += ["", "[fields]"]
     heads = {
@@ -266,6 +281,7 @@ class TextColumns(NamedTuple):
     embed: str = ""
     words: str = ""
     analyzer: str = ""
+    more_words: tuple[str, ...] = ()
 
 
 def propose(
@@ -305,24 +321,30 @@ def propose(
     else:
         fields = {_free("id", fields): FieldProposal("INT64", key=True, auto=True), **fields}
     embedded = _text_field(texts.embed, "embed", names, fields) if texts.embed else ""
-    words = _text_field(texts.words, "index for full-text search", names, fields) if texts.words else ""
+    named = filter(None, (texts.words, *texts.more_words))
+    indexed = [_text_field(column, "index for full-text search", names, fields) for column in named]
+    words, *more_words = dict.fromkeys(indexed or [""])
     if not embedded and not words and not any(field.data_type.is_vector for field in fields.values()):
-        words = _longest_text_field(columns, names, fields)
+        words = _choose_text_field(columns, names, fields)
         if not words:
             fields[_free(PLACEHOLDER, fields)] = FieldProposal("FLOAT_VECTOR", dim=2)
-    for name in filter(None, (embedded, words)):
+    for name in filter(None, (embedded, words, *more_words)):
         fields[name] = msgspec.structs.replace(fields[name], nullable=False)
-    proposal = Proposal(collection, fields, spelling.decimal, spelling.dates, words, embedded)
-    proposal = _limit_fields(proposal, found, keeps_names=not any(source.is_text for source in sources))
     if texts.analyzer and not words:
         raise ProposalError("--analyzer is for full-text search: name its column with --words")
-    analyzer = texts.analyzer or (suggest_analyzers(proposal, found)[words] if words else STANDARD)
-    return convert_proposal(msgspec.to_builtins(msgspec.structs.replace(proposal, analyzer=analyzer)))
+    samples = {names[name]: column.sample for name, column in columns.items()}
+    analyzers = {name: texts.analyzer or choose_analyzer(samples[name]) for name in (words, *more_words) if name}
+    analyzer = analyzers.pop(words, STANDARD)
+    proposal = Proposal(
+        collection, fields, spelling.decimal, spelling.dates, words, embedded, analyzer, more_words=analyzers
+    )
+    proposal = _limit_fields(proposal, found, keeps_names=not any(source.is_text for source in sources))
+    return convert_proposal(msgspec.to_builtins(proposal))
 
 
 def _field_count(proposal: Proposal) -> int:
     """Return the number of fields that the columns and the functions' outputs would take, each in its own."""
-    return len(proposal.fields.keys() - {DYNAMIC_FIELD_NAME}) + bool(proposal.words) + bool(proposal.embed)
+    return len(proposal.fields.keys() - {DYNAMIC_FIELD_NAME}) + len(proposal.analyzers) + bool(proposal.embed)
 
 
 def _limit_fields(proposal: Proposal, found: SurveyResult, *, keeps_names: bool) -> Proposal:
@@ -331,10 +353,11 @@ def _limit_fields(proposal: Proposal, found: SurveyResult, *, keeps_names: bool)
     `keeps_names` is that of `adapt_proposal`, so that a later import uses the same keys.
     """
     surveys = _surveys(proposal, found)
+    inputs = {*proposal.analyzers, proposal.embed}
     movable = [
         name
         for name, field in reversed(proposal.fields.items())
-        if not (field.key or field.undeclared or field.data_type.is_vector or name in (proposal.words, proposal.embed))
+        if not (field.key or field.undeclared or field.data_type.is_vector or name in inputs)
     ]
     movable.sort(key=lambda name: surveys[name].longest > _DYNAMIC_VALUE_BYTES)
     moved = movable[: max(0, _field_count(proposal) - FIELD_COUNT_MAX)]
@@ -462,8 +485,8 @@ def notes_on(
         is_filled = field.data_type.is_string and not (field.nullable or field.key or name == proposal.embed)
         if is_filled and column.has_nulls:
             notes.append(f"{name} is not nullable, so its missing values become empty strings")
-        if name == proposal.words:
-            notes.append(describe_choice(name, proposal.analyzer, column.sample))
+        if analyzer := proposal.analyzers.get(name):
+            notes.append(f"{describe_choice(name, analyzer, column.sample)}; --words chooses the columns")
     return notes
 
 
@@ -515,7 +538,7 @@ def _is_key(found: ColumnType, column: ColumnSurvey) -> bool:
     return len(values) == column.count > 0 and pc.count_distinct(values).as_py() == len(values)
 
 
-def _free(name: str, fields: Mapping[str, FieldProposal]) -> str:
+def _free(name: str, fields: Collection[str]) -> str:
     while name in fields:
         name = f"{name}_"
     return name
@@ -531,17 +554,24 @@ def _text_field(column: str, purpose: str, names: Mapping[str, str], fields: Map
     return name
 
 
-def _longest_text_field(
+def _choose_text_field(
     columns: Mapping[str, ColumnSurvey], names: Mapping[str, str], fields: Mapping[str, FieldProposal]
 ) -> str:
-    """Return the text field with the longest mean length, for full-text search, or "" if none is long enough."""
-    mean = {
-        names[name]: column.text_bytes / max(1, column.text_count)
+    """Return the text field with the most to search for, or "" if none is long enough.
+
+    A short column is chosen only if it has phrases, and the long ones have no words at all.
+    """
+    texts = {
+        names[name]: column
         for name, column in columns.items()
         if fields[names[name]].data_type.is_string and not fields[names[name]].key
     }
-    best = max(mean, key=lambda name: mean[name], default="")
-    return best if best and mean[best] >= _WORDY_BYTES else ""
+    mean_bytes = {name: column.text_bytes / max(1, column.text_count) for name, column in texts.items()}
+    wordiness = {name: measure_wordiness(column.sample) for name, column in texts.items()}
+    candidates = [name for name in texts if mean_bytes[name] >= _WORDY_BYTES]
+    if candidates and not any(wordiness[name].distinct_count for name in candidates):
+        candidates += [name for name in texts if wordiness[name].has_phrases]
+    return max(candidates, key=lambda name: (wordiness[name], mean_bytes[name]), default="")
 
 
 def adapt_proposal(
@@ -583,7 +613,7 @@ def adapt_proposal(
             )
             changed = {name: value for name, value in limits.items() if value != getattr(guess, name)}
             fields[field.name] = msgspec.structs.replace(fields[field.name], **changed)
-    return msgspec.structs.replace(guessed, collection=schema.name, fields=fields, words="", embed="")
+    return msgspec.structs.replace(guessed, collection=schema.name, fields=fields, words="", more_words={}, embed="")
 
 
 def _match_fields(

@@ -19,8 +19,10 @@ def create_collection(client: Any, args: argparse.Namespace, proposal: Proposal)
     try:
         make_collection(client, proposal)
     except call_errors() as error:
-        is_guess = proposal.analyzer == UNICODE and not args.analyzer
+        is_guess = UNICODE in proposal.analyzers.values() and not args.analyzer
         if not is_guess or UNICODE not in describe_error(error):
             raise
         print_note(f"This server has no {UNICODE} analyzer, so {STANDARD} is used, which cuts words at some marks.")
-        make_collection(client, msgspec.structs.replace(proposal, analyzer=STANDARD))
+        analyzers = {name: STANDARD if kind == UNICODE else kind for name, kind in proposal.analyzers.items()}
+        analyzer = analyzers.pop(proposal.words, STANDARD)
+        make_collection(client, msgspec.structs.replace(proposal, analyzer=analyzer, more_words=analyzers))

@@ -22,6 +22,7 @@ from list_api import PUBLIC_MODULES, SOURCE
 import elanus
 from elanus.access import privileges
 from elanus.app import cli
+from elanus.app.commands.command_table import COMMANDS, GROUPS
 from elanus.app.config import settings
 from elanus.base import limits
 from elanus.base.errors import ElanusError
@@ -102,9 +103,10 @@ def commands() -> str:
     (subparsers,) = (action for action in cli.parser()._actions if isinstance(action, argparse._SubParsersAction))
     parts = [
         table(
-            ("Command", "Purpose"),
-            ((f"[`{one.dest}`](#elanus-{one.dest})", one.help) for one in subparsers._choices_actions),
+            (title, "Purpose"),
+            ((f"[`{command.name}`](#elanus-{command.name})", command.summary) for command in group),
         )
+        for title, group in GROUPS.items()
     ]
     header = ("Argument", "Meaning")
     arguments = {name: argument_rows(command) for name, command in subparsers.choices.items()}
@@ -112,8 +114,8 @@ def commands() -> str:
         title: {option: arguments[name][option] for option in options.split()}
         for title, (name, options) in SHARED_OPTIONS.items()
     }
-    for name, command in subparsers.choices.items():
-        parts += [f"## elanus {name}", command.description or ""]
+    for name, command in COMMANDS.items():
+        parts += [f"## elanus {name}", subparsers.choices[name].description or "", f"Example: `{command.example}`"]
         titles = [title for title, group in groups.items() if group.keys() <= arguments[name].keys()]
         shared_rows = {row for title in titles for row in groups[title].values()}
         if own_rows := [row for row in arguments[name].values() if row not in shared_rows]:

@@ -166,14 +166,14 @@ if __name__ == "__main__":
 
     compat.set_call_aliases(enabled=False)  # as the entry point does
     from elanus.app import cli
-    from elanus.app.commands import cluster
+    from elanus.app.commands import cluster, serve
     from elanus.app.config import settings
     from elanus.app.server import embedded_server
     from elanus.base.process.parent_death import end_with_parent
     from elanus.index.scan import faiss_kernels
     from elanus.wire.proto.messages import messages
 
-    assert cluster  # preloaded, like the modules that a server imports at startup
+    assert cluster and serve  # preloaded, like the modules that a server imports at startup
     settings.describe()
     faiss_kernels.library()
     messages()

@@ -1,102 +1,35 @@
-"""The `elanus` command, with `serve`, `demo` and `settings`. The other subcommands are in `commands`.
+"""The `elanus` command: parses the arguments, and turns errors into one line on standard error plus an exit code.
 
-This module only turns flags into `Settings`, and errors into one line on standard error plus an exit code. `elanus
-serve` must be ready within a second, so nothing here imports what serving does not need; that is also why it uses
-argparse.
+Imports are most of a short command's time. So the help needs only `commands.command_table`, a command's parser only
+its flags, and its implementation is imported when it runs.
 """
 
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import sys
-from collections.abc import Callable, Sequence
-from functools import partial
-from importlib import import_module
+from collections.abc import Iterable, Sequence
 
 import elanus
-from elanus.app.commands import (
-    backup_args,
-    check_args,
-    cluster_args,
-    erase_args,
-    explain_args,
-    flags,
-    fork_args,
-    history_args,
-    jobs_args,
-    keys_args,
-    leases_args,
-    migrate_args,
-    table_args,
-    tune_args,
-    ui_args,
-)
-from elanus.app.commands.demo import demonstrate
-from elanus.app.config import settings
-from elanus.app.config.local_paths import is_bucket_url
-from elanus.app.config.settings import Settings
-from elanus.app.prefork.launch import serve_with_processes
-from elanus.app.server.access import is_unauthenticated
-from elanus.app.server.bound_server import start_bound
-from elanus.app.server.listener import console_line
-from elanus.app.server.serve import (
-    ERROR_PREFIX,
-    EXIT_FAILED,
-    ServerAddresses,
-    ServerHooks,
-    exit_code,
-    forever,
-    leave,
-    run_and_exit,
-    warn_of_open_port,
-)
+from elanus.app.commands.command_table import COMMANDS, GROUPS, Command, Implementation, import_command_module
+from elanus.app.commands.name_hints import format_hint
+from elanus.app.exit_codes import ERROR_PREFIX, EXIT_FAILED, EXIT_WRONG_SETTINGS, exit_code, leave
 from elanus.base.addresses import bypass_proxy_for_loopback
 from elanus.base.errors import ElanusError
 from elanus.base.platform import SYSTEM
-
-FLAGS = (
-    "--data",
-    "--cache",
-    "--read-only",
-    "--host",
-    "--port",
-    "--processes",
-    "--metrics-port",
-    "--connection-age-max",
-    *flags.SECURITY,
-    "--log-level",
-    "--memory",
-)
-
-SERVE = (
-    "Run a standalone server: all roles on one data directory or in one bucket, with no other services. "
-    "Ctrl-C or SIGTERM stops it after in-flight calls finish. Settings come from the defaults, the "
-    "--config file, ELANUS_* variables and these options, each overriding the previous."
-)
-MILVUS = (
-    "Run a standalone server with the command of Milvus's container. Unlike `serve`, it uses /var/lib/milvus and "
-    "0.0.0.0 by default, and reads Milvus's settings for authorization, the root password and ports."
-)
-MILVUS_GREETING = "Elanus takes the place of Milvus. Welcome to use Milvus!\n"
-"""Testcontainers waits for the second sentence."""
-STOP = (
-    "Stop the helper process that serves an embedded store, so that its directory can be copied or removed. "
-    "Fails while the store has a client."
-)
-DEMO = "Start a server, load 7,000 Debian packages, and run semantic searches on them, with and without filters."
-LIST = "List every setting with its default, bounds and environment variable."
-
-PrintLine = Callable[[str], object]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the console script and exit. If `arguments` is given, return on success instead."""
     SYSTEM.use_utf8_output()
-    args = parser().parse_args(arguments)
+    args = _parse(sys.argv[1:] if arguments is None else arguments)
     bypass_proxy_for_loopback(os.environ)
     code = 0
     try:
+        if arguments is None and isinstance(args.action, Implementation):
+            _import_frozen(args.action.module)
         args.action(args)
         sys.stdout.flush()
     except BrokenPipeError:
@@ -114,114 +47,66 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.exit(code)
 
 
+def _import_frozen(module: str) -> None:
+    """Import an implementation without garbage collection: its objects stay, so collecting them only takes time."""
+    gc.disable()
+    import_command_module(module)
+    gc.freeze()
+    gc.enable()
+
+
+def _parse(words: Sequence[str]) -> argparse.Namespace:
+    """Parse a command line. Exits for the help, and with the command's own usage for wrong arguments."""
+    name = next((word for word in words if not word.startswith("-")), "")
+    top, parsers = _build_parsers([COMMANDS[name]] if name in COMMANDS else [])
+    if not words:
+        top.print_help()
+        top.exit(EXIT_WRONG_SETTINGS)
+    if name == words[0] and name not in COMMANDS:
+        top.error(f"unknown command {name!r}{format_hint(name, list(COMMANDS), 'commands')}")
+    args, unknown = top.parse_known_args(words)
+    if unknown:
+        parsers[name].error(f"unrecognized arguments: {' '.join(unknown)}")
+    return args
+
+
 def parser() -> argparse.ArgumentParser:
     """Build the parser for the whole command line."""
+    return _build_parsers(COMMANDS.values())[0]
+
+
+def _build_parsers(commands: Iterable[Command]) -> tuple[argparse.ArgumentParser, dict[str, argparse.ArgumentParser]]:
+    """Return a parser that knows at least these commands, and their own parsers by name."""
     top = argparse.ArgumentParser(
-        prog="elanus", description="Elanus: a vector database that works with any Milvus client."
+        prog="elanus",
+        usage="%(prog)s COMMAND ...",
+        description=_format_overview(),
+        epilog="`elanus COMMAND --help` shows a command's options and an example.",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     version = f"elanus {elanus.__version__}"
     top.add_argument("--version", action="version", version=version, help="show the version and exit")
-    commands = top.add_subparsers(metavar="COMMAND", required=True)
-    _add_serve(commands.add_parser("serve", help="run a standalone server", description=SERVE))
-    _add_milvus(commands.add_parser("milvus", help="run a server in place of a Milvus container", description=MILVUS))
-    _add_stop(commands.add_parser("stop", help="stop the helper process of an embedded store", description=STOP))
-    cluster_args.add(commands)
-    migrate_args.add(commands)
-    backup_args.add(commands)
-    fork_args.add(commands)
-    history_args.add(commands)
-    keys_args.add(commands)
-    erase_args.add(commands)
-    jobs_args.add(commands)
-    leases_args.add(commands)
-    check_args.add(commands)
-    table_args.add(commands)
-    explain_args.add(commands)
-    tune_args.add(commands)
-    ui_args.add(commands)
-    _add_demo(
-        commands.add_parser("demo", help="start a server and run semantic searches on real data", description=DEMO)
+    subparsers = top.add_subparsers(
+        prog="elanus", metavar="COMMAND", required=True, help=argparse.SUPPRESS, parser_class=_CommandParser
     )
-    _add_settings(commands.add_parser("settings", help="list every setting", description=LIST))
-    return top
+    for module in dict.fromkeys(command.flags_module for command in commands):
+        import_command_module(module).add(subparsers)
+    return top, dict(subparsers.choices)
 
 
-def _add_serve(command: argparse.ArgumentParser) -> None:
-    flags.add(command, *FLAGS)
-    command.set_defaults(action=_serve)
+class _CommandParser(argparse.ArgumentParser):
+    def format_help(self) -> str:
+        """Append the example. As an epilog it would be wrapped, and could not be copied."""
+        return f"{super().format_help()}\nexample:\n  {COMMANDS[self.prog.split()[-1]].example}\n"
 
 
-def _add_milvus(command: argparse.ArgumentParser) -> None:
-    command.add_argument("verb", choices=("run",), help="as for Milvus")
-    command.add_argument("mode", choices=("standalone",), help="for a cluster, see `elanus run`")
-    flags.add(command, *FLAGS)
-    command.set_defaults(action=_serve_as_milvus)
-
-
-def _add_stop(command: argparse.ArgumentParser) -> None:
-    command.add_argument("directory", metavar="DIR", help="the directory that was passed to elanus.connect")
-    command.set_defaults(action=_stop)
-
-
-def _stop(args: argparse.Namespace) -> None:
-    sys.stdout.write("The helper has stopped.\n" if elanus.stop(args.directory) else "No helper is running.\n")
-
-
-def _add_demo(command: argparse.ArgumentParser) -> None:
-    command.add_argument("words", nargs="*", help="your own search query")
-    command.add_argument(
-        "--data",
-        metavar="DIR",
-        type=flags.local_directory,
-        help="keep the demo's data here (default: a temporary directory)",
-    )
-    command.add_argument("--ui", action="store_true", help="end in the web console, and serve until Ctrl-C")
-    ui_args.add_no_browser(command)
-    command.set_defaults(action=_demo)
-
-
-def _demo(args: argparse.Namespace) -> None:
-    demonstrate(" ".join(args.words), args.data, ui=args.ui, opens_browser=not args.no_browser)
-
-
-def _add_settings(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--markdown", action="store_true", help="print the text of docs/reference/settings.md")
-    command.set_defaults(action=_list_settings)
-
-
-def _list_settings(args: argparse.Namespace) -> None:
-    print_line: PrintLine = sys.stdout.write
-    if args.markdown:
-        print_line(settings.markdown())
-        return
-    for setting in settings.describe():
-        print_line(f"{setting.name} = {setting.default!r}\n    {setting.description}\n")
-        print_line("    " + f"{setting.kind} {setting.bounds}".rstrip() + f"   {setting.variable}\n")
-
-
-def _serve(args: argparse.Namespace) -> None:
-    _run_server(flags.load(args))
-
-
-def _serve_as_milvus(args: argparse.Namespace) -> None:
-    _run_server(import_module("elanus.app.commands.milvus").load_settings(args), MILVUS_GREETING)
-
-
-def _run_server(chosen: Settings, greeting: str = "") -> None:
-    warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
-    ready = partial(_announce, chosen, greeting)
-    serve_with_processes(chosen, ready)
-    if is_bucket_url(chosen.storage.data):
-        run_and_exit(import_module("elanus.app.bucket.server").BucketServer.start, chosen, ServerHooks(ready, forever))
-    run_and_exit(start_bound, chosen, ServerHooks(ready, forever))
-
-
-def _announce(chosen: Settings, greeting: str, running: ServerAddresses) -> None:
-    location = chosen.storage.data
-    if not is_bucket_url(location):
-        location = SYSTEM.absolute_path(location)
-    line = f"Elanus {elanus.__version__} serves {location} on {running.address}"
-    if running.metrics_port >= 0:
-        line += f", metrics on port {running.metrics_port}"
-    sys.stdout.write(f"{line}\n{console_line(chosen.server, running.address)}{greeting}")
-    sys.stdout.flush()
+def _format_overview() -> str:
+    """List the commands by group, those of the first with their examples."""
+    lines = ["Elanus: a vector database that works with any Milvus client."]
+    for position, (title, commands) in enumerate(GROUPS.items()):
+        lines += ["", f"{title}:"]
+        for command in commands:
+            lines.append(f"  {command.name:<10}{command.summary}")
+            if position == 0:
+                lines.append(f"  {'':<10}  $ {command.example}")
+    return "\n".join(lines)

@@ -1,12 +1,11 @@
 """The entry point of the `elanus` command and of `python -m elanus`.
 
-It handles stop signals before it imports the command line, which takes a second or more. A container's first process
+It handles stop signals before it imports a command, which may take a second or more. A container's first process
 ignores every signal for which it has no handler, so a SIGTERM during those imports would be lost.
 """
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import sys
@@ -31,10 +30,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
             sys.stdout.write(DEMO_GREETING)
             sys.stdout.flush()
         compat.set_call_aliases(enabled=False)
-        gc.disable()  # Imported objects stay, so collecting among them only takes time.
-        import_module("elanus.app.cli")
-        gc.freeze()
-        gc.enable()
     import_module("elanus.app.cli").main(arguments)
 
 

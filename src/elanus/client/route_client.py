@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import socket
-from collections.abc import Mapping
-from contextlib import suppress
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
+from datetime import datetime
 from http.client import HTTPException
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from elanus.base.errors import UnavailableError
+from elanus.base.errors import ElanusError, UnavailableError
 from elanus.client.endpoint import Endpoint, exchange
 
 
@@ -60,3 +63,42 @@ class RouteClient:
         with suppress(IndexError):  # Another thread may take the last one.
             while self._idle:
                 self._idle.pop().close()
+
+
+def post_json(
+    endpoint: Endpoint,
+    path: str,
+    body: Mapping[str, Any],
+    timeout_s: float | None,
+    make_error: Callable[[int, str], Exception],
+) -> Any:
+    """Send `body` as JSON, once, and return the response's `data`. Raises `make_error(code, message)` on failure."""
+    sent = json.dumps(body, default=_plain).encode()
+    headers = {"Content-Type": "application/json"}
+    if timeout_s is not None:
+        headers["Request-Timeout"] = str(timeout_s)
+    try:
+        with closing(RouteClient(endpoint, timeout_s)) as client:
+            status, _, received = client.post(path, sent, headers)
+    except UnavailableError as error:
+        raise make_error(error.code, error.message) from error
+    try:
+        reply = json.loads(received)
+        code = reply["code"]
+    except (ValueError, KeyError, TypeError):
+        reason = f"{endpoint.address} does not serve {path} (HTTP {status}); it needs a current Elanus server"
+        raise make_error(ElanusError.code, reason) from None
+    if code:
+        raise make_error(code, reply.get("message", ""))
+    return reply.get("data")
+
+
+def _plain(value: Any) -> Any:
+    """Convert NumPy values, times and binary vectors for JSON."""
+    if isinstance(value, datetime):
+        return value.isoformat()
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    if not hasattr(value, "tolist"):
+        raise TypeError(f"{type(value).__name__} cannot be sent as JSON")
+    return value.tolist()

@@ -17,7 +17,7 @@ from elanus.functions.schema import with_outputs_marked
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.index import IndexDefinition
 from elanus.model.properties import DEFAULT_TIMEZONE
-from elanus.model.schema import FIRST_USER_FIELD_ID, CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import FIRST_USER_FIELD_ID, TTL_FIELD_PROPERTY, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.schema_changes import (
     AddFunctionField,
     AddIndexedField,
@@ -28,7 +28,6 @@ from elanus.model.schema_changes import (
     SchemaChange,
 )
 from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
-from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.rows.names import SYSTEM_FIELD_NAMES
 from elanus.rows.schema import check_schema
 from elanus.rows.structs import counting_subfield

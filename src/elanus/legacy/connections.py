@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from http.client import HTTPConnection
 
-from elanus.app.admin.backup_client import IDLE_S_MAX, parse_endpoint
+from elanus.app.admin.backup_client import IDLE_S_MAX
+from elanus.app.server_location import parse_endpoint
 from elanus.client.endpoint import Endpoint
 
 

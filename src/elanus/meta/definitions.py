@@ -18,9 +18,10 @@ from elanus.meta.records import Collection, PastDefinition
 from elanus.model.errors import BadParameterError
 from elanus.model.history import format_time
 from elanus.model.properties import ROW_SECURITY_PROPERTIES, TIMEZONE_PROPERTY
+from elanus.model.schema import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.segment import Manifest
 from elanus.model.timestamp import compose, physical_ms
-from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY, has_ttl
+from elanus.model.ttl import has_ttl
 
 _READ_PROPERTIES: Final = (TTL_PROPERTY, TTL_FIELD_PROPERTY, TIMEZONE_PROPERTY)
 """The properties that decide which rows a read returns."""

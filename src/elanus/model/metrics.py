@@ -8,12 +8,13 @@ serves the collection needs the package installed.
 from __future__ import annotations
 
 from functools import cache
-from typing import Final, Protocol, runtime_checkable
-
-import numpy as np
-import numpy.typing as npt
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from elanus.base.entry_points import ExtensionError, load_extension
+
+if TYPE_CHECKING:  # The command line reads schemas and settings without NumPy.
+    import numpy as np
+    import numpy.typing as npt
 
 GROUP: Final = "elanus.metrics"
 

@@ -20,8 +20,7 @@ from elanus.model.errors import BadParameterError
 from elanus.model.history import HISTORY_PROPERTY, check_history
 from elanus.model.index import MMAP, WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
 from elanus.model.recall import TARGET_RECALL, parse_target
-from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY
-from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
+from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel
 
 AUTO_COMPACTION_PROPERTY: Final = "collection.autocompaction.enabled"

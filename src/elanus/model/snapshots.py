@@ -7,6 +7,7 @@ from enum import StrEnum
 import msgspec
 
 from elanus.model.requests import CollectionRequest, Request
+from elanus.model.types import SnapshotRestoreState
 
 
 class SnapshotRequest(CollectionRequest, frozen=True, kw_only=True):
@@ -66,14 +67,6 @@ class SnapshotReply(Request, frozen=True, kw_only=True):
     partitions: tuple[str, ...]
     created_ms: int
     location: str
-
-
-class SnapshotRestoreState(StrEnum):
-    """The state of a restore job, with the names that clients see."""
-
-    EXECUTING = "RestoreSnapshotExecuting"
-    COMPLETED = "RestoreSnapshotCompleted"
-    FAILED = "RestoreSnapshotFailed"
 
 
 class SnapshotJobReply(Request, frozen=True, kw_only=True):

@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 import msgspec
 import numpy as np
 
 from elanus.model.columns import Column, Mask
-from elanus.model.schema import CollectionSchema
+from elanus.model.schema import TTL_FIELD_PROPERTY, TTL_PROPERTY, CollectionSchema
 from elanus.model.timestamp import compose
-
-TTL_PROPERTY: Final = "collection.ttl.seconds"
-"""The collection property for a collection-wide TTL."""
-TTL_FIELD_PROPERTY: Final = "ttl_field"
-"""The collection property that names the field holding each row's expiry time."""
 
 
 class Expiry(msgspec.Struct, frozen=True):

@@ -238,3 +238,11 @@ class SegmentStatus(IntEnum):
     GROWING = 2
     SEALED = 3
     FLUSHED = 4
+
+
+class SnapshotRestoreState(StrEnum):
+    """The state of a restore job, with the names that clients see."""
+
+    EXECUTING = "RestoreSnapshotExecuting"
+    COMPLETED = "RestoreSnapshotCompleted"
+    FAILED = "RestoreSnapshotFailed"

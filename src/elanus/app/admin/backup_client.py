@@ -7,20 +7,18 @@ broken connections.
 
 from __future__ import annotations
 
-from base64 import b64encode
 from functools import partial
 from typing import Any, Final, TypeVar, cast
-from urllib.parse import unquote, urlsplit
 
 import msgspec
 
-from elanus.app.embedded_link import is_closed_to_writers, keep_serving, link_to
-from elanus.base.errors import Action, ElanusError, is_transient
+from elanus.app.server_location import RETRY_DEADLINE_S, PlaceError, parse_endpoint
+from elanus.base.errors import ElanusError, is_transient
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.retry import retry
 from elanus.base.runtime.thread_pools import ThreadPool
-from elanus.client.endpoint import Endpoint, TlsSettings
+from elanus.client.endpoint import TlsSettings
 from elanus.client.route_client import RouteClient
 from elanus.meta.backup_manifest import BackupManifest
 from elanus.model.health import Condition
@@ -42,13 +40,11 @@ from elanus.wire.serving.backup_http import PREFIX, REFUSED
 
 T = TypeVar("T")
 
-RETRY_DEADLINE_S: Final = 60.0
 CALLS_AT_ONCE: Final = 32
 PAUSE_S: Final = 0.2
 PAUSE_S_MAX: Final = 2.0
 IDLE_S_MAX: Final = 900.0
 """Socket timeout. It is long because capturing a backup point flushes first."""
-PORT: Final = 19530
 _MSGPACK: Final = "application/msgpack"
 _OK: Final = 200
 _FORBIDDEN: Final = 403
@@ -56,40 +52,6 @@ _NOT_FOUND: Final = 404
 _TOO_LARGE: Final = 413
 _OPTIONAL_CALLS: Final = ("record_backup", "copy_file", "peek_moment")
 """Servers of earlier releases lack these, which raises NotOfferedError."""
-
-
-class PlaceError(ElanusError):
-    """The given address does not identify a usable server."""
-
-    code = 1100
-    action = Action.FIX_REQUEST
-
-
-def parse_endpoint(location: str, token: str, tls: TlsSettings | None = None) -> Endpoint:
-    """Return the endpoint of a server's URI or a data directory. `token` is `USER:PASSWORD` or empty.
-
-    Raises PlaceError for an invalid URI, and InUseError or StorageError for an unusable directory.
-    """
-    is_uri = "://" in location or location.startswith("unix:")
-    if is_uri:
-        url = urlsplit(location)
-    else:
-        url = urlsplit(keep_serving(link_to(location, read_only=is_closed_to_writers(location))))
-        token = url.netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
-    authorization = b64encode(token.encode()).decode()
-    if url.scheme == "unix":
-        return Endpoint(f"unix:{unquote(url.path)}", authorization=authorization)
-    try:
-        host, port = url.hostname, url.port or PORT
-    except ValueError as error:
-        raise PlaceError(f"{location}: {error}") from None
-    if url.scheme not in ("http", "tcp", "https") or not host:
-        raise PlaceError(
-            f"{location}: give a server as http://HOST:PORT or https://HOST:PORT, or give a data directory"
-        )
-    tls = (tls or TlsSettings()) if url.scheme == "https" else None
-    host = f"[{host}]" if ":" in host else host
-    return Endpoint(f"{host}:{port}", authorization=authorization, tls=tls, uses_proxy=False)
 
 
 class BackupClient:

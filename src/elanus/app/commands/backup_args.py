@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.connection_args import add_connection
 from elanus.model.durations import parse_duration_ms
 from elanus.model.schema import DEFAULT_DATABASE
@@ -23,7 +23,6 @@ RESTORE: Final = (
 )
 LOCATION_HELP: Final = "a directory, or s3://BUCKET/PREFIX, az://…, gs://…"
 SERVER: Final = "http://HOST:PORT of a server or a cluster's proxy, or a data directory that no server has open"
-_WORK: Final = "elanus.app.commands.backup"
 
 
 def add(commands: Any) -> None:
@@ -33,7 +32,7 @@ def add(commands: Any) -> None:
 
 
 def _add_backup(commands: Any) -> None:
-    command = commands.add_parser("backup", help="back up a store while it stays online", description=BACKUP)
+    command = commands.add_parser("backup", description=BACKUP)
     command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--from", f"{SERVER}, or a server's bucket URL")
     command.add_argument(
@@ -66,18 +65,18 @@ def _add_backup(commands: Any) -> None:
         default=[],
         help="afterwards, delete all backups of this other store; repeatable",
     )
-    command.set_defaults(action=lambda args: import_module(_WORK).make_backup(args))
+    command.set_defaults(action=Implementation("backup", "make_backup"))
 
 
 def _add_backups(commands: Any) -> None:
-    command = commands.add_parser("backups", help="list backups", description=BACKUPS)
+    command = commands.add_parser("backups", description=BACKUPS)
     command.add_argument("place", metavar="LOCATION", help=LOCATION_HELP)
     command.add_argument("--verify", action="store_true", help="read all their files and verify the checksums")
-    command.set_defaults(action=lambda args: import_module(_WORK).list_backups(args))
+    command.set_defaults(action=Implementation("backup", "list_backups"))
 
 
 def _add_restore(commands: Any) -> None:
-    command = commands.add_parser("restore", help="restore collections from a backup", description=RESTORE)
+    command = commands.add_parser("restore", description=RESTORE)
     command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--to")
     command.add_argument("--backup", metavar="NAME", default="", help="backup name or its prefix (default: the newest)")
@@ -105,7 +104,7 @@ def _add_restore(commands: Any) -> None:
         help="restore this database with its collections, aliases and properties, optionally as NEW; repeatable",
     )
     command.add_argument("--access", action="store_true", help="also restore users, roles and their privileges")
-    command.set_defaults(action=lambda args: import_module(_WORK).restore_backup(args))
+    command.set_defaults(action=Implementation("backup", "restore_backup"))
 
 
 def _add_server(command: argparse.ArgumentParser, name: str, text: str = SERVER) -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
-from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.commands import flags
-from elanus.app.commands.connection_args import add_connection
+from elanus.app.commands.command_table import Implementation
+from elanus.app.commands.connection_args import add_connection, add_store_argument
 
 CHECK: Final = (
     "Verify a store: the checksum of every file, manifests against files, row counts, the WAL's continuity, and "
@@ -22,19 +22,20 @@ _STOPPED: Final = (
     "the data directory of a stopped server, or a server's bucket URL; "
     "with --meta, the object store URL of a stopped cluster"
 )
-_WORK: Final = "elanus.app.commands.check"
 
 
 def add(commands: Any) -> None:
     """Add both commands."""
-    check = commands.add_parser("check", help="verify the files of a store", description=CHECK)
-    _add_store(check, f"http://HOST:PORT of a server or of a cluster's proxy; or {_STOPPED}")
+    check = commands.add_parser("check", description=CHECK)
+    add_store_argument(check, "store", "STORE", f"http://HOST:PORT of a server or of a cluster's proxy; or {_STOPPED}")
+    _add_meta(check)
     check.add_argument("--json", action="store_true", help="print the report as JSON")
     add_connection(check, "BackupStore")
-    check.set_defaults(action=lambda args: import_module(_WORK).run_check(args))
+    check.set_defaults(action=Implementation("check", "run_check"))
 
-    repair = commands.add_parser("repair", help="repair a damaged store", description=REPAIR)
-    _add_store(repair, _STOPPED)
+    repair = commands.add_parser("repair", description=REPAIR)
+    repair.add_argument("store", metavar="STORE", help=_STOPPED)  # Here, --from is short for --from-backup.
+    _add_meta(repair)
     repair.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     repair.add_argument("--dry-run", action="store_true", help="show the steps and change nothing")
     repair.add_argument(
@@ -51,9 +52,8 @@ def add(commands: Any) -> None:
         type=flags.local_directory,
         help="where replaced files go (default: repaired/ in the data directory, or here for a cluster)",
     )
-    repair.set_defaults(action=lambda args: import_module(_WORK).run_repair(args))
+    repair.set_defaults(action=Implementation("check", "run_repair"))
 
 
-def _add_store(command: argparse.ArgumentParser, text: str) -> None:
-    command.add_argument("store", metavar="STORE", help=text)
+def _add_meta(command: argparse.ArgumentParser) -> None:
     command.add_argument("--meta", metavar="URL", default="", help="the metadata store of a stopped cluster")

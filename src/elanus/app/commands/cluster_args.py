@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import argparse
-from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.commands import flags
-from elanus.app.commands.connection_args import add_connection
+from elanus.app.commands.command_table import Implementation
+from elanus.app.commands.connection_args import add_connection, add_store_argument
 
 SHARED = ("--meta", "--store", "--wal")
 RUN_FLAGS = (
@@ -46,9 +46,6 @@ DRAIN = (
 )
 UP_COUNTS = {"coordinator": 2, "streaming": 2, "query": 2, "data": 1, "proxy": 1}
 INTERVAL_S_MAX: Final = 3600
-_WORK: Final = "elanus.app.commands.cluster"
-_BALANCE: Final = "elanus.app.commands.balance"
-_SERVER_STATUS: Final = "elanus.app.commands.server_status"
 
 
 def _seconds(text: str) -> float:
@@ -72,18 +69,18 @@ def add(commands: Any) -> None:
 
 
 def _add_run(commands: Any) -> None:
-    run = commands.add_parser("run", help="run one role of a cluster", description=RUN)
+    run = commands.add_parser("run", description=RUN)
     run.add_argument("role", choices=sorted(UP_COUNTS), help="the role of this process")
     flags.add(run, *RUN_FLAGS)
     run.add_argument("--until-eof", action="store_true", help="also exit when standard input is closed")
     run.add_argument(
         "--supervised", action="store_true", help="like --until-eof, and report fatal errors on standard output"
     )
-    run.set_defaults(action=lambda args: import_module(_WORK).run(args))
+    run.set_defaults(action=Implementation("cluster", "run"))
 
 
 def _add_up(commands: Any) -> None:
-    up = commands.add_parser("up", help="run a local cluster, with one process per role", description=UP)
+    up = commands.add_parser("up", description=UP)
     for role, count in UP_COUNTS.items():
         plural = {"proxy": "proxies", "coordinator": "coordinators"}.get(role, role)
         up.add_argument(
@@ -97,40 +94,37 @@ def _add_up(commands: Any) -> None:
         help="directory for local data (default: %(default)s)",
     )
     flags.add(up, *UP_FLAGS)
-    up.set_defaults(action=lambda args: import_module(_WORK).up(args))
+    up.set_defaults(action=Implementation("cluster", "up"))
 
 
 def _add_status(commands: Any) -> None:
-    show = commands.add_parser("status", help="show the state of a server or a cluster", description=STATUS)
+    show = commands.add_parser("status", description=STATUS)
     show.add_argument("--json", action="store_true", help="as JSON")
     show.add_argument("--watch", action="store_true", help="repeat until Ctrl-C; with --json, one line each time")
     show.add_argument(
         "--interval", type=_seconds, default=2.0, metavar="SECONDS", help="the pause of --watch (default: %(default)s)"
     )
-    show.add_argument(
-        "server",
-        nargs="?",
-        metavar="SERVER",
-        help="http://HOST:PORT of a server or proxy, or an embedded store's directory",
-    )
+    server_help = "http://HOST:PORT of a server or proxy, or an embedded store's directory"
+    add_store_argument(show, "server", "SERVER", server_help, required=False)
     add_connection(show, "MonitorServer to show nodes and requests")
     flags.add(show, "--meta")
-    show.set_defaults(
-        action=lambda args: (
-            import_module(_SERVER_STATUS).run_status(args) if args.server else import_module(_WORK).show_status(args)
-        )
-    )
+    show.set_defaults(action=_show_status)
+
+
+def _show_status(args: argparse.Namespace) -> None:
+    show = Implementation("server_status", "run_status") if args.server else Implementation("cluster", "show_status")
+    show(args)
 
 
 def _add_balance(commands: Any) -> None:
-    balance = commands.add_parser("balance", help="show, suspend or resume a cluster's balancing", description=BALANCE)
+    balance = commands.add_parser("balance", description=BALANCE)
     balance.add_argument("change", nargs="?", choices=("suspend", "resume"), help="what to do (default: only show)")
     flags.add(balance, "--meta")
-    balance.set_defaults(action=lambda args: import_module(_BALANCE).run_balance(args))
+    balance.set_defaults(action=Implementation("balance", "run_balance"))
 
 
 def _add_drain(commands: Any) -> None:
-    drain = commands.add_parser("drain", help="move all work off a node of a cluster", description=DRAIN)
+    drain = commands.add_parser("drain", description=DRAIN)
     drain.add_argument("node", type=int, metavar="NODE", help="the node's id, as `elanus balance` shows it")
     drain.add_argument("--undo", action="store_true", help="put the node back in service")
     drain.add_argument(
@@ -141,4 +135,4 @@ def _add_drain(commands: Any) -> None:
         help="fail if the node is not empty by then; 0: do not wait (default: %(default)s)",
     )
     flags.add(drain, "--meta")
-    drain.set_defaults(action=lambda args: import_module(_BALANCE).run_drain(args))
+    drain.set_defaults(action=Implementation("balance", "run_drain"))

@@ -9,17 +9,21 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from typing import Any, Final
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
 
-from elanus.app.admin.backup_client import RETRY_DEADLINE_S, BackupClient, PlaceError, parse_endpoint
-from elanus.app.config.settings import TLS_VARIABLES
+from elanus.app.config.client_variables import TLS_VARIABLES
 from elanus.app.embedded import connect
 from elanus.app.embedded_link import is_closed_to_writers, store_directory
 from elanus.app.server.data_directory import META_NAME, check_directory, is_of_milvus_lite
+from elanus.app.server_location import RETRY_DEADLINE_S, PlaceError, parse_endpoint
 from elanus.base.errors import ElanusError, UnavailableError
-from elanus.base.runtime.interfaces import Runtime
 from elanus.client.endpoint import TlsSettings
 from elanus.client.route_client import RouteClient
+
+if TYPE_CHECKING:
+    from elanus.app.admin.backup_client import BackupClient
+    from elanus.base.runtime.interfaces import Runtime
 
 CONNECT_S_MAX: Final = 30.0
 PROBE_S_MAX: Final = 3.0
@@ -69,7 +73,8 @@ class Connection:
 
     def backup_client(self, runtime: Runtime, retry_timeout_s: float = RETRY_DEADLINE_S) -> BackupClient:
         """Return a client of the backup routes."""
-        return BackupClient(runtime, self.location, self.token, retry_timeout_s, tls=self.tls)
+        client_class: type[BackupClient] = import_module("elanus.app.admin.backup_client").BackupClient
+        return client_class(runtime, self.location, self.token, retry_timeout_s, tls=self.tls)
 
     @contextmanager
     def client(self, database: str | None = "", *, opens_milvus_lite: bool = False) -> Iterator[Any]:
@@ -123,6 +128,13 @@ class Connection:
         if reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
             return "the server does not use TLS; write http://"
         return ""
+
+
+@contextmanager
+def connected(args: argparse.Namespace) -> Iterator[Any]:
+    """Yield a client for the server or existing directory of `--from`. Raises ElanusError if a call fails."""
+    with Connection.from_args(args, args.place).require_store().client(args.database) as client:
+        yield client
 
 
 def _tls_settings(options: dict[str, str], option_prefix: str) -> TlsSettings:

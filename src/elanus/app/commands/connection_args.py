@@ -6,7 +6,7 @@ import argparse
 import os
 from typing import Final
 
-from elanus.app.config.settings import TLS_VARIABLES, TOKEN_VARIABLE
+from elanus.app.config.client_variables import TLS_VARIABLES, TOKEN_VARIABLE
 
 _TLS_OPTIONS: Final = {
     "authority": ("FILE", "certificate authority (CA) that signed the server's certificate"),
@@ -14,6 +14,15 @@ _TLS_OPTIONS: Final = {
     "key": ("FILE", "the client certificate's private key"),
     "server_name": ("NAME", "name in the server's certificate, if the address has another"),
 }
+
+
+def add_store_argument(
+    command: argparse.ArgumentParser, name: str, metavar: str, text: str, *, required: bool = True
+) -> None:
+    """Add a positional argument that names a store, and `--from` as its other spelling."""
+    spellings = command.add_mutually_exclusive_group(required=required)
+    spellings.add_argument(name, metavar=metavar, nargs="?", default=argparse.SUPPRESS, help=text)
+    spellings.add_argument("--from", dest=name, metavar=metavar, help=f"the same as {metavar}")
 
 
 def add_connection(command: argparse.ArgumentParser, privilege: str = "") -> None:

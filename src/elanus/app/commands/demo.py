@@ -6,6 +6,7 @@ It works like a user's program: a separate server process on a free port, with `
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import shlex
 import signal
@@ -56,6 +57,11 @@ class Tools:
     parquet: Any
     rich: Any
     console: Any
+
+
+def run_demo(args: argparse.Namespace) -> None:
+    """Run `elanus demo`."""
+    demonstrate(" ".join(args.words), args.data, ui=args.ui, opens_browser=not args.no_browser)
 
 
 def demonstrate(words: str, data: str | None, *, ui: bool = False, opens_browser: bool = True) -> None:

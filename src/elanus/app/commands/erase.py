@@ -7,13 +7,13 @@ import sys
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
-from elanus.app.commands.explain import connected
+from elanus.app.commands.route_session import RouteSession, open_session
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.model.erasure import ErasureStage, ErasureState
@@ -32,12 +32,12 @@ _TITLES: Final = {
 
 def run(args: argparse.Namespace) -> None:
     """Run `elanus erase`. Raises ElanusError unless the user confirms."""
-    with connected(args) as client:
+    with open_session(args) as session:
         if not args.yes:
             _confirm(args.collection)
-        _post(client, "/elanus/erase", args.collection)
+        _post(session, "/elanus/erase", args.collection)
         try:
-            state = _wait(partial(_post, client, "/elanus/erase/describe", args.collection))
+            state = _wait(partial(_post, session, "/elanus/erase/describe", args.collection))
         except KeyboardInterrupt:
             sys.stderr.write("The erasure has not finished. Run the command again to wait for its end.\n")
             raise
@@ -45,8 +45,8 @@ def run(args: argparse.Namespace) -> None:
     sys.stdout.write(text + "\n")
 
 
-def _post(client: Any, route: str, collection: str) -> ErasureState:
-    return msgspec.convert(client._post(route, {"collectionName": collection}), ErasureState)
+def _post(session: RouteSession, route: str, collection: str) -> ErasureState:
+    return msgspec.convert(session.post(route, {"collectionName": collection}), ErasureState)
 
 
 def _confirm(collection: str) -> None:

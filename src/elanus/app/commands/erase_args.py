@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.explain_args import add_store
 
 ERASE: Final = (
@@ -14,8 +14,8 @@ ERASE: Final = (
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("erase", help="remove deleted rows from all files now", description=ERASE)
+    command = commands.add_parser("erase", description=ERASE)
     command.add_argument("collection", metavar="COLLECTION", help="an existing or dropped collection")
     command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_store(command)
-    command.set_defaults(action=lambda args: import_module("elanus.app.commands.erase").run(args))
+    command.set_defaults(action=Implementation("erase", "run"))

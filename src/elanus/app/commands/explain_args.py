@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 import json
 from datetime import UTC, datetime, timedelta
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.connection_args import add_connection
 from elanus.model.durations import parse_duration_ms
 
@@ -19,18 +19,14 @@ QUERY: Final = "Print the rows that match a filter, and how many there are. Long
 RERANKER: Final = "ms-marco-MiniLM-L6-v2"
 EXPLAIN: Final = (
     "Run a search, hybrid search or query, and print the stages that it ran with their times, and advice. "
-    "Without --vector, --text or --like it is a query."
+    "Without WORDS, --vector, --text or --like it is a query."
 )
 WHY_NOT: Final = "Run a search, and say why it does not return the row with a primary key."
-_WORK: Final = "elanus.app.commands.explain"
-_SEARCH_WORK: Final = "elanus.app.commands.search"
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("search", help="search a collection for words or a vector", description=SEARCH)
+    command = commands.add_parser("search", description=SEARCH)
     add_collection(command)
-    # With nargs="?", older versions of argparse would not find the words after an option.
-    command.add_argument("words", metavar="WORDS", help="what to search for, unless an option says it").required = False
     _add_read(command)
     command.add_argument("--rerank", action="store_true", help="order the best hits by a local model, which is slower")
     command.add_argument(
@@ -38,22 +34,22 @@ def add(commands: Any) -> None:
         metavar="NAME",
         help=f"like --rerank, with this hub name, directory or plug-in (default: {RERANKER})",
     )
-    command.set_defaults(action=lambda args: import_module(_SEARCH_WORK).run_search(args))
-    command = commands.add_parser("query", help="print or count the rows that match a filter", description=QUERY)
+    command.set_defaults(action=Implementation("search", "run_search"))
+    command = commands.add_parser("query", description=QUERY)
     add_collection(command)
     _add_selection(command)
     command.add_argument("--count", action="store_true", help="print only the number of rows")
     command.set_defaults(vector=None, text=None, like=None, field=None, params=None)
-    command.set_defaults(action=lambda args: import_module(_SEARCH_WORK).run_query(args))
-    command = commands.add_parser("explain", help="show what a search or query runs", description=EXPLAIN)
+    command.set_defaults(action=Implementation("search", "run_query"))
+    command = commands.add_parser("explain", description=EXPLAIN)
     add_collection(command)
     _add_read(command)
-    command.set_defaults(action=lambda args: import_module(_WORK).run_explain(args))
-    command = commands.add_parser("why-not", help="say why a search does not return a row", description=WHY_NOT)
+    command.set_defaults(action=Implementation("explain", "run_explain"))
+    command = commands.add_parser("why-not", description=WHY_NOT)
     add_collection(command)
     command.add_argument("id", metavar="ID", help="the primary key of the missing row")
     _add_read(command)
-    command.set_defaults(action=lambda args: import_module(_WORK).run_why_not(args))
+    command.set_defaults(action=Implementation("explain", "run_why_not"))
 
 
 def add_collection(command: argparse.ArgumentParser, *, prints_json: bool = True) -> None:
@@ -72,7 +68,15 @@ def add_store(command: argparse.ArgumentParser, *, prints_json: bool = True) -> 
         command.add_argument("--json", action="store_true", help="print the answer as JSON")
 
 
+class _JoinWords(argparse.Action):
+    def __call__(self, parser: Any, namespace: Any, values: Any, option_string: str | None = None) -> None:
+        setattr(namespace, self.dest, " ".join(values))
+
+
 def _add_read(command: argparse.ArgumentParser) -> None:
+    words_help = "what to search for, unless an option says it"
+    # With nargs="*", older versions of argparse would not find the words after an option.
+    command.add_argument("words", metavar="WORDS", nargs="+", action=_JoinWords, help=words_help).required = False
     query = command.add_mutually_exclusive_group()
     query.add_argument("--vector", metavar="JSON", type=json_value, help="search for this vector, such as '[0.1, 0.2]'")
     query.add_argument("--text", help="search for this text, by BM25 or the field's embedding function")

@@ -10,24 +10,22 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
-from pymilvus import MilvusException
-
-from elanus.app.commands.explain import connected
+from elanus.app.commands.route_session import open_session
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.model.history import TIME_PREFIX, format_time, parse_time
-from elanus.model.snapshots import SnapshotRestoreState
+from elanus.model.types import SnapshotRestoreState
 
 POLL_S: Final = 0.02
 POLL_S_MAX: Final = 1.0
 
 
 def run(args: argparse.Namespace) -> None:
-    """Run `elanus fork`. It uses the REST routes, since pymilvus 2.6 has no calls for snapshots."""
-    with connected(args) as client:
+    """Run `elanus fork`."""
+    with open_session(args) as session:
 
         def post(route: str, body: dict[str, Any]) -> Any:
-            return client._post(f"/v2/vectordb/{route}", body)
+            return session.post(f"/v2/vectordb/{route}", body)
 
         time_text = "" if args.as_of is None else format_time(parse_time(args.as_of.isoformat()))
         with nullcontext(TIME_PREFIX + time_text) if time_text else _temporary_snapshot(post, args) as name:
@@ -51,5 +49,5 @@ def _temporary_snapshot(post: Callable[[str, dict[str, Any]], Any], args: argpar
     finally:
         try:
             post("snapshots/drop", snapshot)
-        except MilvusException as error:
+        except ElanusError as error:
             sys.stderr.write(f"Drop the snapshot {name} of {args.collection} later: {error.message}\n")

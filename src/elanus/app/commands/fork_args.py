@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.explain_args import add_as_of, add_collection
 
 FORK: Final = (
@@ -14,8 +14,8 @@ FORK: Final = (
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("fork", help="copy a collection within its store", description=FORK)
+    command = commands.add_parser("fork", description=FORK)
     add_collection(command, prints_json=False)
     command.add_argument("target", metavar="NEW", help="the name of the new collection")
     add_as_of(command, "restore the collection, even a dropped one,")
-    command.set_defaults(action=lambda args: import_module("elanus.app.commands.fork").run(args))
+    command.set_defaults(action=Implementation("fork", "run"))

@@ -7,15 +7,15 @@ import json
 import sys
 from typing import Any
 
-from elanus.app.commands.explain import connected
+from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
 from elanus.model.history import HISTORY_PROPERTY
 
 
 def run(args: argparse.Namespace) -> None:
     """Run `elanus history`."""
-    with connected(args) as client:
-        history = client._post("/elanus/history", {"collectionName": args.collection})
+    with open_session(args) as session:
+        history = session.post("/elanus/history", {"collectionName": args.collection})
     sys.stdout.write((json.dumps(history, indent=2) if args.json else _text(history["ranges"])) + "\n")
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.explain_args import add_store
 
 HISTORY: Final = (
@@ -14,9 +14,9 @@ HISTORY: Final = (
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("history", help="list what can be restored", description=HISTORY)
+    command = commands.add_parser("history", description=HISTORY)
     command.add_argument(
         "collection", metavar="NAME", nargs="?", default="", help="a collection (default: all that have a history)"
     )
     add_store(command)
-    command.set_defaults(action=lambda args: import_module("elanus.app.commands.history").run(args))
+    command.set_defaults(action=Implementation("history", "run"))

@@ -7,18 +7,20 @@ import json
 import sys
 from typing import Any
 
-from elanus.app.commands.explain import connected
+from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
 from elanus.app.commands.terminal import escape_controls
 
 
 def run(args: argparse.Namespace) -> None:
     """Run `elanus jobs`."""
-    with connected(args) as client:
+    with open_session(args) as session:
         if args.cancel is None:
-            reply = client._post("/elanus/jobs/list", {})
+            reply = session.post("/elanus/jobs/list", {})
         else:
-            reply = client._post("/elanus/jobs/cancel", {"jobId": args.cancel})
+            reply = session.post("/elanus/jobs/cancel", {"jobId": args.cancel})
+    if args.database:
+        reply["jobs"] = [job for job in reply["jobs"] if job["database"] == args.database]
     sys.stdout.write((json.dumps(reply, indent=2) if args.json else _format(reply["jobs"])) + "\n")
 
 

@@ -7,7 +7,7 @@ import json
 import sys
 from typing import Any
 
-from elanus.app.commands.explain import connected
+from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
 from elanus.base.errors import ElanusError
 
@@ -15,8 +15,8 @@ from elanus.base.errors import ElanusError
 def run(args: argparse.Namespace) -> None:
     """Run `elanus keys`. A new key is alone on standard output, for scripts."""
     body = _build_body(args)
-    with connected(args) as client:
-        reply = client._post(f"/elanus/keys/{args.operation}", body)
+    with open_session(args) as session:
+        reply = session.post(f"/elanus/keys/{args.operation}", body)
     if args.json:
         sys.stdout.write(json.dumps(reply, indent=2) + "\n")
     elif args.operation == "create":

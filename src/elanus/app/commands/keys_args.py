@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.commands.backup_args import parse_positive_duration_ms
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.explain_args import add_store
 
 KEYS: Final = (
@@ -15,7 +15,7 @@ KEYS: Final = (
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("keys", help="create, list and revoke API keys", description=KEYS)
+    command = commands.add_parser("keys", description=KEYS)
     command.add_argument("operation", choices=("create", "list", "revoke"), help="what to do")
     command.add_argument("name", metavar="NAME", nargs="?", default="", help="the user, or the id of the key to revoke")
     command.add_argument(
@@ -26,4 +26,4 @@ def add(commands: Any) -> None:
     )
     command.add_argument("--description", metavar="TEXT", default="", help="what a new key is for")
     add_store(command)
-    command.set_defaults(action=lambda args: import_module("elanus.app.commands.keys").run(args))
+    command.set_defaults(action=Implementation("keys", "run"))

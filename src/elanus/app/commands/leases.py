@@ -7,18 +7,18 @@ import json
 import sys
 from typing import Any
 
-from elanus.app.commands.explain import connected
+from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
 
 
 def run(args: argparse.Namespace) -> None:
     """Run `elanus leases`."""
     body = {"collectionName": args.collection}
-    with connected(args) as client:
+    with open_session(args) as session:
         if args.end is None:
-            reply = client._post("/elanus/leases/list", body)
+            reply = session.post("/elanus/leases/list", body)
         else:
-            reply = client._post("/elanus/leases/end", {**body, "leaseId": args.end})
+            reply = session.post("/elanus/leases/end", {**body, "leaseId": args.end})
     sys.stdout.write((json.dumps(reply, indent=2) if args.json else _format(reply["leases"])) + "\n")
 
 

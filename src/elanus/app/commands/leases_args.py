@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.explain_args import add_store
 
 LEASES: Final = (
@@ -13,8 +13,8 @@ LEASES: Final = (
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("leases", help="list or end the leases of long reads", description=LEASES)
+    command = commands.add_parser("leases", description=LEASES)
     command.add_argument("collection", metavar="COLLECTION", help="the collection that is read")
     command.add_argument("--end", metavar="ID", help="end this lease; its readers may have to begin again")
     add_store(command)
-    command.set_defaults(action=lambda args: import_module("elanus.app.commands.leases").run(args))
+    command.set_defaults(action=Implementation("leases", "run"))

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import argparse
-from importlib import import_module
-from typing import Any, Final
+from typing import Any
 
 from elanus.app.commands import flags
+from elanus.app.commands.command_table import Implementation
+from elanus.app.commands.connection_args import add_store_argument
 
 PROMOTE = (
     "Move a data directory to a cluster. Files are copied and verified by their checksums, then the "
@@ -32,31 +32,25 @@ MOVE_LOG = (
 )
 FLAGS = ("--meta", "--store", "--wal", "--log-level")
 WAL_URLS = "store://, kafka://… or pulsar://…, as for --wal"
-_WORK: Final = "elanus.app.commands.migrate"
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("promote", help="move a data directory to a cluster", description=PROMOTE)
-    _add_directory(command)
-    command.set_defaults(action=lambda args: import_module(_WORK).run_promote(args))
-    command = commands.add_parser("demote", help="move a cluster's data to a directory", description=DEMOTE)
-    _add_directory(command)
-    command.set_defaults(action=lambda args: import_module(_WORK).run_demote(args))
-    command = commands.add_parser(
-        "move-log", help="move a cluster's WAL to another store or broker", description=MOVE_LOG
-    )
+    command = commands.add_parser("promote", description=PROMOTE)
+    add_store_argument(command, "folder", "DIR", "the data directory")
+    flags.add(command, *FLAGS)
+    command.set_defaults(action=Implementation("migrate", "run_promote"))
+    command = commands.add_parser("demote", description=DEMOTE)
+    command.add_argument("folder", metavar="DIR", help="the data directory")
+    flags.add(command, *FLAGS)
+    command.set_defaults(action=Implementation("migrate", "run_demote"))
+    command = commands.add_parser("move-log", description=MOVE_LOG)
     for name, dest, text in (("--from", "source", "the cluster's current WAL"), ("--to", "target", "the new WAL")):
         command.add_argument(name, dest=dest, metavar="URL", required=True, help=f"{text}: {WAL_URLS}")
     flags.add(command, "--meta", "--store", "--log-level")
-    command.set_defaults(action=lambda args: import_module(_WORK).run_move_log(args))
-    command = commands.add_parser("rebuild", help="rebuild lost cluster metadata", description=REBUILD)
+    command.set_defaults(action=Implementation("migrate", "run_move_log"))
+    command = commands.add_parser("rebuild", description=REBUILD)
     command.add_argument(
         "--allow-data-loss", action="store_true", help="rebuild from what is left, and list what is lost"
     )
     flags.add(command, *FLAGS)
-    command.set_defaults(action=lambda args: import_module(_WORK).run_rebuild(args))
-
-
-def _add_directory(command: argparse.ArgumentParser) -> None:
-    command.add_argument("folder", metavar="DIR", help="the data directory")
-    flags.add(command, *FLAGS)
+    command.set_defaults(action=Implementation("migrate", "run_rebuild"))

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from elanus.app.config.local_paths import model_reference
 from elanus.base.errors import ElanusError
-from elanus.exchange.proposal import model_reference
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import FunctionType
 
@@ -21,6 +21,14 @@ RERANKED_CANDIDATES: Final = 20
 """From each search. The model reads every one of them."""
 _SEARCH_MEMBERS: Final = ("filter", "exprParams", "searchParams")
 """A hybrid search has these in each of its searches."""
+
+
+def take_words(args: argparse.Namespace) -> None:
+    """Make WORDS the value of `--text`. Raises ElanusError if an option names a query too."""
+    if getattr(args, "words", None) is not None:
+        if (args.text, args.vector, args.like) != (None, None, None):
+            raise ElanusError("pass only one of WORDS, --text, --vector and --like")
+        args.text = args.words
 
 
 def build_body(args: argparse.Namespace) -> Body:

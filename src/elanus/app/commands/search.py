@@ -13,14 +13,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from elanus.app.commands.explain import connected
 from elanus.app.commands.explain_args import RERANKER
-from elanus.app.commands.read_request import Body, build_body, plan_text_search, route_of
+from elanus.app.commands.read_request import Body, build_body, plan_text_search, route_of, take_words
+from elanus.app.commands.route_session import RouteSession, open_session
 from elanus.app.commands.score_fusion import can_add_scores, search_adding_scores
 from elanus.app.commands.terminal import count_of, escape_controls, print_note
 from elanus.base.errors import ElanusError
-from elanus.exchange.client import MilvusServer
-from elanus.exchange.documents.sync import DIGEST, TEXT, has_passages
+from elanus.model.passages import DIGEST, TEXT, has_passages
 from elanus.model.schema import CollectionSchema
 
 CELL_CHARACTERS_MAX: Final = 60
@@ -38,18 +37,15 @@ Row = dict[str, Any]
 
 def run_search(args: argparse.Namespace) -> None:
     """Run `elanus search`. Raises ElanusError if the options name no query."""
-    if args.words is not None:
-        if (args.text, args.vector, args.like) != (None, None, None):
-            raise ElanusError("pass only one of WORDS, --text, --vector and --like")
-        args.text = args.words
+    take_words(args)
     body = build_body(args)
     if route_of(body) == "query" or (args.text is not None and not args.text.strip()):
-        raise ElanusError('say what to search for: pass "WORDS", --vector or --like')
+        raise ElanusError("say what to search for: pass WORDS, --vector or --like")
     reranker = args.reranker or (RERANKER if args.rerank else None)
     if reranker and args.text is None:
         raise ElanusError("--rerank compares the hits with words, so it needs a search for words")
-    with connected(args) as client:
-        schema, _ = MilvusServer(client).describe(args.collection)
+    with open_session(args) as session:
+        schema = session.describe(args.collection)
         if args.text is not None:
             body = plan_text_search(body, schema, reranker)
         elif route_of(body) == "search" and len(dense := _dense_fields(schema)) == 1:
@@ -57,9 +53,9 @@ def run_search(args: argparse.Namespace) -> None:
         shows_passages = has_passages(schema) and "outputFields" not in body
         body = {"outputFields": _readable_fields(schema)} | body
         if args.text is not None and can_add_scores(body):
-            hits = search_adding_scores(body, schema.primary.name, partial(_post, client, "search"))
+            hits = search_adding_scores(body, schema.primary.name, partial(_post, session, "search"))
         else:
-            hits = _post(client, route_of(body), body)
+            hits = _post(session, route_of(body), body)
     if args.json:
         _print_json(hits)
     elif not hits:
@@ -77,32 +73,32 @@ def run_query(args: argparse.Namespace) -> None:
     body = build_body(args)
     if route_of(body) != "query":
         raise ElanusError(f"{args.body} is a search; run it with `elanus search`")
-    with connected(args) as client:
+    with open_session(args) as session:
         if args.count:
-            sys.stdout.write(f"{_count_rows(client, body)}\n")
+            sys.stdout.write(f"{_count_rows(session, body)}\n")
             return
-        schema, _ = MilvusServer(client).describe(args.collection)
+        schema = session.describe(args.collection)
         is_table_of_passages = has_passages(schema) and not args.json
         body = {"outputFields": list(_PASSAGE_COLUMNS) if is_table_of_passages else _readable_fields(schema)} | body
-        rows = _post(client, "query", body)
+        rows = _post(session, "query", body)
         if args.json:
             _print_json(rows)
             return
         _print_lines(_format_table(rows, [schema.primary.name, *body["outputFields"]]))
         is_aggregate = body.get("groupByFields") or any("(" in name for name in body["outputFields"])
         if not is_aggregate:
-            total = _count_rows(client, body)
+            total = _count_rows(session, body)
             shown = f"{len(rows):,} of " if len(rows) < total else ""
             sys.stdout.write(f"{shown}{count_of(max(total, len(rows)), 'row')}\n")
 
 
-def _post(client: Any, route: str, body: Body) -> list[Row]:
-    return list(client._post(f"/v2/vectordb/entities/{route}", body) or ())
+def _post(session: RouteSession, route: str, body: Body) -> list[Row]:
+    return list(session.post(f"/v2/vectordb/entities/{route}", body) or ())
 
 
-def _count_rows(client: Any, body: Body) -> int:
+def _count_rows(session: RouteSession, body: Body) -> int:
     selection = {name: body[name] for name in body.keys() - {"limit", "offset", "orderByFields", "groupByFields"}}
-    return int(_post(client, "query", selection | {"outputFields": [_COUNT]})[0][_COUNT])
+    return int(_post(session, "query", selection | {"outputFields": [_COUNT]})[0][_COUNT])
 
 
 def _dense_fields(schema: CollectionSchema) -> list[str]:

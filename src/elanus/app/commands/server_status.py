@@ -12,11 +12,11 @@ from typing import Final
 
 import msgspec
 
-from elanus.app.admin.backup_client import PlaceError, parse_endpoint
 from elanus.app.commands.connection import Connection
 from elanus.app.commands.status_text import status_text
 from elanus.app.config.settings import SettingsError
 from elanus.app.server.data_directory import META_NAME
+from elanus.app.server_location import PlaceError, parse_endpoint
 from elanus.base.errors import UnavailableError
 from elanus.client.endpoint import TlsSettings
 from elanus.client.route_client import RouteClient

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.connection_args import add_connection, add_source_connection
 from elanus.app.commands.explain_args import add_as_of, add_principal
 
@@ -22,7 +22,6 @@ TARGET_HELP: Final = "a data directory, or the address of any Milvus server (htt
 BUCKET: Final = "s3://BUCKET/PATH, az://… or gs://…"
 JOBS_MAX: Final = 64
 """Each job of an export holds two pages in memory."""
-_WORK: Final = "elanus.app.commands.tables"
 
 
 def add(commands: Any) -> None:
@@ -31,7 +30,7 @@ def add(commands: Any) -> None:
 
 
 def _add_import(commands: Any) -> None:
-    command = commands.add_parser("import", help="import documents or tables into a collection", description=IMPORT)
+    command = commands.add_parser("import", description=IMPORT)
     command.add_argument(
         "files",
         metavar="FILE",
@@ -116,11 +115,11 @@ def _add_import(commands: Any) -> None:
     add_principal(command)
     add_connection(command)
     add_source_connection(command)
-    command.set_defaults(action=lambda args: import_module(_WORK).run_import(args))
+    command.set_defaults(action=Implementation("tables", "run_import"))
 
 
 def _add_export(commands: Any) -> None:
-    command = commands.add_parser("export", help="export a collection to a file", description=EXPORT)
+    command = commands.add_parser("export", description=EXPORT)
     command.add_argument("collection", metavar="NAME", help="the collection")
     command.add_argument(
         "file", metavar="FILE", help=f"output file ending in .parquet, .jsonl or .csv, local or at {BUCKET}"
@@ -134,7 +133,7 @@ def _add_export(commands: Any) -> None:
     add_as_of(command, "export the rows")
     add_principal(command)
     add_connection(command)
-    command.set_defaults(action=lambda args: import_module(_WORK).run_export(args))
+    command.set_defaults(action=Implementation("tables", "run_export"))
 
 
 def _job_count(text: str) -> int:

@@ -19,11 +19,12 @@ import msgspec
 import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
-from elanus.app.commands.connection import Connection
+from elanus.app.commands.connection import Connection, connected
 from elanus.app.commands.documents import import_documents
 from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
+from elanus.app.commands.route_session import suggesting_names
 from elanus.app.commands.store_copy import StoreCopy
 from elanus.app.commands.terminal import confirm_import, escape_controls, print_note, progress_bar
 from elanus.app.embedded_link import store_directory
@@ -328,7 +329,7 @@ class _BadRows:
 @_os_errors_reported()
 def run_export(args: argparse.Namespace) -> None:
     """Run `elanus export`."""
-    with Connection.from_args(args, args.place).require_store().client(args.database) as client, ExitStack() as leases:
+    with suggesting_names(args), connected(args) as client, ExitStack() as leases:
         schema, _ = MilvusServer(client).describe(args.collection)
         columns, as_of = args.columns.split(",") if args.columns else None, args.as_of
         caller = _row_security(args)

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
-from elanus.app.commands.explain import connected
+from elanus.app.commands.connection import connected
+from elanus.app.commands.route_session import suggesting_names
 from elanus.app.commands.status_text import size
 from elanus.app.commands.tune_plot import plot
 from elanus.app.config.memory import MemorySettings
@@ -48,7 +49,7 @@ def run_tune(args: argparse.Namespace) -> None:
         raise ElanusError(f"cannot try {', '.join(sorted(unknown))}; choose from {', '.join(CANDIDATES)}")
     if args.plot and not Path(args.plot).parent.is_dir():
         raise ElanusError(f"{Path(args.plot).parent}: there is no such directory")
-    with connected(args) as client:
+    with suggesting_names(args), connected(args) as client:
         sample = _sample(client, args)
     trials = _trials(sample, index_types)
     best = goal.best(trials)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 import math
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.explain_args import add_collection
 
 TUNE: Final = (
@@ -15,11 +15,10 @@ TUNE: Final = (
     "fastest that reaches the recall; with --latency and --recall, the smallest; with --latency alone, the most "
     "accurate. The collection is not changed."
 )
-_WORK: Final = "elanus.app.commands.tune"
 
 
 def add(commands: Any) -> None:
-    command = commands.add_parser("tune", help="recommend a vector index for a collection", description=TUNE)
+    command = commands.add_parser("tune", description=TUNE)
     add_collection(command)
     command.add_argument("--field", metavar="NAME", help="the dense vector field, if there are several")
     command.add_argument("--recall", type=_within(float, 0.01, 1), help="the least recall (default: 0.95)")
@@ -40,7 +39,7 @@ def add(commands: Any) -> None:
     command.add_argument("--queries", metavar="FILE", help="real query vectors in a .npy file (default: other rows)")
     command.add_argument("--index", metavar="TYPE,…", help="try only these index types")
     command.add_argument("--plot", metavar="FILE", help="write recall against latency to this SVG file")
-    command.set_defaults(action=lambda args: import_module(_WORK).run_tune(args))
+    command.set_defaults(action=Implementation("tune", "run_tune"))
 
 
 def _within(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:

@@ -23,6 +23,7 @@ from typing import Annotated, Any, Final, Literal, get_type_hints
 import msgspec
 from msgspec import Meta
 
+from elanus.app.config.client_variables import TLS_VARIABLES, TOKEN_VARIABLE
 from elanus.app.config.indexes import IndexSettings
 from elanus.app.config.local_paths import is_bucket_url, local_path_fault
 from elanus.app.config.memory import LIMIT_BYTES_MIN, MemorySettings
@@ -37,9 +38,6 @@ from elanus.model.erasure import DEADLINE_S
 
 ENVIRONMENT_PREFIX = "ELANUS_"
 ROOT_PASSWORD_VARIABLE = "ELANUS_ROOT_PASSWORD"
-TLS_VARIABLES = {name: f"ELANUS_TLS_{name.upper()}" for name in ("authority", "certificate", "key", "server_name")}
-"""The defaults of the commands' TLS options."""
-TOKEN_VARIABLE = "ELANUS_TOKEN"
 
 # Variables that are not settings: the embedded servers' socket directory, the config file, and a password and a token,
 # which must never be displayed.

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 import elanus
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.distributed.process import Node
+from elanus.app.exit_codes import exit_code
 from elanus.app.prefork.launch import process_count, shared_port
 from elanus.app.prefork.process_pool import ProcessPool, SupervisedProcess
 from elanus.app.prefork.shared_metrics import MetricsSlot, create_slots
 from elanus.app.server.serve import (
     ServerAddresses,
     ServerHooks,
-    exit_code,
     exit_with_error,
     forever,
     run_and_exit,

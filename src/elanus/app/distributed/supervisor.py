@@ -23,7 +23,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from elanus.app.config.settings import SettingsError
-from elanus.app.server.serve import ERROR_PREFIX, EXIT_WRONG_SETTINGS
+from elanus.app.exit_codes import ERROR_PREFIX, EXIT_WRONG_SETTINGS
 from elanus.base.errors import UnavailableError
 from elanus.base.platform.interpreter import module_command
 from elanus.base.process.parent_death import end_with_parent

@@ -23,11 +23,12 @@ import msgspec
 from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.embedded_endpoint import runtime_directory
+from elanus.app.exit_codes import ERROR_PREFIX
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
 from elanus.app.prefork.process_pool import ProcessPool, SupervisedProcess
 from elanus.app.prefork.read_worker import ReadWorker
 from elanus.app.server.bound_server import start_bound
-from elanus.app.server.serve import ERROR_PREFIX, ServerAddresses, ServerHooks, forever, run_and_exit
+from elanus.app.server.serve import ServerAddresses, ServerHooks, forever, run_and_exit
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM

@@ -22,7 +22,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
-from elanus.app.server.serve import ERROR_PREFIX, EXIT_CUT, EXIT_FAILED, SAME_SIGNAL_S, leave
+from elanus.app.exit_codes import ERROR_PREFIX, EXIT_CUT, EXIT_FAILED, leave
+from elanus.app.server.serve import SAME_SIGNAL_S
 from elanus.base.process.memory_usage import ProcessTable
 from elanus.base.process.parent_death import end_with_parent
 from elanus.base.runtime.backoff import restart_delay_s

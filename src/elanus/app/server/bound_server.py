@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Final, NoReturn
 
 from elanus.app.config.settings import Settings
+from elanus.app.exit_codes import EXIT_FAILED
 from elanus.app.prefork.primary import ReadWorkerConfig
 from elanus.app.server.bound_files import StoreBinding, describe_replacement
-from elanus.app.server.serve import EXIT_FAILED, exit_with_error
+from elanus.app.server.serve import exit_with_error
 from elanus.app.server.standalone import Standalone
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.periodic import Loop, LoopSchedule

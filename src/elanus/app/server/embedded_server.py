@@ -58,10 +58,11 @@ from elanus.app.embedded_endpoint import (
     store_endpoint,
     stored_endpoint,
 )
+from elanus.app.exit_codes import EXIT_FAILED, leave
 from elanus.app.server.bound_files import FileIdentity, StoreBinding, describe_replacement
 from elanus.app.server.embedded_jobs import finish_jobs
 from elanus.app.server.roles import AllRoles
-from elanus.app.server.serve import EXIT_FAILED, ServerAddresses, ServerHooks, leave, run
+from elanus.app.server.serve import ServerAddresses, ServerHooks, run
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
 from elanus.base.platform import SYSTEM

@@ -24,26 +24,27 @@ from functools import cache
 from typing import Any, NoReturn, Protocol, TextIO, runtime_checkable
 
 from elanus.app.config.settings import ServerSettings, Settings
+from elanus.app.exit_codes import (
+    ERROR_PREFIX,
+    EXIT_CUT,
+    EXIT_FAILED,
+    EXIT_REPLACED,
+    EXIT_WRONG_SETTINGS,
+    exit_code,
+    leave,
+)
 from elanus.app.server.health import STARTING, HealthServer, Probes, bind
 from elanus.base.addresses import is_loopback as is_loopback  # re-exported
-from elanus.base.errors import Action, ElanusError, InUseError, ReplacedError
+from elanus.base.errors import ElanusError, ReplacedError
 from elanus.base.jit import CompileListener
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.event_loop import new_event_loop
 from elanus.base.process.collector import COLLECTOR, IMPORTED_MODULES_MIN
-from elanus.objects.remote import StoreRefusesError
 
 STOP_S_MAX = 9.0
 SAME_SIGNAL_S = 0.5  # terminals and supervisors signal both a process and its group
 STARTUP_GC_THRESHOLD = 50_000
 """New objects between two garbage collections during start-up, where most of them belong to the catalog and stay."""
-EXIT_FAILED = 1
-EXIT_WRONG_SETTINGS = 2  # argparse's code for invalid flags; restarting would not help
-EXIT_IN_USE = 3
-EXIT_REPLACED = 4  # a restart would take the store back from its new server
-EXIT_CUT = 70
-ERROR_PREFIX = "elanus: "
-"""The prefix of the line that says why a process exited."""
 
 
 class Server(Protocol):
@@ -173,14 +174,6 @@ def exit_with_error(reason: str, code: int, stderr: TextIO | None = None) -> NoR
     leave(code)
 
 
-def exit_code(error: ElanusError) -> int:
-    """Return the exit code, distinguishing transient failures from those that need an operator's change."""
-    if isinstance(error, InUseError):
-        return EXIT_IN_USE
-    lasting = error.action in (Action.FIX_REQUEST, Action.UNSUPPORTED) or isinstance(error, StoreRefusesError)
-    return EXIT_WRONG_SETTINGS if lasting else EXIT_FAILED
-
-
 def run(start: Start, settings: Settings, hooks: ServerHooks) -> None:
     """Run the server until it stops. Raises its startup error or fatal failure."""
     allow_descriptors()
@@ -225,17 +218,6 @@ def _freeze_numba() -> None:
 def allow_descriptors() -> None:
     """Raise the open file limit to the maximum allowed; shells default to about a thousand."""
     SYSTEM.raise_descriptors_max()
-
-
-def leave(code: int) -> NoReturn:
-    """Exit immediately, without interpreter shutdown.
-
-    A thread may still be inside an index build or the object store library, and finalizing around it would crash. No
-    cleanup remains: every file is closed, and every acknowledged write is in the WAL.
-    """
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(code)
 
 
 async def serve(start: Start, settings: Settings, hooks: ServerHooks) -> None:

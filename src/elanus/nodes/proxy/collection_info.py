@@ -25,8 +25,8 @@ from elanus.model.properties import (
     UNIQUE_KEYS_PROPERTY,
     is_enabled,
 )
-from elanus.model.schema import CollectionSchema
-from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
+from elanus.model.schema import TTL_FIELD_PROPERTY, CollectionSchema
+from elanus.model.ttl import Expiry, expire_before, ttl_ms
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
 from elanus.nodes.proxy.row_guard import RowGuard, guarded_routes
 from elanus.quotas.rates import RATE_LIMIT_PROPERTIES

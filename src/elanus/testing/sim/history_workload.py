@@ -17,8 +17,9 @@ from elanus.base.errors import ElanusError
 from elanus.model.errors import CollectionNotFoundError, SnapshotNotFoundError
 from elanus.model.history import HISTORY_PROPERTY, TIME_PREFIX, format_time, timestamp_as_of
 from elanus.model.requests import CollectionRequest
-from elanus.model.snapshots import RestoreJobsRequest, RestoreSnapshotRequest, SnapshotRequest, SnapshotRestoreState
+from elanus.model.snapshots import RestoreJobsRequest, RestoreSnapshotRequest, SnapshotRequest
 from elanus.model.timestamp import physical_ms
+from elanus.model.types import SnapshotRestoreState
 from elanus.testing.client import Client, rows
 from elanus.testing.sim.workload import THINK_S_MAX, Load, Record, Site, UnknownOutcome, Worker, WrongResult
 

@@ -27,7 +27,7 @@ from elanus.model.imports import (
     replaces_rows,
 )
 from elanus.model.requests import AlterPropertiesRequest, Consistency, QueryReply
-from elanus.model.ttl import TTL_PROPERTY
+from elanus.model.schema import TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel
 from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client, python_values, rows

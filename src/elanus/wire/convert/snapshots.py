@@ -19,8 +19,8 @@ from elanus.model.snapshots import (
     SnapshotReply,
     SnapshotRequest,
     SnapshotRestoreReply,
-    SnapshotRestoreState,
 )
+from elanus.model.types import SnapshotRestoreState
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.parse import parse

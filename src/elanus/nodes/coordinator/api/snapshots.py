@@ -59,8 +59,8 @@ from elanus.model.snapshots import (
     SnapshotRequest,
     SnapshotRestore,
     SnapshotRestoreReply,
-    SnapshotRestoreState,
 )
+from elanus.model.types import SnapshotRestoreState
 from elanus.nodes.backup.restore_plan import CollectionRelocator, ExternalFileCopier, count_needed_ids, renamed
 from elanus.nodes.backup.snapshot_export import as_bad_parameter, read_description, split_address
 from elanus.nodes.coordinator.api.backups import Backups

@@ -21,8 +21,8 @@ from elanus.model.properties import (
     list_keys,
 )
 from elanus.model.requests import AlterPropertiesRequest
-from elanus.model.schema import DYNAMIC_FIELD_PROPERTY, CollectionSchema
-from elanus.model.ttl import TTL_FIELD_PROPERTY, ttl_ms
+from elanus.model.schema import DYNAMIC_FIELD_PROPERTY, TTL_FIELD_PROPERTY, CollectionSchema
+from elanus.model.ttl import ttl_ms
 from elanus.model.types import DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
 

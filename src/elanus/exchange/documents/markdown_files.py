@@ -12,7 +12,7 @@ from elanus.exchange.documents.sections import Document, Line, Section
 from elanus.exchange.documents.web_pages import convert_fragment
 
 _TABLE_TAG: Final = re.compile(r"<(/?)table\b", re.IGNORECASE)
-_HIDDEN_ELEMENTS: Final = (("<!--", "-->"), ("<script", "</script"), ("<style", "</style"))
+_HIDDEN_ELEMENTS: Final = (("<", ">"), ("<!--", "-->"), ("<script", "</script"), ("<style", "</style"))
 
 
 def read_markdown(text: str, name: str) -> Document:
@@ -67,7 +67,7 @@ def _convert_html_blocks(text: str) -> Iterator[Line]:
 
 
 def _is_unclosed(html: str) -> bool:
-    html = html.lower()
+    html = html.lower().replace("< ", "")
     return any(html.rfind(opening) > html.rfind(closing) for opening, closing in _HIDDEN_ELEMENTS)
 
 

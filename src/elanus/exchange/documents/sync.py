@@ -5,6 +5,7 @@ whose text is stored takes that row's vector. The changes wait in temporary file
 
 One passage of each file has a digest of the file's bytes, of how they were split, and of all its passages' keys and
 positions. So the digest fits only while both the file and its rows are as they were, also after an interrupted import.
+Its end names the release. Another release splits the file again, unless that could lose the values of added fields.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
@@ -27,6 +29,7 @@ import pyarrow as pa
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.documents.earlier_passages import choose_passages, strip_heading
 from elanus.exchange.documents.extraction import check_file, read_document
 from elanus.exchange.documents.listing import Listing
 from elanus.exchange.documents.passages import Passage, split_section
@@ -55,6 +58,7 @@ FIELDS: Final = {
 }
 DIGEST_FIELD: Final = FieldProposal("VARCHAR", nullable=True, max_length=2 * _KEY_BYTES)
 """Collections of release 0.4.0 lack it."""
+_RELEASE_DIGITS: Final = 8
 SAMPLE_PASSAGES: Final = 500
 _FILES_PER_LOOKUP: Final = 256
 _PASSAGES_PER_LOOKUP: Final = 4096
@@ -205,6 +209,11 @@ class PassageStore:
             for batch in self._read(condition, ("id", "folder", TEXT)):
                 yield from batch.to_pylist()
 
+    def find_paths(self, paths: Sequence[str]) -> Iterator[Row]:
+        """Yield the `folder`, `path`, `heading` and text of the rows that have one of these paths, in any directory."""
+        for batch in self._read(f"path in {_literal(paths)}", ("folder", "path", "heading", TEXT)):
+            yield from batch.to_pylist()
+
     def _read(self, condition: str, columns: Sequence[str]) -> pa.RecordBatchReader:
         return read(self._client, self._collection, filter=condition, columns=columns, **self._row_security)
 
@@ -344,6 +353,15 @@ class _ParsedFile(NamedTuple):
     path: str
     passages: list[Passage]
     content_hash: str | None
+    document: Document
+
+
+class _Splitting(NamedTuple):
+    """All that decides how a file's bytes become passages."""
+
+    release: str
+    budget: TokenBudget
+    encoding: str
 
 
 class FormerFolders(NamedTuple):
@@ -394,10 +412,10 @@ def find_changes(
     """Add one directory's changes. `store` is None if the collection does not exist yet.
 
     `on_file` receives each path with its error or its document, which is empty if the file is unchanged. A file that
-    cannot be read keeps its passages. `parse` replaces `read_document`. Another `release` parses all files again.
+    cannot be read keeps its passages. `parse` replaces `read_document`.
     """
     former = former or FormerFolders()
-    comparison = _Comparison(listing, store, changes, former, [release, budget.model, budget.capacity, encoding])
+    comparison = _Comparison(listing, store, changes, former, _Splitting(release, budget, encoding))
     stored_files = comparison.read_stored_files()
     is_new = not stored_files
     batch: list[_ParsedFile] = []
@@ -406,7 +424,7 @@ def find_changes(
         content_hash = _hash_file(location)
         stored = stored_files.pop(stored_name(path), None)
         # A named directory may have a second copy of unchanged passages.
-        if stored and not former.named and comparison.digest(content_hash, stored.positions_hash) in stored.digests:
+        if stored and not former.named and comparison.is_unchanged(stored, content_hash):
             changes.unchanged_count += stored.passage_count
             changes.document_count += 1
             on_file(path, Document([]))
@@ -418,7 +436,7 @@ def find_changes(
             continue
         passages = [passage for section in document.sections for passage in split_section(section, budget)]
         is_stable = content_hash == _hash_file(location)
-        batch.append(_ParsedFile(stored_name(path), passages, content_hash if is_stable else None))
+        batch.append(_ParsedFile(stored_name(path), passages, content_hash if is_stable else None, document))
         changes.document_count += 1
         on_file(path, document)
         if len(batch) >= _FILES_PER_LOOKUP or sum(len(file.passages) for file in batch) >= _PASSAGES_PER_LOOKUP:
@@ -431,24 +449,43 @@ def find_changes(
 
 
 class _Comparison:
-    """Compares one directory's files with their rows. `settings` is all that decides how a file's bytes are split."""
+    """Compares one directory's files with their rows."""
 
     def __init__(
-        self, listing: Listing, store: PassageStore | None, changes: Changes, former: FormerFolders, settings: object
+        self,
+        listing: Listing,
+        store: PassageStore | None,
+        changes: Changes,
+        former: FormerFolders,
+        splitting: _Splitting,
     ) -> None:
         self._listing = listing
         self._folder = stored_name(listing.root)
         self._store = store
         self._changes = changes
         self._former = former
-        self._settings = settings
+        self._splitting = splitting
+        self._has_added_fields = store is not None and bool(store.added_fields)
         self._passage_count = 0
         self._shared_counts: Counter[str] = Counter()
         """How many of the compared passages each former directory has, with the same path and text."""
 
     def digest(self, content_hash: str | None, positions_hash: int) -> str:
         """Return a file's digest. Without a `content_hash`, none is ever stored."""
-        return _hash([self._settings, content_hash, str(positions_hash)]).hex()
+        digest = self._digest_for_any_release(content_hash, positions_hash)
+        return digest + _hash(self._splitting.release).hex()[:_RELEASE_DIGITS]
+
+    def _digest_for_any_release(self, content_hash: str | None, positions_hash: int) -> str:
+        """The digests of release 0.5.0 begin with this too, since it hashed its name with the rest."""
+        _, budget, encoding = self._splitting
+        settings = ["0.5.0", budget.model, budget.capacity, encoding]
+        return _hash([settings, content_hash, str(positions_hash)]).hex()[:-_RELEASE_DIGITS]
+
+    def is_unchanged(self, stored: _StoredFile, content_hash: str | None) -> bool:
+        """Return whether a file keeps its stored passages without being parsed."""
+        compute = self._digest_for_any_release if self._has_added_fields else self.digest
+        start = compute(content_hash, stored.positions_hash)
+        return any(digest.startswith(start) for digest in stored.digests if digest)
 
     def _rows(self, columns: Sequence[str], paths: Sequence[str] | None) -> Iterator[Row]:
         if self._store is not None and (paths is None or paths):
@@ -468,6 +505,8 @@ class _Comparison:
 
     def compare(self, files: Sequence[_ParsedFile]) -> None:
         """Add the changes of these files."""
+        if self._has_added_fields and files:
+            files = list(self._preserve_passages(files))
         stored = self._rows(("id", "page", "line"), [file.path for file in files])
         positions = {row["id"]: (row["page"], row["line"]) for row in stored}
         rows = [pair for file in files for pair in self._build_rows(file)]
@@ -493,6 +532,26 @@ class _Comparison:
                 self._changes.add_new(row)
         for key in positions:
             self._changes.gone.append(key)
+
+    def _preserve_passages(self, files: Sequence[_ParsedFile]) -> Iterator[_ParsedFile]:
+        """Yield each file, split in the way that keeps the most of its rows here or in a former directory."""
+        assert self._store is not None
+        own: dict[str, set[str]] = defaultdict(set)  # bodies by path
+        former: dict[str, set[str]] = defaultdict(set)
+        is_former = cache(self._former.includes)
+        for row in self._store.find_paths([file.path for file in files]):
+            path, body = _identify_body(row)
+            if row["folder"] == self._folder:
+                own[path].add(body)
+            elif is_former(row["folder"]):
+                former[path].add(body)
+        for file in files:
+            has_moved = file.path in former and (file.path not in own or bool(self._former.named))
+            bodies = (former if has_moved else own)[file.path]
+            passages = choose_passages(
+                file.document, file.passages, bodies, self._splitting.budget, has_moved=has_moved
+            )
+            yield file._replace(passages=passages)
 
     def find_equal_folder(self) -> str | None:
         """Return the only missing directory that has the compared passages, no more and no fewer."""
@@ -542,7 +601,7 @@ class _Comparison:
 
     def _find_replaced_keys(self, files: Sequence[_ParsedFile], keys: set[str]) -> dict[tuple[str, str], str]:
         """Return the stored keys of these files that are not among `keys`, if their rows may have a user's values."""
-        if self._store is None or not self._store.added_fields:
+        if not self._has_added_fields:
             return {}
         stored = self._rows(("id", "path", "heading", TEXT), [file.path for file in files])
         return {_identify_body(row): row["id"] for row in stored if row["id"] not in keys}
@@ -575,7 +634,7 @@ class _Comparison:
 
 def _identify_body(row: Row) -> tuple[str, str]:
     """Return what stays of a passage when only its heading changes."""
-    return row["path"], row[TEXT].removeprefix(row["heading"]).lstrip("\n")
+    return row["path"], strip_heading(row[TEXT], row["heading"])
 
 
 def _key(folder: str, path: str, text: str, occurrence: int) -> str:

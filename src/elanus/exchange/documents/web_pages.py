@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
 from html.parser import HTMLParser
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.markup import markdown_sections
@@ -100,6 +101,7 @@ class _Element:
 class _HtmlSource(HTMLParser):
     """Finds the main content, and where a converted line stands in the file. The converter tells neither."""
 
+    _IGNORED: ClassVar = NON_LETTERS
     _LETTERS_COMPARED: Final = 40
     _LETTERS_TRUSTED: Final = 12
     """A shorter match may be an accident, so the search does not continue from it."""
@@ -145,7 +147,7 @@ class _HtmlSource(HTMLParser):
             self.title += data
         elif self._open_tag not in ("script", "style"):
             for number, line in enumerate(data.split("\n"), self.getpos()[0]):
-                if letters := NON_LETTERS.sub("", line):
+                if letters := self._IGNORED.sub("", line):
                     self._parts.append(letters)
                     self._offsets.append(self._offsets[-1] + len(letters))
                     self._line_numbers.append(number)
@@ -177,7 +179,7 @@ class _HtmlSource(HTMLParser):
 
     def locate(self, text: str) -> int:
         """Return the line at which the next converted line begins, or that of the previous one if it is not found."""
-        letters = NON_LETTERS.sub("", text)
+        letters = self._IGNORED.sub("", text)
         start = letters[: self._LETTERS_COMPARED]
         offset = self._letters.find(start, self._cursor, self._cursor + self._LETTERS_SKIPPED_MAX) if start else -1
         if offset >= 0:
@@ -189,6 +191,9 @@ class _HtmlSource(HTMLParser):
 
 class _HtmlFragment(_HtmlSource):
     """Also collects the plain text, and the `labels` that readers see in attributes, each with its line number."""
+
+    _IGNORED: ClassVar = re.compile(r"^\s*+\d++\. |[\W_]+")
+    """Digits count, since a table's row may have nothing else. The converter adds those of an ordered list."""
 
     def __init__(self, html: str) -> None:
         self.has_structure = False

@@ -202,8 +202,12 @@ def test_demo_searches_and_their_code(uri: str, open_tab: OpenTab) -> None:
         response = subprocess.run(["sh", "-c", f"{command} --noproxy '*'"], capture_output=True, check=True).stdout
         assert [hit["package"] for hit in json.loads(response)["data"]] == hits
 
+    expect(tab.page.locator(".own-scores").first).to_have_text(re.compile(r"embedding 0\.\d+words \d"))
+    tab.shows('WeightedRanker(1, 1, norm_score="min_max")')
+    check_code()
     tab.field("Filter").fill("section != 'doc'")
-    tab.field("Fusion").select_option("weighted")
+    tab.field("Fusion").select_option("rrf")
+    tab.shows("RRFRanker()")
     check_code()
     tab.button("stockfish").click()
     tab.check_accessible()

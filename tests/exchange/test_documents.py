@@ -15,12 +15,13 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from pymilvus import DataType, MilvusClient, MilvusException
+from pymilvus import AnnSearchRequest, DataType, MilvusClient, MilvusException, WeightedRanker
 from tools.tiny_models import write_bert, write_lookup
 from tools.tiny_pdf import write_pdf
 
 import elanus
 from elanus.app.commands import documents, new_collection
+from elanus.app.commands.route_session import RouteSession
 from elanus.exchange import proposal
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.documents import sync
@@ -28,7 +29,7 @@ from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.parser_process import DocumentParser
 from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY
 from tests.exchange.test_commands import fails, run
-from tests.support.releases import COMMIT_0_4, previous_release
+from tests.support.releases import COMMIT_0_4, COMMIT_0_5, previous_release
 from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
@@ -343,6 +344,74 @@ def test_single_file_is_updated_in_each_folder_that_has_it(
     assert load_rye("notes/sub/rye.md", "Second.") == [("notes", "sub/rye.md"), ("sub", "rye.md")]
     assert load_rye("notes/sub/new.md", "New.") == [("sub", "new.md")]
     assert len(stored(client)) == 11
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("has_added_field", [False, True])
+def test_markdown_of_release_0_5_is_read_again_unless_values_would_be_lost(
+    load: Import, client: MilvusClient, server: LocalServer, model: str, tmp_path: Path, has_added_field: bool
+) -> None:
+    table = "| Bird | Food |\n|-|-|\n" + "".join(f"| bird {number} | mice |\n" for number in range(60))
+    marked = f'+++\ntitle = "Birds"\n+++\n<p>They <b>fly</b>.</p>\n\n## Food\n\n{table}'
+    write_files({"notes/birds.md": marked, "notes/tagged.md": "---\ntags: [owl]\n---\nIt hunts.\n"})
+    environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release", commit=COMMIT_0_5).parent)}
+    command = [sys.executable, "-m", "elanus", "import", "notes", "--to", server.uri, "--model", model, "--yes"]
+    subprocess.run([*command, "--no-wait"], env=environment, check=True, capture_output=True)
+    before = {row[-1] for row in stored(client)}
+    if not has_added_field:
+        printed, _ = load("notes")
+        added = {row[-1] for row in stored(client)} - before
+        assert {"Birds\n\nThey fly.", "tagged\n\nowl"} < added
+        assert f"{len(added)} to embed, 0 moved, 7 unchanged" in printed
+        return
+
+    def read_tags() -> dict[str, str | None]:
+        rows = client.query("notes", "", ["text", "tag"], limit=999, consistency_level="Strong")
+        return {row["text"]: row["tag"] for row in rows}
+
+    client.add_collection_field("notes", "tag", DataType.VARCHAR, max_length=40, nullable=True)
+    rows = client.query("notes", "", ["text"], limit=999, consistency_level="Strong")
+    client.upsert("notes", [{"id": row["id"], "tag": row["text"][-8:]} for row in rows], partial_update=True)
+    tags = read_tags()
+    assert f"0 to embed, 0 moved, {len(rows)} unchanged; 0 to delete" in load("notes")[0]
+    Path("notes").rename("moved")
+    load("moved", "--into", "notes", "--moved-from", "notes")
+    assert read_tags() == tags and {row[0] for row in stored(client)} == {"moved"}
+    edits = {
+        "birds": f"{marked}\n## End\n\nNo more.",
+        "tagged": "---\ntags: [kite]\n---\nIt hunts.",
+        "new": "<p>Fresh.</p>",
+    }
+    write_files({f"moved/{name}.md": text for name, text in edits.items()})
+    load("moved", "--into", "notes")
+    assert read_tags() == tags | dict.fromkeys(["birds > End\n\nNo more.", "tagged\n\nkite", "new\n\nFresh."])
+
+
+def test_one_hybrid_search_gives_the_ranking_of_the_command(
+    load: Import, client: MilvusClient, server: LocalServer, capsys: pytest.CaptureFixture[str], monkeypatch: Any
+) -> None:
+    load("notes")
+    command = ("search", "notes", "kite mice", "--from", server.uri, "--consistency", "Strong")
+    names = ["id", "distance", "$score[0]", "$score[1]"]
+
+    def search() -> list[list[Any]]:
+        return [[hit[name] for name in names] for hit in json.loads(run(capsys, *command, "--json")[0])]
+
+    ranking = search()
+    requests = [AnnSearchRequest(["kite mice"], field, {}, 50) for field in ("words", "embedding")]
+    (hits,) = client.hybrid_search("notes", requests, WeightedRanker(1, 1, norm_score="min_max"), 10, names[2:])
+    assert ranking == [pytest.approx([hit[name] for name in names]) for hit in hits]
+    printed, _ = run(capsys, *command)
+    assert "(score {:.4g})  words {:.4g}, embedding {:.4g}\n".format(*ranking[0][1:]) in printed
+    assert "words -, embedding" in printed
+
+    def post_unknown_value(session: RouteSession, path: str, body: Any) -> Any:
+        """The server refuses it as older ones refuse min-max."""
+        return post(session, path, json.loads(json.dumps(body).replace("min_max", "unknown")))
+
+    post = RouteSession.post
+    monkeypatch.setattr(RouteSession, "post", post_unknown_value)
+    assert search() == [pytest.approx(hit, abs=1e-5) for hit in ranking]
 
 
 @pytest.mark.extended

@@ -14,6 +14,7 @@ from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src/elanus"
 PREVIOUS_COMMIT = "2414ec61"
+COMMIT_0_5 = "2414ec61"
 COMMIT_0_4 = "0db1b732"
 
 

@@ -7,8 +7,9 @@ import json
 import sys
 from typing import Any
 
-from elanus.app.commands.read_request import build_body, plan_text_search, route_of, take_words
+from elanus.app.commands.read_request import Body, build_body, plan_text_search, route_of, take_words
 from elanus.app.commands.route_session import open_session
+from elanus.app.commands.score_fusion import post_text_search
 from elanus.base.errors import ElanusError
 
 
@@ -17,9 +18,15 @@ def run_explain(args: argparse.Namespace) -> None:
     take_words(args)
     body = build_body(args)
     with open_session(args) as session:
+
+        def explain(request: Body) -> Any:
+            return session.post(f"/elanus/explain/{route_of(request)}", request)
+
         if args.text is not None and not body.get("annsField"):
             body = plan_text_search(body, session.describe(args.collection), None)
-        _print(args, session.post(f"/elanus/explain/{route_of(body)}", body), "text")
+            _print(args, post_text_search(body, explain, explain), "text")
+        else:
+            _print(args, explain(body), "text")
 
 
 def run_why_not(args: argparse.Namespace) -> None:

@@ -82,16 +82,21 @@ def route_of(body: Body) -> str:
     return "search" if body.keys() & {"data", "ids"} else "query"
 
 
+def list_text_sources(schema: CollectionSchema) -> dict[str, str]:
+    """Return the text field behind each vector field that can be searched for words."""
+    return {
+        function.output_field_names[0]: function.input_field_names[0]
+        for function in schema.functions
+        if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
+    }
+
+
 def plan_text_search(body: Body, schema: CollectionSchema, reranker: str | None) -> Body:
     """Complete the search for a text: in every field that takes text, unless it names one, and with a reranking model.
 
     Raises ElanusError if no field takes text.
     """
-    sources = {
-        function.output_field_names[0]: function.input_field_names[0]
-        for function in schema.functions
-        if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
-    }
+    sources = list_text_sources(schema)
     fields = [body["annsField"]] if body.get("annsField") else list(sources)
     if not fields or (reranker and fields[0] not in sources):
         raise ElanusError(

@@ -8,15 +8,15 @@ import re
 import shutil
 import sys
 import textwrap
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from elanus.app.commands.explain_args import RERANKER
-from elanus.app.commands.read_request import Body, build_body, plan_text_search, route_of, take_words
+from elanus.app.commands.read_request import Body, build_body, list_text_sources, plan_text_search, route_of, take_words
 from elanus.app.commands.route_session import RouteSession, open_session
-from elanus.app.commands.score_fusion import can_add_scores, search_adding_scores
+from elanus.app.commands.score_fusion import can_add_scores, name_scores, post_text_search, search_adding_scores
 from elanus.app.commands.terminal import count_of, escape_controls, print_note
 from elanus.base.errors import ElanusError
 from elanus.model.passages import DIGEST, TEXT, has_passages
@@ -51,18 +51,22 @@ def run_search(args: argparse.Namespace) -> None:
         elif route_of(body) == "search" and len(dense := _dense_fields(schema)) == 1:
             body.setdefault("annsField", dense[0])
         shows_passages = has_passages(schema) and "outputFields" not in body
+        has_exact_columns = args.json and "outputFields" in body
+        scores = {} if args.text is None or has_exact_columns else name_scores(body)
         body = {"outputFields": _readable_fields(schema)} | body
-        if args.text is not None and can_add_scores(body):
-            hits = search_adding_scores(body, schema.primary.name, partial(_post, session, "search"))
+        if args.text is not None:
+            hits = _search_text(session, body, schema.primary.name, scores)
         else:
             hits = _post(session, route_of(body), body)
     if args.json:
         _print_json(hits)
     elif not hits:
-        print_note("No hits.")
+        print_note(_describe_no_hits(body, schema))
     else:
         blocks = [
-            _format_passage(rank, hit) if shows_passages else _format_hit(rank, hit, schema.primary.name)
+            _format_passage(rank, hit, scores)
+            if shows_passages
+            else _format_hit(rank, hit, schema.primary.name, scores)
             for rank, hit in enumerate(hits, 1)
         ]
         _print_lines(["\n\n".join(map("\n".join, blocks))])
@@ -94,6 +98,21 @@ def run_query(args: argparse.Namespace) -> None:
 
 def _post(session: RouteSession, route: str, body: Body) -> list[Row]:
     return list(session.post(f"/v2/vectordb/entities/{route}", body) or ())
+
+
+def _search_text(session: RouteSession, body: Body, key: str, scores: Collection[str]) -> list[Row]:
+    post = partial(_post, session, route_of(body))
+    fuse_here = partial(search_adding_scores, key=key, search=partial(_post, session, "search"), scores=scores)
+    return post_text_search(body, post, fuse_here if can_add_scores(body) else post, scores)
+
+
+def _describe_no_hits(body: Body, schema: CollectionSchema) -> str:
+    """Name the text columns that were searched, since an import may have indexed another than the user thinks."""
+    fields = [search.get("annsField") for search in body.get("search", [body])]
+    columns = dict.fromkeys(column for field, column in list_text_sources(schema).items() if field in fields)
+    if not columns:
+        return "No hits."
+    return f"No hits. Searched the column{'s' * (len(columns) > 1)} {', '.join(columns)}."
 
 
 def _count_rows(session: RouteSession, body: Body) -> int:
@@ -129,29 +148,34 @@ def _print_json(rows: Sequence[Row]) -> None:
     _print_lines(map(escape_controls, lines))
 
 
-def _format_passage(rank: int, hit: Row) -> Iterator[str]:
+def _format_passage(rank: int, hit: Row, scores: Mapping[str, str]) -> Iterator[str]:
     """Yield the passage's source, in the form that editors and terminals open, its heading and its text."""
     source = Path(hit["folder"], hit["path"])
     if source.is_relative_to(Path.cwd()):
         source = source.relative_to(Path.cwd())
     position = f", page {hit['page']}" if hit["page"] else f":{hit['line']}" if hit["line"] else ""
-    parts = (f"{rank}. {source}{position}", hit["heading"], _format_score(hit))
+    parts = (f"{rank}. {source}{position}", hit["heading"], _format_scores(hit, scores))
     yield escape_controls("  ".join(filter(None, parts)))
     body = hit[TEXT].removeprefix(hit["heading"])
     for line in (_PROSE_LINE_END.sub(r"\1 ", body) if sys.stdout.isatty() else body).split("\n"):
         yield from _wrap(line.expandtabs(4))
 
 
-def _format_hit(rank: int, hit: Row, key: str) -> Iterator[str]:
-    yield escape_controls(f"{rank}. {key} {hit.get(key, hit.get('id'))}  {_format_score(hit)}")
+def _format_hit(rank: int, hit: Row, key: str, scores: Mapping[str, str]) -> Iterator[str]:
+    yield escape_controls(f"{rank}. {key} {hit.get(key, hit.get('id'))}  {_format_scores(hit, scores)}")
     for name, value in hit.items():
-        if name not in (key, _SCORE) and value is not None:
+        if name not in (key, _SCORE, *scores) and value is not None:
             yield from _wrap(f"{name}: {_format_value(value, VALUE_CHARACTERS_MAX)}")
 
 
-def _format_score(hit: Row) -> str:
-    score = hit.get(_SCORE)
-    return f"(score {score:.4g})" if isinstance(score, int | float) else ""
+def _format_scores(hit: Row, scores: Mapping[str, str]) -> str:
+    """`scores` has the searched field for each output that is a search's own score."""
+    parts = [f"{field} {_format_number(hit[name])}" for name, field in scores.items() if name in hit]
+    return f"(score {_format_number(hit.get(_SCORE))})  {', '.join(parts)}".rstrip()
+
+
+def _format_number(score: object) -> str:
+    return f"{score:.4g}" if isinstance(score, int | float) else "-"
 
 
 def _wrap(line: str) -> list[str]:

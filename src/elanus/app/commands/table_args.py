@@ -82,7 +82,12 @@ def _add_import(commands: Any) -> None:
             "multilingual model for documents that are not English)"
         ),
     )
-    command.add_argument("--words", metavar="COLUMN", help="index this text column for full-text search (BM25)")
+    command.add_argument(
+        "--words",
+        metavar="COLUMN",
+        action="append",
+        help="index this text column for full-text search (BM25); repeatable",
+    )
     command.add_argument(
         "--analyzer",
         metavar="NAME",

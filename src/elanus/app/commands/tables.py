@@ -140,7 +140,8 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         proposal = read_proposal(Path(args.schema).read_text(encoding="utf-8-sig"))
     else:
         name = args.into or collection_name(args.files)
-        texts = TextColumns(args.embed or "", args.words or "", args.analyzer)
+        words, *more_words = args.words if isinstance(args.words, list) else [args.words or ""]
+        texts = TextColumns(args.embed or "", words, args.analyzer, tuple(more_words))
         proposal = propose(
             name, found, sources, requested, texts, has_later_types=has_later_types(), metric=args.metric or ""
         )

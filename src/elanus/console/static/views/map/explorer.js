@@ -94,7 +94,7 @@ export function explorer(context, source, map, search) {
   }
 
   async function pinHits() {
-    const { hits, pins, outsideCount, isWordsOnly } = await locateHits(source, search, map, signal);
+    const { hits, body, pins, outsideCount, isWordsOnly } = await locateHits(source, search, map, signal);
     canvas.pins = pins;
     canvas.redraw();
     const note = `${count(outsideCount)} of them are not in the sample, and are pinned to the nearest row that is.`;
@@ -103,7 +103,7 @@ export function explorer(context, source, map, search) {
       h("header", "", title),
       isWordsOnly && h("p", "hint", WORDS_ONLY),
       outsideCount > 0 && h("p", "hint", note),
-      hitList(collection, hits, open),
+      hitList(collection, hits, body, open),
     ];
   }
 

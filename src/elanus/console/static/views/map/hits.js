@@ -25,7 +25,7 @@ export async function locateHits(source, search, { field, ids }, signal) {
     const point = points.get(nearest.get(key) ?? key);
     return point === undefined ? [] : [{ point, label: String(rank + 1) }];
   });
-  return { hits, pins, outsideCount: outside.length, isWordsOnly };
+  return { hits, body, pins, outsideCount: outside.length, isWordsOnly };
 }
 
 /**

@@ -42,7 +42,7 @@ export function searchForm(source, initial, onSearch) {
   };
   const toggleComparison = () => {
     const [first, second] = settings();
-    showSettings(second ? [first] : [first, { ...first, fields: first.fields.slice(0, 1), weights: [] }]);
+    showSettings(second ? [first] : [first, { ...first, fields: first.fields.slice(0, 1), weights: [1] }]);
     submit();
   };
   const compare = button("Compare", toggleComparison, { icon: "compare" });
@@ -98,7 +98,7 @@ export function searchForm(source, initial, onSearch) {
 function settingRow(source, by, setting, letter, onChange) {
   const choices = fieldsFor(source, by).map(({ name, source: made }) => {
     const chosen = h("input", { type: "checkbox", checked: setting.fields.includes(name) });
-    const value = setting.weights[setting.fields.indexOf(name)] ?? 0.5;
+    const value = setting.weights[setting.fields.indexOf(name)] ?? 1;
     const weight = h("input", { type: "range", min: 0, max: 1, step: 0.05, value, "aria-label": `Weight of ${name}` });
     const shown = h("span", "weight");
     const label = h("label", "checkbox", chosen, name, made?.kind === "BM25" && h("small", "", "BM25"));
@@ -106,17 +106,17 @@ function settingRow(source, by, setting, letter, onChange) {
   });
   /** @type {[string, string][]} */
   const fusions = [
+    ["weighted", "Fuse by score"],
     ["rrf", "Fuse by rank"],
-    ["weighted", "Fuse by weights"],
   ];
   const fusion = select(fusions, setting.weights.length ? "weighted" : "rrf", { "aria-label": "Fusion" });
   const params = input({ class: "mono", value: setting.params, placeholder: "ef=64" });
   const active = () => choices.filter((choice) => choice.chosen.checked);
-  const isWeighted = () => active().length > 1 && fusion.value === "weighted";
+  const isWeighted = () => fusion.value === "weighted";
   const oninput = () => {
     fusion.hidden = active().length < 2;
     for (const { chosen, weight, shown } of choices) {
-      weight.hidden = shown.hidden = !(isWeighted() && chosen.checked);
+      weight.hidden = shown.hidden = fusion.hidden || !(isWeighted() && chosen.checked);
       fill(shown, weight.valueAsNumber.toFixed(2));
     }
   };

@@ -9,7 +9,7 @@ import { sum } from "../../lib/format.js";
 import { holdsPassages, passageSource } from "../../lib/passages.js";
 import { fieldsIn, isText, valueIn } from "../../lib/schema.js";
 import { rowButton } from "../data/row.js";
-import { MARK_END, MARK_START } from "./request.js";
+import { MARK_END, MARK_START, scoreName } from "./request.js";
 
 const FACTS_MAX = 3;
 const TEXT_CHARACTERS = 280;
@@ -98,12 +98,16 @@ function marked(fragment) {
 /**
  * @param {Collection} collection
  * @param {Row[]} hits
+ * @param {{search?: {annsField: string}[]}} request The body that found them.
  * @param {((key: Key) => void) | null} onOpen Null if the user may not read rows.
  * @param {Row[]} [others] The hits of the other setting in a comparison, against which ranks rise or fall.
  */
-export function hitList(collection, hits, onOpen, others) {
+export function hitList(collection, hits, request, onOpen, others) {
   const { name } = collection.key;
-  const rows = hits.map(({ distance, highlight, ...row }) => row);
+  const searched = new Map(request.search?.map(({ annsField }, index) => [scoreName(index), annsField]));
+  const rows = hits.map(({ distance, highlight, ...row }) =>
+    Object.fromEntries(Object.entries(row).filter(([output]) => !searched.has(output))),
+  );
   const fields = summaryFields(collection, rows);
   const items = hits.map((hit, index) => {
     /** @type {{fragments?: string[]}[]} */
@@ -120,7 +124,11 @@ export function hitList(collection, hits, onOpen, others) {
       highlights.flatMap((one) => one?.fragments ?? []),
     );
     const score = h("span", { class: "score", title: `Score ${hit.distance}` }, Number(hit.distance).toPrecision(4));
-    return h("li", "", h("span", "rank", index + 1), h("div", "", h("div", "row", title, shift), body), score);
+    const ownScores = [...searched].map(([output, field]) =>
+      h("span", "", field, " ", h("b", "", hit[output] === null ? "no hit" : Number(hit[output]).toPrecision(4))),
+    );
+    const details = ownScores.length > 0 && h("small", "hit-facts own-scores", ownScores);
+    return h("li", "", h("span", "rank", index + 1), h("div", "", h("div", "row", title, shift), body, details), score);
   });
   return h("ol", "hits", items);
 }

@@ -102,7 +102,8 @@ function outcome(context, collection, search, explained, onChange) {
       "No hits",
       "Try other words, or loosen the filter. “Why not?” explains any missing row.",
     );
-    const list = results.length ? hitList(collection, results, onOpen, explained[1 - index]?.results) : none;
+    const others = explained[1 - index]?.results;
+    const list = results.length ? hitList(collection, results, request.body, onOpen, others) : none;
     const title = `${isComparison ? `${"AB"[index]}: ` : ""}${counted(results.length, "hit")} in ${fields.join(" + ")}`;
     return { hits: card(title, link, list), beside: h("div", "stack", insights(context, collection, one)) };
   });

@@ -7,7 +7,7 @@ import { parseParams } from "../../lib/params.js";
 import { fetchRow, isVector, parseKey, scalarOutputs, valueIn } from "../../lib/schema.js";
 
 /**
- * How to rank: by one field, or by fusing several. Without `weights` the fusion is by reciprocal rank.
+ * How to rank: by one field, or by fusing the min-max scores of several. Without `weights`, their ranks are fused.
  * @typedef {{fields: string[], weights: number[], params: string}} Setting
  */
 /**
@@ -20,8 +20,9 @@ import { fetchRow, isVector, parseKey, scalarOutputs, valueIn } from "../../lib/
 export const LIMIT_MAX = 200;
 /** Highlights are delimited by private-use characters, which cannot be mistaken for markup in the text. */
 export const [MARK_START, MARK_END] = ["\uE000", "\uE001"];
-/** Each search of a hybrid search returns this many times the limit, so that their hits can overlap. */
-const CANDIDATE_FACTOR = 5;
+/** Each search of a hybrid search returns at least this many hits, as in `elanus search`, so that they can overlap. */
+const CANDIDATES = 50;
+const BY_RANK = "rrf";
 const DEMO_FIELDS = "package,section,installed_size_kb,depends,tags,description,words,embedding";
 
 /** @type {{text: string, vector: number[]}[] | undefined} */
@@ -89,10 +90,12 @@ export function readSearch(source, query) {
   const settings = (query.has("in2") ? ["", "2"] : [""]).map((suffix) => {
     const named = (query.get(`in${suffix}`) ?? "").split(",").filter((name) => usable.includes(name));
     const fields = named.length ? named : usable.slice(0, by === "text" ? undefined : 1);
-    const weights = (query.get(`weights${suffix}`) ?? "").split(",").filter(Boolean).map(Number);
+    const text = query.get(`weights${suffix}`) ?? "";
+    const stated = text.split(",").filter(Boolean).map(Number);
+    const weights = stated.length === fields.length ? stated : fields.map(() => 1);
     return {
       fields,
-      weights: weights.length === fields.length ? weights : [],
+      weights: text === BY_RANK ? [] : weights,
       params: query.get(`params${suffix}`) ?? "",
     };
   });
@@ -105,13 +108,17 @@ export function readSearch(source, query) {
  * @param {Search} search
  */
 export function writeSearch({ by, q, filter, limit, settings }) {
-  const entries = settings.flatMap(({ fields, weights, params }, index) =>
-    Object.entries({ in: fields.join(), weights: weights.join(), params }).map(([name, value]) => [
-      name + (index ? "2" : ""),
-      value,
-    ]),
-  );
+  const entries = settings.flatMap(({ fields, weights, params }, index) => {
+    const fusion = fields.length > 1 ? weights.join() || BY_RANK : "";
+    const members = Object.entries({ in: fields.join(), weights: fusion, params });
+    return members.map(([name, value]) => [name + (index ? "2" : ""), value]);
+  });
   return { by, q, filter, limit: limit !== 10 && limit, ...Object.fromEntries(entries) };
+}
+
+/** @param {number} index Return the output field with the own score of that search of a hybrid search. */
+export function scoreName(index) {
+  return `$score[${index}]`;
 }
 
 /**
@@ -161,9 +168,10 @@ export async function buildRequest(source, search, setting) {
     return { route: "search", body: { ...collection.target, ...searches[0], ...shared }, isWordsOnly };
   const weights = fields.map((field) => setting.weights[chosen.indexOf(field)]);
   const rerank = setting.weights.length
-    ? { strategy: "weighted", params: { weights, norm_score: true } }
+    ? { strategy: "weighted", params: { weights, norm_score: "min_max" } }
     : { strategy: "rrf", params: { k: 60 } };
-  const each = searches.map((one) => ({ ...one, limit: CANDIDATE_FACTOR * search.limit }));
+  const each = searches.map((one) => ({ ...one, limit: Math.max(CANDIDATES, search.limit) }));
+  shared.outputFields = [...shared.outputFields, ...fields.map((_, index) => scoreName(index))];
   return { route: "hybrid_search", body: { ...collection.target, search: each, rerank, ...shared } };
 }
 

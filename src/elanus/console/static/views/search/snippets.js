@@ -48,8 +48,9 @@ export function asPython({ route, body }) {
     });
     return `    AnnSearchRequest([query_${index + 1}], ${named.join(", ")}),`;
   });
+  const { weights = [], norm_score } = body.rerank?.params ?? {};
   const own = isHybrid
-    ? ["requests", `${ranker}(${body.rerank.params.weights?.join(", ") ?? ""})`]
+    ? ["requests", `${ranker}(${[...weights, ...keywords({ norm_score })].join(", ")})`]
     : ["[query_1]", ...keywords({ anns_field: body.annsField, filter: body.filter, search_params: body.searchParams })];
   const all = [
     literal(body.collectionName),

@@ -345,6 +345,7 @@ def fixed_limits() -> str:
         ("`offset` + `limit`", f"{limits.RESULT_WINDOW_MAX:,}"),
         ("Query vectors per search", f"{limits.QUERY_COUNT_MAX:,}"),
         ("Groups of an aggregating query", f"{limits.QUERY_GROUP_COUNT_MAX:,}"),
+        ("Dynamic keys and JSON paths in the groups and aggregates of a read", f"{limits.PATH_COUNT_MAX:,}"),
         ("Request", size(limits.REQUEST_BYTES_MAX)),
         ("Output fields of one response", size(limits.OUTPUT_BYTES_MAX)),
         ("Response", size(limits.RESPONSE_BYTES_MAX)),

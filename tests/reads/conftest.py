@@ -30,7 +30,7 @@ def uri(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
     directory: Path = tmp_path_factory.mktemp(request.param)
     if request.param == "cluster":
         with cluster(directory) as address:
-            yield address
+            yield f"http://{address}"
         return
     server = LocalServer(directory / "data").wait_ready()
     yield server.uri

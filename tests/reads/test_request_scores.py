@@ -112,7 +112,7 @@ def test_min_max_equals_the_fusion_for_older_servers(client: MilvusClient, ranke
         )
         scores = {hit["id"]: hit["distance"] for hit in hits}
         assert scores == pytest.approx({hit["id"]: hit["distance"] for hit in expected}, abs=1e-5)
-        assert list(scores.values()) == sorted(scores.values(), reverse=True)
+        assert list(scores) == [hit["id"] for hit in expected]
 
 
 def test_min_max_scales_a_request_that_reached_its_smaller_limit_from_its_last_hit(client: MilvusClient) -> None:

@@ -47,6 +47,8 @@ RESULT_WINDOW_MAX: Final = 16384
 LARGE_TOP_K_MAX: Final = 1_000_000
 """Replaces `TOP_K_MAX` and `RESULT_WINDOW_MAX` in a collection with `query_mode=large_topk`."""
 QUERY_GROUP_COUNT_MAX: Final = 1_000_000
+PATH_COUNT_MAX: Final = 64
+"""Dynamic keys and JSON paths in the groups and aggregates of one read. Each is a pass over the documents."""
 
 # --- log and growing data -------------------------------------------------------------------------------------------
 LOG_BATCH_BYTES_MAX: Final = 16 * MIB

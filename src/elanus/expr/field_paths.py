@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from elanus.base.limits import PATH_COUNT_MAX
 from elanus.expr.binding.bound_tree import Exists
 from elanus.expr.errors import FilterError
 from elanus.expr.filters import parse_filter
@@ -14,8 +15,6 @@ from elanus.model.errors import BadParameterError
 from elanus.model.reads import JsonPath
 from elanus.model.schema import CollectionSchema, FieldSchema
 
-PATH_COUNT_MAX: Final = 64
-"""In the groups and aggregates of one read. Each path is a pass over the documents."""
 _LISTED_NAME: Final = re.compile(r"""(?:\["(?:[^"\\]|\\.)*+"\]|\['(?:[^'\\]|\\.)*+'\]|[^,])++""")
 
 

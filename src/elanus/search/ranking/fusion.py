@@ -37,10 +37,18 @@ class GroupOrder(NamedTuple):
     scorer: str
 
 
-def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order: GroupOrder | None = None) -> Hits:
+def fuse(
+    parts: Sequence[Hits],
+    metrics: Sequence[Metric],
+    ranker: Ranker,
+    order: GroupOrder | None = None,
+    *,
+    ties_by_search: bool = False,
+) -> Hits:
     """Return the distinct rows of all searches, best first.
 
     `parts` (at least one) correspond to `metrics` and have equal query counts. Each has a key at most once per query.
+    With `ties_by_search`, the earlier hit of the earlier search wins a tie, instead of the smaller key.
     """
     filled = [number for number, part in enumerate(parts) if len(part.scores)]
     if not filled:
@@ -64,10 +72,11 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
         unscaled, scores = scores, scores * ranker.factors(_read_input(hits, first, ranker))
         tie_costs = np.where(np.abs(scores) < np.finfo(np.float32).tiny, sign * unscaled, tie_costs)
     costs = sign * scores
-    by_cost = np.lexsort((ranks[first], tie_costs, costs, queries[first]))
+    ties = first if ties_by_search else ranks[first]
+    by_cost = np.lexsort((ties, tie_costs, costs, queries[first]))
     if order is not None:
         codes = group_codes(groups_of(hits))
-        by_cost = _in_groups(by_cost, _Rows(queries[first], codes[first], ranks[first], costs, tie_costs), order)
+        by_cost = _in_groups(by_cost, _Rows(queries[first], codes[first], ties, costs, tie_costs), order)
     fused = take_hits(hits, queries, first[by_cost])
     return msgspec.structs.replace(
         fused,
@@ -121,7 +130,7 @@ class _ScoreAccumulator:
 
 
 class _Rows(NamedTuple):
-    """Distinct rows, each with its query, group, key rank and cost (lower is better). `tie_costs` order equal costs."""
+    """Distinct rows, each with its query, group, tie rank and cost (lower is better). `tie_costs` order equal costs."""
 
     queries: Rows
     codes: npt.NDArray[np.int64]

@@ -67,7 +67,8 @@ async def _rank(
         return await _rank_by_mmr(compute, parts, metrics, ranker)
     if isinstance(ranker, MinMaxRanker):
         scaled = await run_or_offload(compute, cost_us, scale_min_max, parts, metrics, ranker.limits)
-        return await run_or_offload(compute, cost_us, fuse, scaled, [Metric.IP] * len(parts), ranker.fusion, order)
+        add = partial(fuse, ties_by_search=True)  # The best hits of two searches often tie, at 1 each.
+        return await run_or_offload(compute, cost_us, add, scaled, [Metric.IP] * len(parts), ranker.fusion, order)
     if not isinstance(ranker, ModelRanker):
         return await run_or_offload(compute, cost_us, fuse, parts, metrics, ranker, order)
     found = await run_or_offload(compute, cost_us, fuse, parts, metrics, BestScoreRanker(), None)

@@ -27,10 +27,14 @@ WORKERS := -n auto --dist loadgroup --no-loadscope-reorder
 SEEDS := tests/testing/sim/test_seeds.py
 # The unit tests of `make check`: those that start no server.
 QUICK := tests/test_architecture.py tests/base tests/expr tests/quotas tests/rows tests/search tests/segment tests/text
+# The test files of `make test`.
+CORE = $(shell grep '^tests/' tests/core.txt)
+# Each worker imports everything, so more would only add CPU time to so short a run.
+CORE_WORKERS_MAX := 8
 # Which extended tests run; `make test-long` lifts the restriction.
 TIER := extended and not soak
 
-.PHONY: help setup lock demo serve lint types check check-console check-workflows test-console screenshots test properties ci test-long test-extended test-drills test-timed \
+.PHONY: help setup lock demo serve lint types check check-console check-workflows test-console screenshots test test-rest properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest test-newest-python \
 	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench bench-docs sim sim-hunt clean
 
@@ -49,7 +53,7 @@ lock: $(READY_DEV) ## Pin the newest versions of the development environment in 
 	@PYTHON="$(PYTHON)" sh tools/setup.sh $*
 
 $(READY_TESTS): $(READY_DEV)
-	@$(PY) -m tests.support.kernels & $(PY) -m pytest --collect-only -m "not extended" >/dev/null; wait
+	@$(PY) -m tests.support.kernels & $(PY) -m pytest --collect-only -m "not extended" $(CORE) >/dev/null; wait
 	@touch $@
 
 $(READY_OLDER): $(READY_DEV) tools/older_client.py
@@ -82,15 +86,18 @@ check-console: $(READY_NODE) ## Types, lint and format of the console's scripts 
 check-workflows: ## Lint the GitHub workflows; needs actionlint
 	@PATH="$$PATH:.services/actionlint/bin" actionlint
 
-test: $(READY_TESTS) ## The tests of a few minutes, which need neither root nor system packages
-	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended"
+test: $(READY_TESTS) ## A short check of every package and mode, which needs neither root nor system packages
+	@$(PY) -m pytest $(WORKERS) --maxprocesses $(CORE_WORKERS_MAX) -m "not extended" $(CORE)
+
+test-rest: $(READY_TESTS) ## The other tests that need neither; part of `make ci`
+	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended" $(addprefix --ignore=,$(CORE))
 
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: lint types check-console docs test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
+ci: lint types check-console docs test-rest test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: the other short tests, extended tests, a cluster, brokers, the wheel
 
-test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, `make test` on the newest Python: hours
+test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, the short tests on the newest Python: hours
 	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
 	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare test-newest-python
 	@CI=1 $(PY) tools/test_brokers.py --clusters

@@ -17,6 +17,8 @@ import pytest
 from threadpoolctl import threadpool_limits
 
 from elanus.app import embedded_link
+from elanus.base.limits import GIB
+from elanus.base.process.malloc_tuning import machine_memory_bytes
 from elanus.base.runtime.system import available_cores
 from elanus.index.scan.faiss_kernels import initialize_thread
 from tests.support.kernels import compile_graph_kernels
@@ -39,12 +41,14 @@ GC_THRESHOLD = 50_000
 """With Python's default, garbage collection takes a tenth of a run's CPU time."""
 WORKERS_A_CORE = 2
 """Tests spend half their time waiting for a server, a disk or a lease."""
+WORKER_BYTES = 3 * GIB // 2
+"""The machine's memory for each worker with its servers, which leaves some for other programs."""
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
     """Return the number of workers for `-n auto`."""
-    return WORKERS_A_CORE * available_cores()
+    return max(1, min(WORKERS_A_CORE * available_cores(), machine_memory_bytes() // WORKER_BYTES))
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -134,7 +138,7 @@ POLL_S_MAX = 0.05
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Shorten the 0.5 s that pymilvus sleeps before polling each index. Extended tests keep the original delay."""
+    """Shorten the 0.5 s that plain pymilvus sleeps before polling each index. Extended tests keep that delay."""
     handler = sys.modules.get("pymilvus.client.grpc_handler")
     if handler is not None and not any(item.get_closest_marker("extended") for item in session.items):
         handler.time = hurried = ModuleType("time")  # type: ignore[attr-defined]
@@ -153,7 +157,7 @@ def serve(tmp_path: Path) -> Iterator[Callable[..., LocalServer]]:
     """Yield a function that starts servers, by default in the test's own directory, and kill them afterwards."""
     started: list[LocalServer] = []
 
-    def start(*flags: str, directory: Path | None = None) -> LocalServer:
+    def start(*flags: str, directory: Path | str | None = None) -> LocalServer:
         started.append(LocalServer(directory or tmp_path / "data", *flags))
         return started[-1].wait_ready()
 

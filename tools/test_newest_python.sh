@@ -1,5 +1,5 @@
 #!/bin/sh
-# Run `make test` with the newest supported Python, in a clone of the last commit, so that .venv stays as it is.
+# Run `make test test-rest` with the newest Python, in a clone of the last commit, so that .venv stays as it is.
 # It takes that Python from the PATH, or else installs it into .services with micromamba.
 set -eu
 cd "$(dirname "$0")/.."
@@ -18,4 +18,4 @@ fi
 clone=$(mktemp -d)
 trap 'rm -rf "$clone"' EXIT
 git clone --quiet . "$clone"
-make -C "$clone" test PYTHON="$python"
+make -C "$clone" test test-rest PYTHON="$python"

@@ -32,7 +32,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      - run: make test PYTHON=python
+      - run: make test test-rest PYTHON=python
 
   portable:
     runs-on: ${{ matrix.os }}

@@ -9,7 +9,8 @@ IncompatiblePymilvusError when a client connects. `client.factory` then falls ba
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from copy import copy
 from functools import partial
 from importlib import import_module
@@ -18,16 +19,20 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 import pymilvus
-from pymilvus import AsyncMilvusClient, MilvusClient
+from pymilvus import AsyncMilvusClient, MilvusClient, MilvusException
 from pymilvus.client import ts_utils
 from pymilvus.client.async_grpc_handler import AsyncGrpcHandler
 from pymilvus.client.async_interceptor import async_header_adder_interceptor
 from pymilvus.client.grpc_handler import GrpcHandler
 from pymilvus.client.interceptor import header_adder_interceptor
 from pymilvus.client.prepare import Prepare
+from pymilvus.client.types import IndexState
 
+from elanus.base.runtime.backoff import Backoff
 from elanus.client.endpoint import Endpoint, IncompatiblePymilvusError, TlsSettings
 
+INDEX_POLL_S: Final = 1 / 128
+INDEX_POLL_S_MAX: Final = 0.5
 _HAS_CONTEXTS: Final = not hasattr(GrpcHandler, "_setup_db_interceptor")
 """Whether the client knows its database, and the caches are global. In 2.6.6, the handler has both."""
 _HAS_GRPC_OPTIONS: Final = pymilvus.__version__ not in ("2.6.6", "2.6.7", "2.6.8")
@@ -46,6 +51,8 @@ def require_names(owner: object, *names: str) -> None:
 
 require_names(Prepare, "row_insert_param", "row_upsert_param")
 require_names(AsyncGrpcHandler, "_setup_grpc_channel")
+for _kind in (GrpcHandler, AsyncGrpcHandler):
+    require_names(_kind, "alloc_timestamp", "get_index_state")
 for _kind in (MilvusClient, AsyncMilvusClient):
     require_names(_kind, "_get_connection", *["_generate_call_context"] * _HAS_CONTEXTS)
 
@@ -55,14 +62,55 @@ def _stub_property(name: str) -> property:
     return property(attrgetter("direct_stub"), lambda view, stub: vars(view).update({name: stub}))
 
 
+def _context_in(options: dict[str, Any]) -> dict[str, Any]:
+    return {"context": options["context"]} if "context" in options else {}
+
+
+def _index_pauses_s(collection: str, index: str, timeout: float | None) -> Iterator[float]:
+    """Yield the pauses between the polls of an index. Raises MilvusException after the timeout."""
+    backoff, began_s = Backoff(None, INDEX_POLL_S, INDEX_POLL_S_MAX), time.monotonic()
+    # As in pymilvus, a float limits only each call.
+    while not isinstance(timeout, int) or time.monotonic() - began_s <= timeout:
+        yield backoff.next_s()
+    raise MilvusException(message=f"collection {collection} create index {index} timeout in {timeout}s")
+
+
 class _HandlerView(GrpcHandler):
     __slots__ = ("direct_stub",)
     _stub = _stub_property("_stub")
+
+    def wait_for_creating_index(
+        self, collection_name: str, index_name: str, timeout: float | None = None, **options: Any
+    ) -> tuple[bool, str]:
+        """Return whether the index was built, and why not. pymilvus would sleep for 0.5 s before its first poll."""
+        timestamp = self.alloc_timestamp(**_context_in(options))
+        pauses = _index_pauses_s(collection_name, index_name, timeout)
+        while True:
+            state, reason = self.get_index_state(
+                collection_name, index_name, timeout=timeout, timestamp=timestamp, **options
+            )
+            if state in (IndexState.Finished, IndexState.Failed):
+                return state == IndexState.Finished, reason
+            time.sleep(next(pauses))
 
 
 class _AsyncHandlerView(AsyncGrpcHandler):
     __slots__ = ("direct_stub",)
     _async_stub = _stub_property("_async_stub")
+
+    async def wait_for_creating_index(
+        self, collection_name: str, index_name: str, timeout: float | None = None, **options: Any
+    ) -> tuple[bool, str]:
+        """Like `_HandlerView.wait_for_creating_index`."""
+        timestamp = await self.alloc_timestamp(**_context_in(options))
+        pauses = _index_pauses_s(collection_name, index_name, timeout)
+        while True:
+            state, reason = await self.get_index_state(
+                collection_name, index_name, timeout=timeout, timestamp=timestamp, **options
+            )
+            if state in (IndexState.Finished, IndexState.Failed):
+                return state == IndexState.Finished, reason
+            await asyncio.sleep(next(pauses))
 
 
 def stub_name(handler: Any) -> str:

@@ -16,6 +16,8 @@ DEFERRED: Final = {
     "urllib.request": ("getproxies", "proxy_bypass"),
     "importlib.metadata": ("EntryPoint", "entry_points", "version"),
     "difflib": ("get_close_matches",),
+    "tomllib": (),
+    "elanus.expr.parsing.error_hints": ("hint",),
     "elanus.wire.rest.dispatch": ("RestDispatcher",),
     "elanus.link.transport": ("Link", "StreamTransport"),
 }

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from elanus.exchange.documents.front_matter import read_front_matter
-from elanus.exchange.documents.markup import markdown_sections, take_front_matter
+from elanus.exchange.documents.markup import markdown_sections, parse_blocks, take_front_matter
 from elanus.exchange.documents.sections import Document, Line, Section
 from elanus.exchange.documents.web_pages import convert_fragment
 
@@ -40,12 +40,10 @@ def read_markdown(text: str, name: str) -> Document:
 
 def _convert_html_blocks(text: str) -> Iterator[Line]:
     """Yield the text's lines, with Markdown in place of each HTML block."""
-    from markdown_it import MarkdownIt
-
     lines = [Line(line, number) for number, line in enumerate(text.split("\n"), 1)]
     table_ends = _find_table_ends(lines)
     done = 0
-    for token in MarkdownIt("commonmark").disable("inline").parse(text) if "<" in text else ():
+    for token in parse_blocks(text) if "<" in text else ():
         if token.type != "html_block" or token.map is None or token.map[0] < done:
             continue
         start, stop = token.map

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import re
 from itertools import pairwise
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from elanus.exchange.documents.front_matter import read_front_matter
 from elanus.exchange.documents.sections import Heading, Section, build_sections, number_lines
+
+if TYPE_CHECKING:
+    from markdown_it.token import Token
 
 _DATA_URL: Final = re.compile(r"data:[\w/+.-]{1,80};base64,[\w+/=]+", re.ASCII)
 _ADORNMENT: Final = re.compile(r"([!-/:-@\[-`{-~])\1+")
@@ -23,14 +26,19 @@ def take_front_matter(text: str) -> tuple[str, str]:
     return title.text, body
 
 
-def markdown_sections(stated_title: str, text: str, name: str) -> list[Section]:
-    """Split a text at its headings. `name` is the title of a text that has none."""
+def parse_blocks(text: str) -> list[Token]:
+    """Return the tokens of a Markdown text's blocks, whose contents stay as they are written."""
     from markdown_it import MarkdownIt
 
+    return MarkdownIt("commonmark").disable("inline").parse(text)
+
+
+def markdown_sections(stated_title: str, text: str, name: str) -> list[Section]:
+    """Split a text at its headings. `name` is the title of a text that has none."""
     text = _DATA_URL.sub("", text)
     headings = [
         Heading(int(opening.tag[1:]), content.content, *opening.map)
-        for opening, content in pairwise(MarkdownIt("commonmark").disable("inline").parse(text))
+        for opening, content in pairwise(parse_blocks(text))
         if opening.type == "heading_open" and not opening.level and opening.map
     ]
     return build_sections(number_lines(text), headings, stated_title, name)

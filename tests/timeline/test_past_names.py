@@ -9,7 +9,7 @@ import pytest
 
 from elanus.model import name_changes
 from elanus.model.errors import RequestError
-from elanus.model.requests import AddFieldRequest, Consistency
+from elanus.model.requests import AddFieldRequest, Consistency, QueryRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.types import DataType
@@ -104,5 +104,21 @@ def test_reads_from_before_a_forgotten_drop_are_refused(monkeypatch: pytest.Monk
         await change(world, "-name")
         with pytest.raises(RequestError, match="meant something else"):
             await read(client, "value == 7", ["id"], timestamp)
+
+    play(scenario)
+
+
+def test_a_dropped_group_field_does_not_become_a_dynamic_key() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(dynamic=True)
+        await client.insert([row(1, 7)])
+        timestamp, _ = await read(client, "", ["id"])
+        await change(world, "-value")
+        params, then = {"group_by_fields": "value", "iterator": "true"}, Consistency(guarantee_timestamp=timestamp)
+        with pytest.raises(RequestError, match="meant something else"):
+            await world.proxy.query(
+                QueryRequest(collection="c", output_fields=("count(*)",), params=params, consistency=then)
+            )
 
     play(scenario)

@@ -24,9 +24,7 @@ from elanus.model.errors import RequestError
 from elanus.model.reads import Grouping, JsonPath
 from elanus.model.types import DataType
 from elanus.search.grouping.reduce import Codes, group_codes, is_among
-from elanus.search.merging.path_values import (
-    encode_sort_keys,
-)
+from elanus.search.merging.path_values import encode_sort_keys
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 

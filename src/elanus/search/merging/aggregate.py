@@ -23,12 +23,7 @@ from elanus.model.columns import BINARY, STRING, Column, Rows, arrow_type, from_
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.reads import Aggregate, Aggregation, JsonPath, QueryResult
 from elanus.model.schema import CollectionSchema
-from elanus.search.merging.path_values import (
-    STATE_FUNCTIONS,
-    combine_states,
-    encode_sort_keys,
-    list_state_inputs,
-)
+from elanus.search.merging.path_values import STATE_FUNCTIONS, combine_states, encode_sort_keys, list_state_inputs
 from elanus.segment.reader import SegmentReader
 
 _MERGED = {"count": "sum", "sum": "sum", "min": "min", "max": "max"}

@@ -19,11 +19,7 @@ from elanus.model.reads import Aggregate, Hits, JsonPath, OrderKey, pair_with_pa
 from elanus.search.grouping.reduce import Codes, group_begins, group_by_code, group_codes
 from elanus.search.merging.aggregate import check_sums, finish_aggregate
 from elanus.search.merging.order_by import sorted_within
-from elanus.search.merging.path_values import (
-    STATE_FUNCTIONS,
-    list_state_inputs,
-    read_keys,
-)
+from elanus.search.merging.path_values import STATE_FUNCTIONS, list_state_inputs, read_keys
 from elanus.search.merging.reduce import position_in_run, queries_of
 
 SCORE_ID: Final = -1

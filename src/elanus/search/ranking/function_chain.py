@@ -12,9 +12,7 @@ from elanus.model.chains import KEY, SCORE, Chain, Combine, DecayFactor, Limit, 
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, OrderKey
 from elanus.search.merging.order_by import sorted_within
-from elanus.search.merging.path_values import (
-    read_numbers,
-)
+from elanus.search.merging.path_values import read_numbers
 from elanus.search.merging.reduce import position_in_run, queries_of, take_hits
 
 Numbers = npt.NDArray[np.float64]

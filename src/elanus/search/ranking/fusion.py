@@ -24,9 +24,7 @@ from elanus.model.columns import Rows
 from elanus.model.reads import Hits
 from elanus.model.types import Metric
 from elanus.search.grouping.reduce import group_codes, grouped_rows, groups_of
-from elanus.search.merging.path_values import (
-    read_numbers,
-)
+from elanus.search.merging.path_values import read_numbers
 from elanus.search.merging.reduce import concatenate_hits, hit_ranks, key_ranks, position_in_run, queries_of, take_hits
 
 

@@ -14,9 +14,7 @@ from elanus.model.types import DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.outputs import describe_key, to_computed_field
 from elanus.rows.time_and_geometry import TimeForm, to_output_field
-from elanus.search.merging.path_values import (
-    read_keys,
-)
+from elanus.search.merging.path_values import read_keys
 
 GROUP_SIZE_MAX: Final = 10
 _TYPES: Final = {"Bool", "Int8", "Int16", "Int32", "Int64", "VarChar"}

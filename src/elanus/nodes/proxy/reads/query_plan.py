@@ -21,17 +21,12 @@ from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.grouping import GROUPED_TYPES
 from elanus.nodes.proxy.reads.ordering import order_key, order_parts
-from elanus.nodes.proxy.reads.outputs import (
-    Outputs,
-    describe_aggregate,
-    describe_key,
-    resolve_outputs,
-)
+from elanus.nodes.proxy.reads.outputs import Outputs, describe_aggregate, describe_key, resolve_outputs
 from elanus.nodes.proxy.reads.search_plan import boolean, integer, result_window
 from elanus.rows.time_and_geometry import TimeForm, time_form_of
 
 COUNT_FIELD: Final = FieldSchema(field_id=0, name="count(*)", data_type=DataType.INT64)
-_AGGREGATE: Final = re.compile(r"(count|sum|avg|min|max)\s*\((.+)\)", re.IGNORECASE)
+_AGGREGATE: Final = re.compile(r"(count|sum|avg|min|max)\s*\((.+)\)", re.IGNORECASE | re.DOTALL)
 
 
 class Cursor(NamedTuple):

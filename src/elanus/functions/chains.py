@@ -12,8 +12,18 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, Final
 
+from elanus.expr.field_paths import resolve_name
 from elanus.functions.providers.models import ranking_provider
-from elanus.functions.rankers import AVERAGE, MAX, RRF_K_DEFAULT, SUM, ReciprocalRank, WeightedRanker
+from elanus.functions.rankers import (
+    AVERAGE,
+    MAX,
+    MIN_MAX,
+    RRF_K_DEFAULT,
+    SUM,
+    MinMaxRanker,
+    ReciprocalRank,
+    WeightedRanker,
+)
 from elanus.functions.score_parameters import RRF_K_MAX, SHAPES
 from elanus.model.chains import (
     KEY,
@@ -29,6 +39,7 @@ from elanus.model.chains import (
     Sort,
 )
 from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.reads import JsonPath
 from elanus.model.requests import ChainOperation, FunctionChain
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
@@ -76,7 +87,7 @@ def chains_of(sent: Sequence[FunctionChain], schema: CollectionSchema, query_cou
 
 def merging_chain(
     sent: Sequence[FunctionChain], schema: CollectionSchema, query_count: int, search_count: int
-) -> tuple[ReciprocalRank | WeightedRanker, Chain]:
+) -> tuple[ReciprocalRank | WeightedRanker | MinMaxRanker, Chain]:
     """Return the ranker that merges a hybrid search, and the chain that runs on the merged hits."""
     if len(sent) != 1 or sent[0].stage != Stage.WHOLE:
         raise BadParameterError("hybrid search takes exactly one function chain, of stage L2Rerank")
@@ -86,7 +97,7 @@ def merging_chain(
     return _merging(first.params, search_count), _Binder(schema, Stage.WHOLE, query_count).chain(further)
 
 
-def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | WeightedRanker:
+def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | WeightedRanker | MinMaxRanker:
     strategy, weights = params.get("strategy", "rrf"), params.get("weights", [])
     if weights and (not isinstance(weights, list) or not all(_is_number(one) and 0 <= one <= 1 for one in weights)):
         raise BadParameterError("merge weights must be numbers in range [0, 1]")
@@ -100,13 +111,14 @@ def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | W
     if strategy not in ("weighted", MAX, SUM, AVERAGE):
         raise BadParameterError(f"merge strategy {strategy} is not supported, expect rrf|weighted|max|sum|avg")
     normalises = params.get("norm_score", True)
-    if not isinstance(normalises, bool):
-        raise BadParameterError("merge param norm_score should be true or false")
-    return WeightedRanker(
+    if not isinstance(normalises, bool) and normalises != MIN_MAX:
+        raise BadParameterError(f"merge param norm_score should be true or false, or {MIN_MAX}")
+    ranker = WeightedRanker(
         tuple(map(float, weights or [1.0] * search_count)),
-        normalises=normalises,
+        normalises=normalises is True,
         merge=SUM if strategy == "weighted" else str(strategy),
     )
+    return MinMaxRanker(ranker) if normalises == MIN_MAX else ranker
 
 
 def _is_number(value: object) -> bool:
@@ -122,6 +134,7 @@ class _Binder:
         self._query_count = query_count
         self._kinds = {SCORE: DataType.FLOAT, KEY: schema.primary.data_type}
         self._field_ids: dict[str, int] = {}
+        self._paths: dict[str, JsonPath] = {}
         self._functions: Mapping[str, Callable[[ChainOperation], Expression]] = {
             "num_combine": self._combine,
             "decay": self._fall,
@@ -133,7 +146,7 @@ class _Binder:
         """Bind the operations in order."""
         if len(operations) > STEP_COUNT_MAX:
             raise BadParameterError(f"a function chain may have {STEP_COUNT_MAX} ops, got {len(operations)}")
-        return Chain(tuple(self._step(one) for one in operations), self._field_ids)
+        return Chain(tuple(self._step(one) for one in operations), self._field_ids, self._paths)
 
     def _step(self, operation: ChainOperation) -> Map | Sort | Limit:
         if self._stage is Stage.SEGMENT and operation.name != "map":
@@ -229,7 +242,12 @@ class _Binder:
         return Combine(tuple(names), mode, tuple(map(float, weights)))
 
     def _fall(self, operation: ChainOperation) -> DecayFactor:
-        (name,) = self._numbers(operation, 1, 1)
+        (name,) = self._inputs(operation, 1, 1)
+        target = None if name in self._kinds else resolve_name(self._schema, name)
+        if target is not None and target.path:
+            self._field_ids[name], self._paths[name] = target.identity
+        else:
+            self._numbers(operation, 1, 1)
         params = {"offset": 0, "decay": 0.5} | operation.function_params
         for key in ("origin", "scale", "offset", "decay"):
             if not _is_number(params.get(key)):

@@ -18,12 +18,15 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.functions.scores import Scores, are_mixed, as_similarity, is_similarity, normalised
+from elanus.model.reads import JsonPath
 from elanus.model.types import Metric
 
 RRF_K_DEFAULT: Final = 60.0
 SUM: Final = "sum"
 MAX: Final = "max"
 AVERAGE: Final = "avg"
+MIN_MAX: Final = "min_max"
+"""A value of `norm_score`. Milvus and earlier releases refuse it, whereas they would ignore a new parameter."""
 
 
 class Ranker(Protocol):
@@ -102,11 +105,23 @@ class WeightedRanker(msgspec.Struct, frozen=True):
         return np.ones(len(values), np.float32)
 
 
+class MinMaxRanker(msgspec.Struct, frozen=True):
+    """Applies `fusion` to the scores as `search.ranking.min_max` scales them.
+
+    This is not a `Ranker`, because a hit's contribution depends on the other hits. `limits` are those of the searches
+    of a hybrid search, once they are known.
+    """
+
+    fusion: WeightedRanker
+    limits: tuple[int, ...] = (0,)
+    input_field_id: int = 0
+
+
 class Decay(msgspec.Struct, frozen=True, kw_only=True):
     """A ranker whose scores decay with the distance of a field's value from `origin`.
 
     The factor is 1 within `offset`, and `decay` at `scale` beyond it. `shape` is gauss, exp or linear; linear never
-    falls below `decay`.
+    falls below `decay`. A row without a number at `input_path` is infinitely distant.
     """
 
     shape: str
@@ -117,6 +132,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
     normalises: bool = False
     merge: str = MAX
     input_field_id: int
+    input_path: JsonPath = ()
 
     def descends(self, metrics: Sequence[Metric]) -> bool:
         return True
@@ -185,4 +201,4 @@ class MmrRanker(msgspec.Struct, frozen=True, kw_only=True):
     """Each run of this many candidates is used up before the next; 0 means all."""
 
 
-AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | Decay | ModelRanker | MmrRanker
+AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | MinMaxRanker | Decay | ModelRanker | MmrRanker

@@ -36,6 +36,7 @@ from elanus.model.requests import MutationReply, OutgoingField, QueryReply, Sear
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
 from elanus.wire.convert.run_analyzer import Analysis
+from elanus.wire.long_poll import poll_briefly
 from elanus.wire.proto.messages import messages
 from elanus.wire.rpc_spec import Call
 from elanus.wire.rpc_table import CALLS
@@ -345,7 +346,11 @@ class RpcDispatcher:
             request = await self._admit(user, call, request)
             if audit is not None and call.mutates:
                 await audit.record_start(caller, user, call, request)
-            reply = await call.handle(self._frontend, request)
+            if call.is_done is None:
+                reply = await call.handle(self._frontend, request)
+            else:
+                poll = partial(call.handle, self._frontend, request)
+                reply = await poll_briefly(self._runtime.clock, poll, call.is_done, caller.deadline_s)
         except BaseException as error:
             if audit is not None:
                 audit.record_end(caller, user, call, request, None, error)

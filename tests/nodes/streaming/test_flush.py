@@ -57,6 +57,31 @@ def test_flush_state_by_segment_ids_alone(composed: Any, timed: bool) -> None:
     composed(scenario)
 
 
+def test_polls_under_writes_start_no_flush_beside_a_running_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(10)))
+        objects, is_writable = world.process.objects, asyncio.Event()
+        put = objects.put
+
+        async def put_later(*arguments: Any, **options: Any) -> Any:
+            await is_writable.wait()
+            return await put(*arguments, **options)
+
+        monkeypatch.setattr(objects, "put", put_later)
+        state = FlushStateRequest(collection=client.name, timestamp=(await _flush(client)).timestamp)
+        await world.sleep(0.01)
+        await client.insert(rows(range(10, 20)))
+        assert not await world.proxy.flush_state(state)
+        is_writable.set()
+        await world.sleep(1)
+        assert await _growing_rows(world) == 10
+        await _wait(world, collection=client.name, timestamp=state.timestamp)
+
+    run(scenario)
+
+
 def test_flush_state_is_done_for_removed_segments(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

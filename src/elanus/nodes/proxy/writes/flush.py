@@ -3,7 +3,7 @@
 `FlushedCollection.timestamp` is T, the highest of the shards' flush timestamps. A shard counts as flushed once it has
 sealed everything up to T, or all of its records. Example: shard A returns 100 and idle shard B returns 90; then B
 accepts a write at 95. B would never reach 100 and the client would wait forever, so a lagging shard of a multi-shard
-collection is flushed again.
+collection is flushed again, once its running flush has ended: under writes, each poll would cause a tiny segment.
 
 Some clients poll with the flush's segment ids only, without a collection name. Growing rows have no segment id until
 they are sealed, so an unfinished flush represents them by the negated collection id. Any other id belongs to a segment
@@ -82,10 +82,13 @@ class Flusher:
     async def _flush_state(self, entry: CollectionEntry, timestamp: int) -> bool:
         statuses = await self._statuses(entry.shards)
         behind = [
-            shard for shard, status in zip(entry.shards, statuses, strict=True) if not _is_flushed(status, timestamp)
+            (shard, status)
+            for shard, status in zip(entry.shards, statuses, strict=True)
+            if not _is_flushed(status, timestamp)
         ]
-        if behind and timestamp and len(entry.shards) > 1:
-            await asyncio.gather(*[self._routes.node(shard).flush(shard.vchannel) for shard in behind])
+        if timestamp and len(entry.shards) > 1:
+            idle = [shard for shard, status in behind if not status.is_sealing]
+            await asyncio.gather(*[self._routes.node(shard).flush(shard.vchannel) for shard in idle])
         return not behind
 
     async def row_count(self, request: CollectionRequest) -> int:

@@ -19,7 +19,6 @@ import pyarrow.compute as pc
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import FIELD_COUNT_MAX, JSON_BYTES_MAX
-from elanus.base.platform import SYSTEM
 from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice, measure_wordiness
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.json_tables import list_names
@@ -120,12 +119,6 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def key(self) -> tuple[str, FieldProposal]:
         """The name and proposal of the primary key field."""
         return next((name, field) for name, field in self.fields.items() if field.key)
-
-
-def model_reference(model: str) -> str:
-    """Return how a function names this model: a directory by its absolute path, since the server works elsewhere."""
-    is_directory = bool(model) and os.path.isfile(os.path.join(model, "config.json"))
-    return SYSTEM.absolute_path(model) if is_directory else model
 
 
 def _type_named(name: str) -> DataType:

@@ -21,6 +21,7 @@ from elanus.app.commands.import_kind import ImportJob, find_table_option
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
 from elanus.app.commands.terminal import confirm_import, count_of, escape_controls, print_note, progress_bar
+from elanus.app.config.local_paths import model_reference
 from elanus.base.errors import ElanusError
 from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice, is_english
 from elanus.exchange.client import call_errors, describe_error
@@ -29,25 +30,23 @@ from elanus.exchange.documents.listing import Listing, require_documents
 from elanus.exchange.documents.parser_process import DocumentParser
 from elanus.exchange.documents.sections import Document
 from elanus.exchange.documents.sync import (
-    DIGEST,
     DIGEST_FIELD,
     FIELDS,
-    TEXT,
     Changes,
     FormerFolders,
     PassageStore,
     find_changes,
     find_embedding,
-    has_passages,
     is_missing,
     locate_files,
     stored_name,
 )
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
 from elanus.exchange.json_tables import list_names
-from elanus.exchange.proposal import MODEL, Proposal, convert_proposal, model_reference
+from elanus.exchange.proposal import MODEL, Proposal, convert_proposal
 from elanus.exchange.supplied_fields import Support
 from elanus.functions.parameters import lowercase_keys
+from elanus.model.passages import DIGEST, TEXT, has_passages
 from elanus.model.schema import CollectionSchema
 
 MULTILINGUAL_MODEL: Final = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"

@@ -17,9 +17,9 @@ from elanus.exchange.client import MilvusServer
 from elanus.exchange.documents.census import count_documents, count_tables
 from elanus.exchange.documents.extraction import EXTENSIONS
 from elanus.exchange.documents.listing import Listing, Skip, scan_documents
-from elanus.exchange.documents.sync import has_passages
 from elanus.exchange.file_readers import is_table_directory
 from elanus.exchange.proposal import collection_name
+from elanus.model.passages import has_passages
 from elanus.model.schema import CollectionSchema
 
 _TABLE_OPTIONS: Final = (

@@ -27,6 +27,7 @@ from elanus.app.commands.new_collection import create_collection
 from elanus.app.commands.route_session import suggesting_names
 from elanus.app.commands.store_copy import StoreCopy
 from elanus.app.commands.terminal import confirm_import, escape_controls, print_note, progress_bar
+from elanus.app.config.local_paths import model_reference
 from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
@@ -50,7 +51,6 @@ from elanus.exchange.proposal import (
     examples_of,
     format_proposal,
     has_proved,
-    model_reference,
     notes_on,
     propose,
     read_proposal,

@@ -40,12 +40,11 @@ from elanus.exchange.reading import read
 from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.supplied_fields import Support, probe_options
 from elanus.exchange.writing import write_table
+from elanus.model.passages import DIGEST, TEXT, has_passages
 from elanus.model.schema import CollectionSchema, FunctionSchema
 from elanus.model.types import DataType, FunctionType
 from elanus.wire.proto.own_options import KEEP_OUTPUTS
 
-TEXT: Final = "text"
-DIGEST: Final = "file_digest"
 _KEY_BYTES: Final = 16
 FIELDS: Final = {
     "id": FieldProposal("VARCHAR", key=True, max_length=2 * _KEY_BYTES),
@@ -67,13 +66,6 @@ _EMBEDDED_PER_REQUEST: Final = 64
 _KEYS_PER_REQUEST: Final = 1024
 
 Row = dict[str, Any]
-
-
-def has_passages(schema: CollectionSchema) -> bool:
-    """Return whether a collection has the fields of passages."""
-    types = {field.name: field.data_type for field in schema.fields}
-    has_fields = all(types.get(name) is field.data_type for name, field in FIELDS.items())
-    return has_fields and schema.primary.name == "id" and not schema.primary.auto_id
 
 
 def find_embedding(schema: CollectionSchema) -> FunctionSchema:

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from elanus.app.config.local_paths import model_reference
 from elanus.base.errors import ElanusError
-from elanus.exchange.proposal import model_reference
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import FunctionType
 
@@ -21,6 +21,14 @@ RERANKED_CANDIDATES: Final = 20
 """From each search. The model reads every one of them."""
 _SEARCH_MEMBERS: Final = ("filter", "exprParams", "searchParams")
 """A hybrid search has these in each of its searches."""
+
+
+def take_words(args: argparse.Namespace) -> None:
+    """Make WORDS the value of `--text`. Raises ElanusError if an option names a query too."""
+    if getattr(args, "words", None) is not None:
+        if (args.text, args.vector, args.like) != (None, None, None):
+            raise ElanusError("pass only one of WORDS, --text, --vector and --like")
+        args.text = args.words
 
 
 def build_body(args: argparse.Namespace) -> Body:
@@ -74,16 +82,21 @@ def route_of(body: Body) -> str:
     return "search" if body.keys() & {"data", "ids"} else "query"
 
 
+def list_text_sources(schema: CollectionSchema) -> dict[str, str]:
+    """Return the text field behind each vector field that can be searched for words."""
+    return {
+        function.output_field_names[0]: function.input_field_names[0]
+        for function in schema.functions
+        if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
+    }
+
+
 def plan_text_search(body: Body, schema: CollectionSchema, reranker: str | None) -> Body:
     """Complete the search for a text: in every field that takes text, unless it names one, and with a reranking model.
 
     Raises ElanusError if no field takes text.
     """
-    sources = {
-        function.output_field_names[0]: function.input_field_names[0]
-        for function in schema.functions
-        if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
-    }
+    sources = list_text_sources(schema)
     fields = [body["annsField"]] if body.get("annsField") else list(sources)
     if not fields or (reranker and fields[0] not in sources):
         raise ElanusError(

@@ -19,13 +19,15 @@ import msgspec
 import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
-from elanus.app.commands.connection import Connection
+from elanus.app.commands.connection import Connection, connected
 from elanus.app.commands.documents import import_documents
 from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
+from elanus.app.commands.route_session import suggesting_names
 from elanus.app.commands.store_copy import StoreCopy
 from elanus.app.commands.terminal import confirm_import, escape_controls, print_note, progress_bar
+from elanus.app.config.local_paths import model_reference
 from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
@@ -49,7 +51,6 @@ from elanus.exchange.proposal import (
     examples_of,
     format_proposal,
     has_proved,
-    model_reference,
     notes_on,
     propose,
     read_proposal,
@@ -139,7 +140,8 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         proposal = read_proposal(Path(args.schema).read_text(encoding="utf-8-sig"))
     else:
         name = args.into or collection_name(args.files)
-        texts = TextColumns(args.embed or "", args.words or "", args.analyzer)
+        words, *more_words = args.words if isinstance(args.words, list) else [args.words or ""]
+        texts = TextColumns(args.embed or "", words, args.analyzer, tuple(more_words))
         proposal = propose(
             name, found, sources, requested, texts, has_later_types=has_later_types(), metric=args.metric or ""
         )
@@ -328,7 +330,7 @@ class _BadRows:
 @_os_errors_reported()
 def run_export(args: argparse.Namespace) -> None:
     """Run `elanus export`."""
-    with Connection.from_args(args, args.place).require_store().client(args.database) as client, ExitStack() as leases:
+    with suggesting_names(args), connected(args) as client, ExitStack() as leases:
         schema, _ = MilvusServer(client).describe(args.collection)
         columns, as_of = args.columns.split(",") if args.columns else None, args.as_of
         caller = _row_security(args)

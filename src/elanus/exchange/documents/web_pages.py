@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
+from contextlib import suppress
 from dataclasses import dataclass
 from html.parser import HTMLParser
-from typing import Final, NamedTuple
+from operator import itemgetter
+from typing import ClassVar, Final, NamedTuple
 
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.markup import markdown_sections
@@ -23,6 +26,9 @@ _MARGIN_NAMES: Final = frozenset(
     {"nav", "aside", "header", "footer", "navigation", "complementary", "banner", "contentinfo"}
 )
 """Tags, and the ARIA roles that stand for them."""
+_STRUCTURE_TAGS: Final = frozenset({"table", "ul", "ol", "dl", "pre", "h1", "h2", "h3", "h4", "h5", "h6"})
+_INLINE_TAGS: Final = frozenset({"a", "b", "strong", "i", "em", "u", "span", "code", "kbd", "sub", "sup", "mark"})
+_LABEL_ATTRIBUTES: Final = frozenset({"alt", "title", "label", "caption", "description"})
 
 
 def html_sections(html: str, name: str) -> list[Section]:
@@ -56,6 +62,24 @@ def convert_html(html: str) -> str:
     return normalize(converted.content or "")
 
 
+def convert_fragment(html: str, first_number: int) -> list[Line]:
+    """Convert HTML that stands in another file from this line on. None of its words are lost.
+
+    It may be half of an element, or a component of MDX, so the plain text serves where the converter fails.
+    """
+    source = _HtmlFragment(html)
+    markdown = ""
+    # Markdown within a tag would lose its line ends.
+    if source.has_structure:
+        with suppress(UnreadableError):
+            markdown = convert_html(html).strip("\n")
+    if markdown and source.is_covered_by(markdown):
+        lines = [*((source.locate(text), text) for text in markdown.split("\n")), *source.labels]
+    else:
+        lines = source.list_plain_lines()
+    return [Line(normalize(text).replace("\n", " "), first_number + number - 1) for number, text in lines]
+
+
 class _Position(NamedTuple):
     """`line` is from 1 and `column` from 0. `letters` counts those of the page's text before it."""
 
@@ -77,6 +101,7 @@ class _Element:
 class _HtmlSource(HTMLParser):
     """Finds the main content, and where a converted line stands in the file. The converter tells neither."""
 
+    _IGNORED: ClassVar = NON_LETTERS
     _LETTERS_COMPARED: Final = 40
     _LETTERS_TRUSTED: Final = 12
     """A shorter match may be an accident, so the search does not continue from it."""
@@ -122,7 +147,7 @@ class _HtmlSource(HTMLParser):
             self.title += data
         elif self._open_tag not in ("script", "style"):
             for number, line in enumerate(data.split("\n"), self.getpos()[0]):
-                if letters := NON_LETTERS.sub("", line):
+                if letters := self._IGNORED.sub("", line):
                     self._parts.append(letters)
                     self._offsets.append(self._offsets[-1] + len(letters))
                     self._line_numbers.append(number)
@@ -154,7 +179,7 @@ class _HtmlSource(HTMLParser):
 
     def locate(self, text: str) -> int:
         """Return the line at which the next converted line begins, or that of the previous one if it is not found."""
-        letters = NON_LETTERS.sub("", text)
+        letters = self._IGNORED.sub("", text)
         start = letters[: self._LETTERS_COMPARED]
         offset = self._letters.find(start, self._cursor, self._cursor + self._LETTERS_SKIPPED_MAX) if start else -1
         if offset >= 0:
@@ -162,3 +187,45 @@ class _HtmlSource(HTMLParser):
             if offset == self._cursor or len(start) >= self._LETTERS_TRUSTED:
                 self._cursor = offset + len(letters if self._letters.startswith(letters, offset) else start)
         return self._last_number
+
+
+class _HtmlFragment(_HtmlSource):
+    """Also collects the plain text, and the `labels` that readers see in attributes, each with its line number."""
+
+    _IGNORED: ClassVar = re.compile(r"^\s*+\d++\. |[\W_]+")
+    """Digits count, since a table's row may have nothing else. The converter adds those of an ordered list."""
+
+    def __init__(self, html: str) -> None:
+        self.has_structure = False
+        self.labels: list[tuple[int, str]] = []
+        self._texts: dict[int, list[str]] = defaultdict(list)  # by line number
+        super().__init__(html)
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        super().handle_starttag(tag, attrs)
+        self.has_structure |= tag in _STRUCTURE_TAGS
+        self.labels += [(self.getpos()[0], value) for name, value in attrs if value and name in _LABEL_ATTRIBUTES]
+        self._separate(tag)
+
+    def handle_endtag(self, tag: str) -> None:
+        super().handle_endtag(tag)
+        self._separate(tag)
+
+    def _separate(self, tag: str) -> None:
+        if tag not in _INLINE_TAGS:
+            self._texts[self.getpos()[0]].append(" ")
+
+    def handle_data(self, data: str) -> None:
+        super().handle_data(data)
+        if self._open_tag not in ("script", "style"):
+            for number, text in enumerate(data.split("\n"), self.getpos()[0]):
+                self._texts[number].append(text)
+
+    def is_covered_by(self, markdown: str) -> bool:
+        """Return whether a conversion has all letters of the text."""
+        return Counter(normalize(self._letters)) <= Counter(markdown)
+
+    def list_plain_lines(self) -> list[tuple[int, str]]:
+        """Return the labels and the text of each line that has any."""
+        lines = [*self.labels, *((number, "".join(texts)) for number, texts in self._texts.items())]
+        return [(number, " ".join(text.split())) for number, text in sorted(lines, key=itemgetter(0)) if text.strip()]

@@ -77,6 +77,8 @@ MERGES_WAL_OBJECTS: Final = 5
 """From this version, the owner of a WAL in an object store merges its small objects, in format version 6."""
 COLUMN_GRAPHS: Final = 6
 """From this version, a graph holds only links and codes for every dense type and with nulls, in format version 7."""
+COMPUTES_ON_PATHS: Final = 6
+"""From this version, every node obeys the JSON paths in a read's groups, aggregates and function chains."""
 REPORTS_FITNESS: Final = 5
 """A node that supports this version publishes the results of its checks, whatever version is active."""
 

@@ -18,12 +18,13 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import InvariantError
-from elanus.functions.rankers import AVERAGE, MAX, SUM, Ranker
+from elanus.functions.rankers import AVERAGE, MAX, SUM, Decay, Ranker
 from elanus.functions.scores import Scores
 from elanus.model.columns import Rows
 from elanus.model.reads import Hits
 from elanus.model.types import Metric
 from elanus.search.grouping.reduce import group_codes, grouped_rows, groups_of
+from elanus.search.merging.path_values import read_numbers
 from elanus.search.merging.reduce import concatenate_hits, hit_ranks, key_ranks, position_in_run, queries_of, take_hits
 
 
@@ -34,10 +35,18 @@ class GroupOrder(NamedTuple):
     scorer: str
 
 
-def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order: GroupOrder | None = None) -> Hits:
+def fuse(
+    parts: Sequence[Hits],
+    metrics: Sequence[Metric],
+    ranker: Ranker,
+    order: GroupOrder | None = None,
+    *,
+    ties_by_search: bool = False,
+) -> Hits:
     """Return the distinct rows of all searches, best first.
 
     `parts` (at least one) correspond to `metrics` and have equal query counts. Each has a key at most once per query.
+    With `ties_by_search`, the earlier hit of the earlier search wins a tie, instead of the smaller key.
     """
     filled = [number for number, part in enumerate(parts) if len(part.scores)]
     if not filled:
@@ -58,14 +67,14 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
     sign = np.float32(-1 if ranker.descends(metrics) else 1)
     tie_costs = np.zeros_like(scores)
     if ranker.input_field_id:
-        values = hits.fields[ranker.input_field_id].take(first).values
-        unscaled, scores = scores, scores * ranker.factors(np.asarray(values, np.float64))
+        unscaled, scores = scores, scores * ranker.factors(_read_input(hits, first, ranker))
         tie_costs = np.where(np.abs(scores) < np.finfo(np.float32).tiny, sign * unscaled, tie_costs)
     costs = sign * scores
-    by_cost = np.lexsort((ranks[first], tie_costs, costs, queries[first]))
+    ties = first if ties_by_search else ranks[first]
+    by_cost = np.lexsort((ties, tie_costs, costs, queries[first]))
     if order is not None:
         codes = group_codes(groups_of(hits))
-        by_cost = _in_groups(by_cost, _Rows(queries[first], codes[first], ranks[first], costs, tie_costs), order)
+        by_cost = _in_groups(by_cost, _Rows(queries[first], codes[first], ties, costs, tie_costs), order)
     fused = take_hits(hits, queries, first[by_cost])
     return msgspec.structs.replace(
         fused,
@@ -73,6 +82,14 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
         read_timestamp=max(part.read_timestamp for part in parts),
         searched_row_count=sum(part.searched_row_count for part in parts),
     )
+
+
+def _read_input(hits: Hits, rows: Rows, ranker: Ranker) -> npt.NDArray[np.float64]:
+    """Return the ranker's input in these hits, with infinity where there is no number."""
+    path = ranker.input_path if isinstance(ranker, Decay) else ()
+    column = read_numbers(hits.fields[ranker.input_field_id].take(rows), path)
+    numbers = np.asarray(column.values, np.float64)
+    return numbers if column.valid is None else np.where(column.valid, numbers, np.inf)
 
 
 def _distinct(queries: Rows, ranks: Rows) -> tuple[Rows, Rows]:
@@ -111,7 +128,7 @@ class _ScoreAccumulator:
 
 
 class _Rows(NamedTuple):
-    """Distinct rows, each with its query, group, key rank and cost (lower is better). `tie_costs` order equal costs."""
+    """Distinct rows, each with its query, group, tie rank and cost (lower is better). `tie_costs` order equal costs."""
 
     queries: Rows
     codes: npt.NDArray[np.int64]

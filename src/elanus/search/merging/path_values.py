@@ -23,7 +23,6 @@ _HEAD: Final = np.dtype([("tag", "u1"), ("number", ">u8"), ("integer", ">u8")])
 """The start of a sort key, which a string's bytes follow. `integer` separates integers that round to the same float."""
 _BOOLEAN_TAG, _NUMBER_TAG, _STRING_TAG = 1, 2, 3
 _SIGN: Final = np.uint64(1 << 63)
-_NO_BYTES: Final = pa.scalar(b"", BINARY)
 
 STATE_FUNCTIONS: Final = {
     "count": ("count",),
@@ -64,8 +63,9 @@ def encode_sort_keys(values: Shred) -> Column:
     numbers = np.where(is_number, values.numbers, 0.0)
     keys = _encode_heads(tags, numbers, values.integers, is_boolean | (values.kinds == INTEGER))
     if is_string.any():
-        strings = pc.if_else(pa.array(is_string), values.strings.cast(BINARY), _NO_BYTES)
-        keys = pc.binary_join_element_wise(keys, strings, _NO_BYTES)
+        no_bytes = pa.scalar(b"", BINARY)  # As a constant, it would import pandas into every server.
+        strings = pc.if_else(pa.array(is_string), values.strings.cast(BINARY), no_bytes)
+        keys = pc.binary_join_element_wise(keys, strings, no_bytes)
     return Column(keys, tags > 0)
 
 

@@ -30,9 +30,9 @@ def test_the_hold_ends_with_the_work_or_in_time(work_s: float, poll_s: float, ti
             times_s.append(clock.monotonic_s() - began_s)
             return times_s[-1] >= work_s
 
-        is_done = await poll_briefly(clock, poll, bool, began_s + timeout_s)
+        await poll_briefly(clock, poll, began_s + timeout_s)
         hold_s = min(HOLD_S_MAX, timeout_s / 2)
-        assert is_done or work_s > hold_s - poll_s - 0.003
+        assert times_s[-1] >= work_s or work_s > hold_s - poll_s - 0.003
         assert times_s[-1] <= min(max(hold_s, poll_s), 1.25 * work_s + 2 * poll_s) + 0.003
         assert len(times_s) < 30
 
@@ -55,6 +55,9 @@ def test_the_first_poll_of_small_work_reports_its_end() -> None:
             return state
 
         assert await calls.handle(Caller(), "GetFlushState", await begin_flush(range(10)))
+        for shard in world.process.streaming.shards():
+            status = await world.process.streaming.status(shard.vchannel)
+            assert status.served_version == status.manifest_version
         state = await begin_flush(range(10, 20))
         assert await calls.handle(Caller(), "GetFlushAllState", ((), state.timestamp)) == (
             ("default", {"items": True}),

@@ -643,6 +643,8 @@ class FlushStateRequest(CollectionRequest, frozen=True, kw_only=True):
 
     timestamp: int = 0
     segment_ids: tuple[int, ...] = ()
+    includes_handoff: bool = False
+    """Whether reads of a loaded collection must also have switched to the sealed segments."""
 
 
 class CompactRequest(CollectionRequest, frozen=True, kw_only=True):

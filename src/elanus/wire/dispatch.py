@@ -346,11 +346,10 @@ class RpcDispatcher:
             request = await self._admit(user, call, request)
             if audit is not None and call.mutates:
                 await audit.record_start(caller, user, call, request)
-            if call.is_done is None:
-                reply = await call.handle(self._frontend, request)
-            else:
-                poll = partial(call.handle, self._frontend, request)
-                reply = await poll_briefly(self._runtime.clock, poll, call.is_done, caller.deadline_s)
+            if call.is_settled is not None:
+                is_settled = partial(call.is_settled, self._frontend, request)
+                await poll_briefly(self._runtime.clock, is_settled, caller.deadline_s)
+            reply = await call.handle(self._frontend, request)
         except BaseException as error:
             if audit is not None:
                 audit.record_end(caller, user, call, request, None, error)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
+
 from elanus.base.errors import ElanusError
 from elanus.model.collection_pages import NO_COLLECTIONS
 from elanus.model.errors import (
@@ -30,7 +32,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.status import StatusReport
-from elanus.model.types import LoadStatus
+from elanus.model.types import CompactionStatus, LoadStatus
 from elanus.nodes.protocols.contracts import Frontend, Restriction
 from elanus.quotas.storage import StoredSize
 from elanus.wire.status import status_of
@@ -125,7 +127,7 @@ async def compaction_plans(frontend: Frontend, request: int | CollectionRequest)
 
 
 async def flush_all_state(
-    frontend: Frontend, request: tuple[Sequence[FlushRequest], int]
+    frontend: Frontend, request: tuple[Sequence[FlushRequest], int], *, includes_handoff: bool = False
 ) -> tuple[tuple[str, dict[str, bool]], ...]:
     """Return, by database, whether each collection is flushed up to the timestamp."""
     targets, timestamp = request
@@ -134,10 +136,29 @@ async def flush_all_state(
         names = target.collections or await _names(frontend, target.database)
         flushed: dict[str, bool] = {}
         for name in names:
-            state = FlushStateRequest(database=target.database, collection=name, timestamp=timestamp)
+            state = FlushStateRequest(
+                database=target.database, collection=name, timestamp=timestamp, includes_handoff=includes_handoff
+            )
             flushed[name] = await frontend.flush_state(state)
         states.append((target.database, flushed))
     return tuple(states)
+
+
+async def is_flush_settled(frontend: Frontend, request: FlushStateRequest) -> bool:
+    """Return whether reads use the flushed segments. Until then, a search with `ignore_growing` misses their rows."""
+    return await frontend.flush_state(msgspec.structs.replace(request, includes_handoff=True))
+
+
+async def is_flush_all_settled(frontend: Frontend, request: tuple[Sequence[FlushRequest], int]) -> bool:
+    try:
+        states = await flush_all_state(frontend, request, includes_handoff=True)
+    except CollectionNotFoundError:  # It may have been dropped since it was listed. If not, the reply says so.
+        return False
+    return all(all(flushed.values()) for _, flushed in states)
+
+
+async def is_compaction_settled(frontend: Frontend, compaction_id: int) -> bool:
+    return (await frontend.compaction_state(compaction_id)).state is not CompactionStatus.EXECUTING
 
 
 async def _every_database(frontend: Frontend) -> tuple[FlushRequest, ...]:

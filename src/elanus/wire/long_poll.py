@@ -6,11 +6,9 @@ A held call only sleeps, so it delays no other call in the queue, and its furthe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.runtime.interfaces import Clock
-
-T = TypeVar("T")
 
 HOLD_S_MAX: Final = 0.5
 """As long as pymilvus sleeps, so that the holds cover every time at which it would have polled without them."""
@@ -21,18 +19,16 @@ PAUSE_SHARE: Final = 0.25
 """Of the time held so far. It bounds both the added delay and the number of polls, to about 20."""
 
 
-async def poll_briefly(
-    clock: Clock, poll: Callable[[], Awaitable[T]], is_done: Callable[[T], bool], deadline_s: float
-) -> T:
-    """Return the first reply that is done, or else the last one. `deadline_s` is on the monotonic clock."""
+async def poll_briefly(clock: Clock, poll: Callable[[], Awaitable[bool]], deadline_s: float) -> None:
+    """Wait until `poll` returns True, or the hold is over. `deadline_s` is on the monotonic clock."""
     began_s = clock.monotonic_s()
     end_s = began_s + min(HOLD_S_MAX, DEADLINE_SHARE_MAX * (deadline_s - began_s))
     while True:
         polled_s = clock.monotonic_s()
-        reply = await poll()
+        is_done = await poll()
         now_s = clock.monotonic_s()
         poll_s = now_s - polled_s
         spare_s = end_s - now_s - poll_s  # The next poll may take as long as this one.
-        if is_done(reply) or spare_s < PAUSE_S_MIN:
-            return reply
+        if is_done or spare_s < PAUSE_S_MIN:
+            return
         await clock.sleep(min(spare_s, max(PAUSE_S_MIN, poll_s, PAUSE_SHARE * (now_s - began_s))))

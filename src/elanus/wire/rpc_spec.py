@@ -94,8 +94,8 @@ class Call:
 
     A `mutates` call runs to completion even if its client disconnects. The optional hooks: `refuse` encodes an error
     response from the request (None if decoding failed) and the error; `seen` removes what the user may not see from the
-    reply; `sign` records the calling user in the request; `is_done` says whether a poll's reply is final, or else is
-    held back by `wire.long_poll`.
+    reply; `sign` records the calling user in the request; `is_settled` says whether the work that the call polls has
+    ended, for which `wire.long_poll` waits briefly before `handle` runs.
     """
 
     name: str
@@ -109,7 +109,7 @@ class Call:
     seen: ReplyFilter | None = None
     sign: Callable[[Any, str], Any] | None = None
     is_served: bool = True
-    is_done: Callable[[Any], bool] | None = None
+    is_settled: Handle | None = None
 
 
 def internal_call(

@@ -15,7 +15,6 @@ from elanus.base.errors import ElanusError
 from elanus.model.errors import UnsupportedError
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.model.types import CompactionStatus
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
 from elanus.wire import handlers
@@ -399,7 +398,8 @@ _MAINTENANCE: Final = (
     ),
     Call(
         "GetFlushState", needs("GetFlushState", "collection"), Quota.NONE, decode.flush_state,
-        lambda frontend, request: frontend.flush_state(request), _of_reply(encode.flush_state), is_done=bool,
+        lambda frontend, request: frontend.flush_state(request), _of_reply(encode.flush_state),
+        is_settled=handlers.is_flush_settled,
     ),
     Call(
         "FlushAll", needs("FlushAll"), Quota.FLUSH, decode.flush_all,
@@ -408,7 +408,7 @@ _MAINTENANCE: Final = (
     Call(
         "GetFlushAllState", needs("FlushAll"), Quota.NONE, decode.flush_all_state,
         handlers.flush_all_state, _of_reply(encode.flush_all_state),
-        is_done=lambda states: all(all(flushed.values()) for _, flushed in states),
+        is_settled=handlers.is_flush_all_settled,
     ),
     Call(
         "ManualCompaction", needs("Compaction", "collection"), Quota.COMPACTION, decode.compact,
@@ -417,7 +417,7 @@ _MAINTENANCE: Final = (
     Call(
         "GetCompactionState", ANYBODY, Quota.NONE, partial(decode.compaction_id, "GetCompactionStateRequest"),
         lambda frontend, request: frontend.compaction_state(request), _of_reply(encode.compaction_state),
-        is_done=lambda reply: reply.state is not CompactionStatus.EXECUTING,
+        is_settled=handlers.is_compaction_settled,
     ),
     Call(
         "GetCompactionStateWithPlans", DESCRIBE_IF_NAMED, Quota.NONE, decode.compaction_plans,

@@ -67,19 +67,20 @@ class Flusher:
     async def flush_state(self, request: FlushStateRequest) -> bool:
         """Return whether every shard has sealed all rows up to the timestamp; without one, all requested flushes."""
         if request.collection or request.collection_id:
-            return await self._routes.with_entry(request, lambda entry: self._flush_state(entry, request.timestamp))
+            return await self._routes.with_entry(request, lambda entry: self._flush_state(entry, request))
         growing = sorted({-segment_id for segment_id in request.segment_ids if segment_id < 0})
-        return all([await self._flush_state_by_id(collection_id, request.timestamp) for collection_id in growing])
+        return all([await self._flush_state_by_id(collection_id, request) for collection_id in growing])
 
-    async def _flush_state_by_id(self, collection_id: int, timestamp: int) -> bool:
+    async def _flush_state_by_id(self, collection_id: int, request: FlushStateRequest) -> bool:
         """Like `_flush_state`, by collection id. A dropped collection counts as flushed."""
         target = CollectionRequest(collection_id=collection_id)
         try:
-            return await self._routes.with_entry(target, lambda entry: self._flush_state(entry, timestamp))
+            return await self._routes.with_entry(target, lambda entry: self._flush_state(entry, request))
         except CollectionNotFoundError:
             return True
 
-    async def _flush_state(self, entry: CollectionEntry, timestamp: int) -> bool:
+    async def _flush_state(self, entry: CollectionEntry, request: FlushStateRequest) -> bool:
+        timestamp = request.timestamp
         statuses = await self._statuses(entry.shards)
         behind = [
             (shard, status)
@@ -89,7 +90,8 @@ class Flusher:
         if timestamp and len(entry.shards) > 1:
             idle = [shard for shard, status in behind if not status.is_sealing]
             await asyncio.gather(*[self._routes.node(shard).flush(shard.vchannel) for shard in idle])
-        return not behind
+        is_handing_off = any(0 <= status.served_version < status.manifest_version for status in statuses)
+        return not behind and not (request.includes_handoff and is_handing_off)
 
     async def row_count(self, request: CollectionRequest) -> int:
         """Count sealed and growing rows, without subtracting deletes."""

@@ -119,6 +119,7 @@ def test_node_sdk_gets_a_refusal_of_the_queue_as_a_grpc_status(monkeypatch: pyte
     [
         (NODE, "Query", OverloadedError("busy"), "RESOURCE_EXHAUSTED"),
         (NODE, "DescribeCollection", OverloadedError("busy"), "RESOURCE_EXHAUSTED"),
+        (NODE, "Connect", OverloadedError("busy"), "OK"),
         (NODE, "Delete", OverloadedError("busy"), "OK"),
         (NODE, "Query", RateLimitError(1), "OK"),
         ([], "Query", OverloadedError("busy"), "OK"),

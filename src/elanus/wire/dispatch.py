@@ -241,7 +241,7 @@ class RpcDispatcher:
 
     def _refuse_deferred(self, read: DeferredRead) -> bytes | ReadRefusedError:
         self._end_deferred(read, OverloadedError.code)
-        if read.caller.overlooks_refusals:
+        if _needs_grpc_refusal(read.caller, CALLS[read.name]):
             return ReadRefusedError(describe_refusal(read.ticket.waited_s).message)
         return _encode_refusal(self._status_numbers[read.name], round(1000 * read.ticket.waited_s))
 
@@ -278,7 +278,7 @@ class RpcDispatcher:
             code = _code_of(error)
             if data is None or isinstance(error, CallerError):
                 raise
-            if caller.overlooks_refusals and isinstance(error, OverloadedError) and not call.mutates:
+            if isinstance(error, OverloadedError) and _needs_grpc_refusal(caller, call):
                 raise ReadRefusedError(error.message) from error
             return self._encode_error(call, progress.request, error)
         finally:
@@ -432,6 +432,14 @@ def is_deferrable(name: str) -> bool:
     """Return whether `defer_read` takes the call: a queued read whose errors are a plain status."""
     call = CALLS[name]
     return not call.mutates and call.refuse is None and name not in UNQUEUED_CALLS
+
+
+def _needs_grpc_refusal(caller: Caller, call: Call) -> bool:
+    """Return whether a refusal for overload becomes the gRPC status.
+
+    The Node.js SDK's constructor sends Connect without awaiting it, so an error status there would end the process.
+    """
+    return caller.overlooks_refusals and not call.mutates and call.name != "Connect"
 
 
 def _create_ticket(user: str, caller: Caller, size_bytes: int, *, is_write: bool) -> Ticket:

@@ -395,10 +395,11 @@ def test_further_columns_go_into_the_dynamic_field(
 
 
 @pytest.mark.parametrize("way", ["job", "command"])
-def test_directories_named_by_dates_are_no_hive_table(way: str, loader: Loader, directory: Path) -> None:
-    for key, name in enumerate(("base_1", "base_20260101", "delta_20260101_20260102")):
+def test_directories_named_by_dates_or_sizes_are_no_hive_table(way: str, loader: Loader, directory: Path) -> None:
+    names = "base_1", "base_20260101", "delta_20260101_20260102", "base_1000000", "delta_1000000_2000000"
+    for key, name in enumerate(names):
         put(directory / name / "part-0.parquet", parquet(key))
-    assert len(loader.load(way, directory).rows) == 3
+    assert len(loader.load(way, directory).rows) == len(names)
 
 
 @pytest.mark.parametrize("way", ["job", "write"])

@@ -58,8 +58,10 @@ _LOGS: Final = {
     Log.ICEBERG: re.compile(
         r"(^|.*/)metadata/((v\d+|\d+-[^/]*)(\.gz)?\.metadata\.json|snap-[^/]*\.avro|[^/]*-m\d+\.avro)"
     ),
-    # Hive pads its write ids to seven digits. Longer ones need its suffix too, since they may be a user's dates.
-    Log.HIVE: re.compile(r"(^|.*/)(base|(delete_)?delta_\d{7,})_(\d{7}(_\d{4})?|\d{7,}(_\d{4})?_v\d{7,})/"),
+    # Hive pads its write ids to seven digits. Without a leading 0 or its suffix, one may be a user's size or date.
+    Log.HIVE: re.compile(
+        r"(^|.*/)(base|(delete_)?delta_\d{7,})_(0\d{6}(_\d{4})?|\d{7}_\d{4}|\d{7,}(_\d{4})?_v\d{7,})/"
+    ),
     Log.STREAM: re.compile(r"(^|.*/)_spark_metadata/"),
 }
 _STAGING: Final = re.compile(r"(^|.*?/)(_temporary|\.spark-staging-[^/=]*|__magic[^/=]*)/.")

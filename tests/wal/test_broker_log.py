@@ -69,16 +69,16 @@ def test_failed_call_makes_probes_append_until_one_passes(failing_call: str) -> 
         log = BrokerLog(runtime, HostileBroker(runtime, topics, rates))
         writer = await log.open(pchannel, 1, ORIGIN, confirm)
         rates.losses = 1.0
-        await log.check_broker()
+        await log.check_appends()
         with pytest.raises(ElanusError):
             await (log.open(pchannel, 2, ORIGIN, confirm) if failing_call == "open" else writer.append([b"record"]))
         for _ in range(2):
             with pytest.raises(StorageError, match=pchannel):
-                await log.check_broker()
+                await log.check_appends()
         rates.losses = 0.0
-        await log.check_broker()
+        await log.check_appends()
         message_count = len(topics[pchannel].messages)
-        await log.check_broker()
+        await log.check_appends()
         assert len(topics[pchannel].messages) == message_count
         await runtime.stop_tasks()
         runtime.close()

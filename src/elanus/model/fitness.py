@@ -9,6 +9,7 @@ import msgspec
 STORE: Final = "store"
 STORE_WRITES: Final = "store_writes"
 BROKER: Final = "broker"
+BROKER_WRITES: Final = "broker_writes"
 DISK: Final = "disk"
 PEER: Final = "peer"
 """The kinds of checks. They are strings, so that a later release can add one."""

@@ -131,7 +131,7 @@ class DiskUse(StatusValue, frozen=True, kw_only=True):
 
 
 class Unfitness(StatusValue, frozen=True, kw_only=True):
-    """Why a node is unfit. `check` is `store`, `store_writes`, `broker`, `disk` or `peer`."""
+    """Why a node is unfit. `check` is `store`, `store_writes`, `broker`, `broker_writes`, `disk` or `peer`."""
 
     check: str
     cause: str

@@ -176,9 +176,9 @@ class RecordingLog:
         if isinstance(self._log, BrokeredLog):
             await self._log.check_broker()
 
-    def doubt_channels(self, pchannels: Iterable[str]) -> None:
+    async def check_appends(self, pchannels: Iterable[str] = ()) -> None:
         if isinstance(self._log, AppendProbingLog):
-            self._log.doubt_channels(pchannels)
+            await self._log.check_appends(pchannels)
 
     def replay_horizon(self, pchannel: str) -> Position:
         return self._log.replay_horizon(pchannel) if isinstance(self._log, BucketLog) else ORIGIN

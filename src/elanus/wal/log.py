@@ -229,16 +229,16 @@ class BrokeredLog(Protocol):
     """What a `Log` adds that depends on a message broker."""
 
     async def check_broker(self) -> None:
-        """Probe the broker, without adding a record. Raises StorageError if it does not serve this process."""
+        """Make a request that only reads. Raises StorageError if the broker does not serve it."""
         ...
 
 
 @runtime_checkable
 class AppendProbingLog(BrokeredLog, Protocol):
-    """A log whose probes append to the channels on which an open or an append has failed."""
+    """A log that remembers the channels on which an open or an append has failed."""
 
-    def doubt_channels(self, pchannels: Iterable[str]) -> None:
-        """Treat these channels as if that had happened."""
+    async def check_appends(self, pchannels: Iterable[str] = ()) -> None:
+        """Append to those channels and to `pchannels`, without adding a record. Raises StorageError."""
         ...
 
 

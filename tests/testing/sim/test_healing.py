@@ -235,3 +235,37 @@ def test_node_that_cannot_append_is_evicted_unless_the_topic_fails_for_all(is_sh
         assert "node_unfit" not in {warning.kind for warning in (await cluster.proxy.status_report()).warnings}
 
     simulate(scenario, log_on_broker=True)
+
+
+@pytest.mark.extended
+def test_topic_that_fails_for_all_does_not_keep_a_node_without_a_broker_in_service() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        client, shape, append = Client(cluster), cluster.shape, HostileTopic.append
+        await client.create()
+        await cluster.sleep(2 * PERIOD_S)
+        broken = owner(cluster)
+        (shard,) = streaming(cluster, broken).shards()
+        rates = shape.broker.inject_faults(shape.hosts[broken])
+
+        def refuse_others(topic: HostileTopic, message: bytes) -> Any:
+            if topic.name == pchannel_of(shard.vchannel):
+                return append(topic, message)
+            ack = asyncio.get_running_loop().create_future()
+            ack.set_exception(OutcomeUnknownError("not enough replicas"))
+            return ack
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(HostileTopic, "append", refuse_others)
+            await cluster.sleep(PERIOD_S)
+            rates.losses = 1.0  # The witness tries all topics, and is unfit too.
+            with suppress(ElanusError):
+                await client.upsert(rows(range(10)))
+            await cluster.sleep(4 * PERIOD_S)
+            rates.away = True
+            await cluster.sleep(4 * PERIOD_S)
+            assert shape.processes[broken].eviction
+            await client.upsert(rows(range(10)))
+        rates.away, rates.losses = False, 0.0
+        await wait_until(cluster, lambda: not shape.processes[broken].eviction)
+
+    simulate(scenario, log_on_broker=True)

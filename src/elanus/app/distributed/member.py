@@ -21,7 +21,7 @@ from elanus.base.errors import ElanusError
 from elanus.meta.records import NodeRecord
 from elanus.model.channel import pchannel_name
 from elanus.model.errors import RequestError
-from elanus.model.fitness import BROKER, Check, Verdict
+from elanus.model.fitness import BROKER, BROKER_WRITES, Check, Verdict
 from elanus.nodes.cluster.coordinator_client import RETRY_DEADLINE_S, active_coordinator
 from elanus.nodes.cluster.fitness import Fitness
 from elanus.nodes.cluster.membership import Membership, Registration, allocate_node_id
@@ -241,12 +241,12 @@ class ClusterProcess:
                 run_election_loop(candidate, coordinator, self._roles.log_leadership_end), name="candidacy"
             )
 
-    async def _probe_broker(self, log: BrokeredLog, checks: SelfChecks) -> None:
-        """Check the broker. A witness appends to every channel, or a topic that fails for all would evict its owner."""
-        if checks.is_suspect(Check(BROKER)) and isinstance(log, AppendProbingLog):
+    async def _probe_appends(self, log: AppendProbingLog, checks: SelfChecks) -> None:
+        """Check appends. A witness tries every channel, or a topic that fails for all would evict its owner."""
+        count = 0
+        if checks.is_suspect(Check(BROKER_WRITES)):
             count = await resolve_channel_count(self._context.meta, self._context.protocol, 0, is_cluster=True)
-            log.doubt_channels(map(pchannel_name, range(count)))
-        await log.check_broker()
+        await log.check_appends(map(pchannel_name, range(count)))
 
     async def _start_fitness(self, registration: Registration) -> None:
         context, monitor = self._context, self._roles.monitor
@@ -255,7 +255,9 @@ class ClusterProcess:
         if isinstance(context.objects, CachedObjectStore):
             checks.add_disk(context.objects.directory, checks.period_s / 3)
         if self.streaming is not None and not self._has_wal_in_store and isinstance(context.log, BrokeredLog):
-            checks.add(Check(BROKER), partial(self._probe_broker, context.log, checks), checks.period_s / 3)
+            checks.add(Check(BROKER), context.log.check_broker, checks.period_s / 3)
+            if isinstance(context.log, AppendProbingLog):  # Last, so that a verdict names any other failure first.
+                checks.add(Check(BROKER_WRITES), partial(self._probe_appends, context.log, checks), checks.period_s / 3)
         fitness = self._fitness = Fitness(
             context.runtime,
             context.events,

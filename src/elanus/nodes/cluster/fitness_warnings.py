@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from elanus.model.fitness import BROKER, DISK, PEER, STORE, STORE_WRITES, Verdict
+from elanus.model.fitness import BROKER, BROKER_WRITES, DISK, PEER, STORE, STORE_WRITES, Verdict
 from elanus.model.history import format_time
 from elanus.model.status import CRITICAL, WARNING, NodeSummary, StatusWarning, Unfitness
 
@@ -15,6 +15,7 @@ _REMEDIES: Final = {
     STORE: "Check its credentials for the object store, and its route there.",
     STORE_WRITES: "Check its permissions for the object store, and its route there.",
     BROKER: "Check its credentials for the broker, and its route there.",
+    BROKER_WRITES: "Check the topic, the node's permissions for it, and its route to the broker.",
     DISK: "Check or replace the disk of its data or cache directory.",
     PEER: "Check the firewall and the routes between these nodes, and their advertised addresses.",
 }

@@ -5,7 +5,7 @@ link between two nodes. It is also *evicted*, and so loses its work, if all of t
 
 1. It fails the check now, and a *witness* passes it: a node of its role that is in service. For a link, the witness
    takes the node's place at its end. So an outage that all share evicts nobody.
-2. Another node of its role is fit, and not draining.
+2. Another node of its role is fit, and not draining. A topic that fails for all does not count against it.
 3. At most a third of the role, or one node, is then evicted.
 4. Its work fits on the others.
 
@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from elanus.meta.records import NodeRecord
-from elanus.model.fitness import BROKER, DISK, PEER, STORE, STORE_WRITES, Check, CheckResult, Verdict
+from elanus.model.fitness import BROKER, BROKER_WRITES, DISK, PEER, STORE, STORE_WRITES, Check, CheckResult, Verdict
 from elanus.nodes.cluster.protocol_version import REPORTS_FITNESS
 
 NO_WITNESS: Final = "no other node of its role is known to pass the same check"
@@ -37,6 +37,7 @@ _CAUSES: Final = {
     STORE: "it cannot read from the object store",
     STORE_WRITES: "it cannot write to the object store",
     BROKER: "it cannot reach the WAL's broker",
+    BROKER_WRITES: "it cannot append to the WAL's broker",
     DISK: "it cannot write to its disk",
 }
 
@@ -97,7 +98,7 @@ def judge(reports: Reports, objection: Objection) -> list[Verdict]:
         taker_ids = [
             other.node_id
             for other in reports.list_serving(record.role)
-            if other.node_id not in unfit and not other.draining and other.unit != record.unit
+            if _can_take_over(unfit.get(other.node_id)) and not other.draining and other.unit != record.unit
         ]
         if not taker_ids:
             reason = LAST_NODE
@@ -111,6 +112,11 @@ def judge(reports: Reports, objection: Objection) -> list[Verdict]:
             evicted_ids.add(record.node_id)
         verdicts.append(replace(verdict, kept_because=reason))
     return verdicts
+
+
+def _can_take_over(verdict: Verdict | None) -> bool:
+    """Return whether a node with this verdict may get another's work. One broken topic leaves it the other channels."""
+    return verdict is None or (verdict.kind, verdict.kept_because) == (BROKER_WRITES, NO_WITNESS)
 
 
 def is_within_limit(reports: Reports, role: str, evicted_ids: Collection[int]) -> bool:

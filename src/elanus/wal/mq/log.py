@@ -136,10 +136,10 @@ class BrokerLog:
         self._probes = BrokerProbes(broker)
 
     async def check_broker(self) -> None:
-        await self._probes.run()
+        await self._probes.read()
 
-    def doubt_channels(self, pchannels: Iterable[str]) -> None:
-        self._probes.doubt(pchannels)
+    async def check_appends(self, pchannels: Iterable[str] = ()) -> None:
+        await self._probes.append(pchannels)
 
     # --- opening ----------------------------------------------------------------------------------------------------
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> BrokerWriter:

@@ -26,10 +26,6 @@ class BrokerProbes:
         self._topics: dict[str, Topic] = {}
         self._doubted: set[str] = set()
 
-    def doubt(self, pchannels: Iterable[str]) -> None:
-        """Have the probes append to these channels."""
-        self._doubted.update(pchannels)
-
     @contextmanager
     def watch(self, pchannel: str) -> Iterator[None]:
         """Doubt the channel if the block fails in a way that the broker could explain, or its caller stops waiting."""
@@ -39,9 +35,13 @@ class BrokerProbes:
             self._doubted.add(pchannel)
             raise
 
-    async def run(self) -> None:
-        """Probe once. Raises StorageError."""
+    async def read(self) -> None:
+        """Make a request that only reads. Raises StorageError."""
         await (await self._find_topic(pchannel_name(0))).beginning()
+
+    async def append(self, pchannels: Iterable[str]) -> None:
+        """Doubt these channels too, and append to all that are doubted. Raises StorageError."""
+        self._doubted.update(pchannels)
         await gather_all([self._append_mark(pchannel) for pchannel in sorted(self._doubted)])
 
     async def _append_mark(self, pchannel: str) -> None:

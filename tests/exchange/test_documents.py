@@ -387,6 +387,21 @@ def test_markdown_of_release_0_5_is_read_again_unless_values_would_be_lost(
     assert read_tags() == tags | dict.fromkeys(["birds > End\n\nNo more.", "tagged\n\nkite", "new\n\nFresh."])
 
 
+@pytest.mark.extended
+def test_moved_markdown_of_release_0_5_is_adopted_and_then_read_again(
+    load: Import, client: MilvusClient, server: LocalServer, model: str, tmp_path: Path
+) -> None:
+    write_files({"notes/birds.md": "<p>They <b>fly</b>.</p>"})
+    environment = os.environ | {"PYTHONPATH": str(previous_release(tmp_path / "release", commit=COMMIT_0_5).parent)}
+    command = [sys.executable, "-m", "elanus", "import", "notes", "--to", server.uri, "--model", model, "--yes"]
+    subprocess.run([*command, "--no-wait"], env=environment, check=True, capture_output=True)
+    Path("notes").rename("moved")
+    load("moved", "--into", "notes", "--moved-from", "notes")
+    assert {row[0] for row in stored(client)} == {"moved"}
+    load("moved", "--into", "notes")
+    assert [row[-1] for row in stored(client) if "They" in row[-1] and "birds" in row[-1]] == ["birds\n\nThey fly."]
+
+
 def test_one_hybrid_search_gives_the_ranking_of_the_command(
     load: Import, client: MilvusClient, server: LocalServer, capsys: pytest.CaptureFixture[str], monkeypatch: Any
 ) -> None:

@@ -1,4 +1,4 @@
-"""Splits a document as release 0.5.0 did, where today's passages would replace rows that may hold a user's values.
+"""Splits a document as release 0.5.0 did, where today's passages would lose a user's values or prevent an adoption.
 
 An unchanged file is known by its digest, and is not split at all. This serves a file that was edited or moved, or that
 has no digest.

@@ -497,7 +497,7 @@ class _Comparison:
 
     def compare(self, files: Sequence[_ParsedFile]) -> None:
         """Add the changes of these files."""
-        if self._has_added_fields and files:
+        if files and self._store is not None and (self._has_added_fields or self._former != FormerFolders()):
             files = list(self._preserve_passages(files))
         stored = self._rows(("id", "page", "line"), [file.path for file in files])
         positions = {row["id"]: (row["page"], row["line"]) for row in stored}
@@ -526,7 +526,10 @@ class _Comparison:
             self._changes.gone.append(key)
 
     def _preserve_passages(self, files: Sequence[_ParsedFile]) -> Iterator[_ParsedFile]:
-        """Yield each file, split in the way that keeps the most of its rows here or in a former directory."""
+        """Yield each file, split in the way that keeps the most of its rows here or in a former directory.
+
+        Without added fields that serves only the adoption: the file gets no digest, so the next import splits it anew.
+        """
         assert self._store is not None
         own: dict[str, set[str]] = defaultdict(set)  # bodies by path
         former: dict[str, set[str]] = defaultdict(set)
@@ -539,11 +542,15 @@ class _Comparison:
                 former[path].add(body)
         for file in files:
             has_moved = file.path in former and (file.path not in own or bool(self._former.named))
+            if not (has_moved or self._has_added_fields):
+                yield file
+                continue
             bodies = (former if has_moved else own)[file.path]
             passages = choose_passages(
                 file.document, file.passages, bodies, self._splitting.budget, has_moved=has_moved
             )
-            yield file._replace(passages=passages)
+            is_final = self._has_added_fields or passages == file.passages
+            yield file._replace(passages=passages, content_hash=file.content_hash if is_final else None)
 
     def find_equal_folder(self) -> str | None:
         """Return the only missing directory that has the compared passages, no more and no fewer."""

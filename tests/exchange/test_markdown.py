@@ -33,6 +33,14 @@ CASES = {
     "in a list": ("- <div>One\n  two</div>", [(1, "a\n\n- One\n  two")]),
     "code": ("```\n<div>\n```\n\n    <p>x</p>", [(1, "a\n\n```\n<div>\n```\n\n    <p>x</p>")]),
     "unclosed": ("<script> is a tag.\n\nText", [(1, "a\n\n<script> is a tag.\n\nText")]),
+    "code span": ("<div>\nRun `tool <file>`\n</div>", [(2, "a\n\nRun `tool <file>`")]),
+    "autolinks": ("<br>\n<https://a.org/b> <c@d.org>", [(2, "a\n\n<https://a.org/b> <c@d.org>")]),
+    "comparison": ("<div>if a<b then stop</div>", [(1, "a\n\nif a<b then stop")]),
+    "instruction": ("<?php echo 1; ?>", [(1, "a\n\n<?php echo 1; ?>")]),
+    "marked section": ("<div><![a b]> c</div>", [(1, "a\n\n<![a b]> c")]),
+    "tildes": ("<div>\n~~~\n<b>\n~~~", [(1, "a\n\n<div>\n~~~\n<b>\n~~~")]),
+    "code in a table": ("<table><td>\n\n```\nVec<T>\n```\n\n</td></table>", [(3, "a\n\n```\nVec<T>\n```")]),
+    "properties": ('<Field path="key" icon="x" cols={2}>\nText\n</Field>', [(1, "a\n\nkey\nText")]),
     "cut tag": ("<div is how it begins\nand ends", [(1, "a\n\n<div is how it begins\nand ends")]),
 }
 

@@ -12,6 +12,11 @@ from elanus.exchange.documents.sections import Document, Line, Section
 from elanus.exchange.documents.web_pages import convert_fragment
 
 _TABLE_TAG: Final = re.compile(r"<(/?)table\b", re.IGNORECASE)
+_CODE_FENCE: Final = re.compile(r"```|~~~")
+_LITERAL_TEXT: Final = re.compile(
+    r"`[^`\n]++`|<(?!!--|!doctype|/?[a-z][\w-]*+(?::\w++)?(?:\s[^<>]*+)?/?>)", re.IGNORECASE
+)
+"""A code span, or a `<` that begins no tag, as in an autolink. An HTML parser would drop the words after it."""
 _HIDDEN_ELEMENTS: Final = (("<", ">"), ("<!--", "-->"), ("<script", "</script"), ("<style", "</style"))
 
 
@@ -47,13 +52,16 @@ def _convert_html_blocks(text: str) -> Iterator[Line]:
         if token.type != "html_block" or token.map is None or token.map[0] < done:
             continue
         start, stop = token.map
-        if "```" in token.content or _is_unclosed(token.content):
+        if _CODE_FENCE.search(token.content) or _is_unclosed(token.content):
             continue  # The tags of a code sample are its text, and an unclosed element would take the rest of the file.
         # An empty line ends a block, even in the middle of a table.
         end = max(stop, *(table_ends.get(index, 0) for index in range(start, stop)))
         while stop < end < len(lines) and lines[end].text.strip():
             end += 1
-        html = token.content + "\n".join(line.text for line in lines[stop:end])
+        rest = "\n".join(line.text for line in lines[stop:end])
+        if _CODE_FENCE.search(rest):
+            rest, end = "", stop
+        html = _LITERAL_TEXT.sub(lambda match: match[0].replace("<", "&lt;"), token.content + rest)
         yield from lines[done:start]
         margin = lines[start].text.partition("<")[0] if token.level else ""  # of a list or quotation
         for line in convert_fragment(html, start + 1):

@@ -29,6 +29,9 @@ _MARGIN_NAMES: Final = frozenset(
 _STRUCTURE_TAGS: Final = frozenset({"table", "ul", "ol", "dl", "pre", "h1", "h2", "h3", "h4", "h5", "h6"})
 _INLINE_TAGS: Final = frozenset({"a", "b", "strong", "i", "em", "u", "span", "code", "kbd", "sub", "sup", "mark"})
 _LABEL_ATTRIBUTES: Final = frozenset({"alt", "title", "label", "caption", "description"})
+_COMPONENT_TAG: Final = re.compile(r"<[A-Z]++[a-z]")
+_LAYOUT_ATTRIBUTES: Final = frozenset({"class", "classname", "style", "id", "href", "src", "icon", "width", "height"})
+"""A component of MDX may show any other attribute."""
 
 
 def html_sections(html: str, name: str) -> list[Section]:
@@ -204,7 +207,10 @@ class _HtmlFragment(_HtmlSource):
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         super().handle_starttag(tag, attrs)
         self.has_structure |= tag in _STRUCTURE_TAGS
-        self.labels += [(self.getpos()[0], value) for name, value in attrs if value and name in _LABEL_ATTRIBUTES]
+        shown = _LABEL_ATTRIBUTES
+        if _COMPONENT_TAG.match(self.get_starttag_text() or ""):
+            shown |= {name for name, value in attrs if value and not value.startswith("{")} - _LAYOUT_ATTRIBUTES
+        self.labels += [(self.getpos()[0], value) for name, value in attrs if value and name in shown]
         self._separate(tag)
 
     def handle_endtag(self, tag: str) -> None:

@@ -141,6 +141,8 @@ def test_bad_names_are_refused(client: MilvusClient) -> None:
     client.create_collection("static", dimension=2, enable_dynamic_field=False)
     with pytest.raises(MilvusException, match="aggregate field 'day' does not exist"):
         client.query("static", "", ["sum(day)"])
+    with pytest.raises(MilvusException, match=r"field count\(\*\*\) not exist"):
+        client.query("static", "id > 0", ["count(**)"])
 
 
 @pytest.mark.parametrize("filter", ["", "id < 0"])

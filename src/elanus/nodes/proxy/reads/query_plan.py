@@ -26,7 +26,7 @@ from elanus.nodes.proxy.reads.search_plan import boolean, integer, result_window
 from elanus.rows.time_and_geometry import TimeForm, time_form_of
 
 COUNT_FIELD: Final = FieldSchema(field_id=0, name="count(*)", data_type=DataType.INT64)
-_AGGREGATE: Final = re.compile(r"(count|sum|avg|min|max)\s*\((.+)\)", re.IGNORECASE | re.DOTALL)
+_AGGREGATE: Final = re.compile(r"(count|sum|avg|min|max)\s*\(\s*(\*\s*|[\w$].*)\)", re.IGNORECASE | re.DOTALL)
 
 
 class Cursor(NamedTuple):

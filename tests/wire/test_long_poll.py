@@ -15,7 +15,7 @@ from elanus.model.types import CompactionStatus
 from elanus.testing.fakes.virtual_time import run
 from elanus.testing.harness.standalone import World
 from elanus.wire.dispatch import RpcDispatcher
-from elanus.wire.long_poll import HOLD_S_MAX, poll_briefly
+from elanus.wire.long_poll import HOLD_S_MAX, hold_reply, poll_briefly
 from tests.nodes import node_calls
 
 
@@ -35,6 +35,22 @@ def test_the_hold_ends_with_the_work_or_in_time(work_s: float, poll_s: float, ti
         assert times_s[-1] >= work_s or work_s > hold_s - poll_s - 0.003
         assert times_s[-1] <= min(max(hold_s, poll_s), 1.25 * work_s + 2 * poll_s) + 0.003
         assert len(times_s) < 30
+
+    run(scenario)
+
+
+@given(st.floats(0.01, 2), st.floats(0, 0.99), st.booleans())
+def test_a_poll_that_fits_its_timeout_also_does_when_held(timeout_s: float, poll_share: float, is_done: bool) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        clock = runtime.clock
+        deadline_s = clock.monotonic_s() + timeout_s
+
+        async def poll() -> bool:
+            await clock.sleep(poll_share * timeout_s)
+            return is_done
+
+        assert await hold_reply(clock, poll, poll, deadline_s) == is_done
+        assert clock.monotonic_s() < deadline_s
 
     run(scenario)
 

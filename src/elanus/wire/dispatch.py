@@ -36,7 +36,7 @@ from elanus.model.requests import MutationReply, OutgoingField, QueryReply, Sear
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
 from elanus.wire.convert.run_analyzer import Analysis
-from elanus.wire.long_poll import poll_briefly
+from elanus.wire.long_poll import hold_reply
 from elanus.wire.proto.messages import messages
 from elanus.wire.rpc_spec import Call
 from elanus.wire.rpc_table import CALLS
@@ -346,10 +346,12 @@ class RpcDispatcher:
             request = await self._admit(user, call, request)
             if audit is not None and call.mutates:
                 await audit.record_start(caller, user, call, request)
-            if call.is_settled is not None:
+            if call.is_settled is None:
+                reply = await call.handle(self._frontend, request)
+            else:
+                handle = partial(call.handle, self._frontend, request)
                 is_settled = partial(call.is_settled, self._frontend, request)
-                await poll_briefly(self._runtime.clock, is_settled, caller.deadline_s)
-            reply = await call.handle(self._frontend, request)
+                reply = await hold_reply(self._runtime.clock, handle, is_settled, caller.deadline_s)
         except BaseException as error:
             if audit is not None:
                 audit.record_end(caller, user, call, request, None, error)

@@ -6,7 +6,7 @@ A held call only sleeps, so it delays no other call in the queue, and its furthe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, TypeVar
 
 from elanus.base.runtime.interfaces import Clock
 
@@ -17,6 +17,23 @@ DEADLINE_SHARE_MAX: Final = 0.5
 PAUSE_S_MIN: Final = 0.002
 PAUSE_SHARE: Final = 0.25
 """Of the time held so far. It bounds both the added delay and the number of polls, to about 20."""
+
+Reply = TypeVar("Reply")
+
+
+async def hold_reply(
+    clock: Clock, handle: Callable[[], Awaitable[Reply]], is_settled: Callable[[], Awaitable[bool]], deadline_s: float
+) -> Reply:
+    """Return the reply of `handle` after a hold, or at once if it is too slow to repeat, as with many collections."""
+    began_s = clock.monotonic_s()
+    reply = await handle()
+    now_s = clock.monotonic_s()
+    poll_s = now_s - began_s
+    # A hold costs at least two more polls.
+    if poll_s > HOLD_S_MAX or 2 * poll_s > DEADLINE_SHARE_MAX * (deadline_s - now_s):
+        return reply
+    await poll_briefly(clock, is_settled, deadline_s)
+    return await handle()
 
 
 async def poll_briefly(clock: Clock, poll: Callable[[], Awaitable[bool]], deadline_s: float) -> None:

@@ -95,7 +95,7 @@ class Call:
     A `mutates` call runs to completion even if its client disconnects. The optional hooks: `refuse` encodes an error
     response from the request (None if decoding failed) and the error; `seen` removes what the user may not see from the
     reply; `sign` records the calling user in the request; `is_settled` says whether the work that the call polls has
-    ended, for which `wire.long_poll` waits briefly before `handle` runs.
+    ended, for which `wire.long_poll` waits briefly.
     """
 
     name: str

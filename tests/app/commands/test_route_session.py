@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -102,6 +103,19 @@ def test_an_unreachable_server_is_named(capsys: pytest.CaptureFixture[str]) -> N
     with pytest.raises(SystemExit, match="2"):
         main(["jobs", "--from", f"http://127.0.0.1:{free_port()}"])
     assert "cannot connect to 127.0.0.1" in capsys.readouterr().err
+
+
+def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr(route_session, "CONNECT_S_MAX", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as listener, pytest.raises(SystemExit, match="2"):
+        main(["jobs", "--from", f"tcp://127.0.0.1:{listener.getsockname()[1]}"])
+    assert "timed out; is the server running?" in capsys.readouterr().err
+
+
+def test_a_wrong_password_gets_advice(server: LocalServer, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["jobs", "--from", server.uri, "--token", "nobody:wrong"])
+    assert "auth check failure, please check username and password" in capsys.readouterr().err
 
 
 def test_the_schema_has_the_fields_that_grpc_describes(server: LocalServer) -> None:

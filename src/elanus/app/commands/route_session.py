@@ -6,7 +6,7 @@ import argparse
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from elanus.app.commands.connection import CONNECT_S_MAX, Connection
@@ -14,9 +14,9 @@ from elanus.app.commands.name_hints import is_about_a_name, suggest_names
 from elanus.app.embedded_endpoint import reader_token
 from elanus.app.embedded_link import HelperLink, is_closed_to_writers, link_to
 from elanus.app.server_location import parse_client_uri
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, UnavailableError
 from elanus.client.endpoint import Endpoint
-from elanus.client.route_client import post_json
+from elanus.client.route_client import RouteClient, post_json
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 
@@ -34,7 +34,7 @@ class RouteSession:
         """Send a request once, and return the response's `data`. Raises ElanusError."""
         if self.link is not None:
             self.link.ensure()
-        return post_json(self.endpoint, path, body, None, lambda code, message: ElanusError(message))
+        return post_json(self.endpoint, path, body, None, _make_error)
 
     def describe(self, collection: str) -> CollectionSchema:
         """Return what reads need of a schema: the fields' names, types and roles, and the functions."""
@@ -46,6 +46,12 @@ class RouteSession:
             fields.append(FieldSchema(0, DYNAMIC_FIELD_NAME, DataType.JSON, is_dynamic=True))
         functions = tuple(map(_decode_function, reply.get("functions") or ()))
         return CollectionSchema(reply["collectionName"], tuple(fields), functions=functions)
+
+
+def _make_error(code: int, message: str) -> ElanusError:
+    if message == "user hasn't authenticated":  # Unlike gRPC, REST gives no advice.
+        message = "auth check failure, please check username and password are correct, or the key in --token"
+    return ElanusError(message)
 
 
 def _decode_field(field: Mapping[str, Any], name: str) -> FieldSchema:
@@ -107,8 +113,10 @@ def _connect(args: argparse.Namespace) -> Iterator[RouteSession]:
 
 
 def _require_reachable(endpoint: Endpoint) -> None:
-    """Raise ElanusError unless the server accepts a connection in time. The requests themselves have no timeout."""
+    """Raise ElanusError unless the server responds in time. The requests themselves have no timeout."""
     try:
-        endpoint.open(CONNECT_S_MAX).close()
-    except OSError as error:
-        raise ElanusError(f"cannot connect to {endpoint.address}: {error}; is the server running?") from error
+        # The port of a frozen server still accepts connections.
+        with closing(RouteClient(replace(endpoint, authorization=""), CONNECT_S_MAX)) as routes:
+            routes.post("/", b"", {})
+    except UnavailableError as error:
+        raise ElanusError(f"cannot connect to {endpoint.address}: {error.__cause__}; is the server running?") from error

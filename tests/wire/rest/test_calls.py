@@ -142,6 +142,8 @@ def test_quick_setup_options(rest: RestClient) -> None:
     made = {"vectorFieldType": "SparseFloatVector", "consistencyLevel": "Strong", "properties": {"mmap.enabled": True}}
     rest.data("collections/create", collectionName="words", **made)
     described = rest.data("collections/describe", collectionName="words")
+    schema_only = rest.data("collections/describe", collectionName="words", schemaOnly=True)
+    assert schema_only == described | {"load": "", "indexes": []} != described
     assert (described["fields"][1]["type"], described["consistencyLevel"]) == ("SparseFloatVector", "Strong")
     assert {"key": "mmap.enabled", "value": "true"} in described["properties"]
     assert described["indexes"][0]["metricType"] == "IP"

@@ -30,7 +30,7 @@ def suggest_names(post: Post, message: str, collection: str) -> str:
     if match := _DATABASE.search(message):
         return format_hint(match[1], post("/v2/vectordb/databases/list", {}), "databases")
     if match := _FIELD.search(message):
-        reply = post("/v2/vectordb/collections/describe", {"collectionName": collection})
+        reply = post("/v2/vectordb/collections/describe", {"collectionName": collection, "schemaOnly": True})
         fields = [*reply["fields"], *(reply.get("structFields") or ())]
         return format_hint(match[1] or match[2], [field["name"] for field in fields], "fields")
     # A user with grants on single collections is denied any other name, whether it exists or not.

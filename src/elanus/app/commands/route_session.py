@@ -38,7 +38,7 @@ class RouteSession:
 
     def describe(self, collection: str) -> CollectionSchema:
         """Return what reads need of a schema: the fields' names, types and roles, and the functions."""
-        reply = self.post("/v2/vectordb/collections/describe", {"collectionName": collection})
+        reply = self.post("/v2/vectordb/collections/describe", {"collectionName": collection, "schemaOnly": True})
         fields = [_decode_field(field, field["name"]) for field in reply["fields"]]
         for struct in reply.get("structFields") or ():
             fields += (_decode_field(field, f"{struct['name']}[{field['name']}]") for field in struct["fields"])

@@ -28,6 +28,12 @@ class CollectionBody(Body, frozen=True, kw_only=True):
     collection_name: Text
 
 
+class DescribeCollectionBody(CollectionBody, frozen=True, kw_only=True):
+    """`schemaOnly` leaves out the load state and the indexes, which need privileges of their own."""
+
+    schema_only: bool = False
+
+
 class RowsBody(CollectionBody, frozen=True, kw_only=True):
     """A request that reads or writes rows. Row policies apply to `rlsPrincipal`, unless `skipRls` is set."""
 

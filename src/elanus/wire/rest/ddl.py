@@ -89,8 +89,10 @@ async def describe_collection(caller: RestCaller, body: b.CollectionBody) -> Any
     named = _collection(caller, body)
     reply = await caller.describe(body)
     notes: list[str] = []
-    state = await _if_known(caller, "GetLoadState", PartitionsRequest(**named), notes)
-    indexes = await _if_known(caller, "DescribeIndex", IndexRequest(**named), notes) or ()
+    state = indexes = None
+    if not (isinstance(body, b.DescribeCollectionBody) and body.schema_only):
+        state = await _if_known(caller, "GetLoadState", PartitionsRequest(**named), notes)
+        indexes = await _if_known(caller, "DescribeIndex", IndexRequest(**named), notes)
     data = {
         "collectionName": reply.name,
         "collectionID": caller.id_of(reply.collection_id),
@@ -102,7 +104,7 @@ async def describe_collection(caller: RestCaller, body: b.CollectionBody) -> Any
         "aliases": list(reply.aliases),
         "indexes": [
             {"indexName": one.name, "fieldName": one.field_name, "metricType": one.params.get("metric_type", "")}
-            for one in indexes
+            for one in indexes or ()
         ],
         "load": "" if state is None else _LOAD_STATES[state.state],
         "shardsNum": reply.shard_count,

@@ -17,7 +17,7 @@ from elanus.wire.rest.snapshots import SNAPSHOTS
 _DDL_ROUTES: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "collections/list": (b.Body, d.list_collections),
     "collections/has": (b.CollectionBody, d.has_collection),
-    "collections/describe": (b.CollectionBody, d.describe_collection),
+    "collections/describe": (b.DescribeCollectionBody, d.describe_collection),
     "collections/get_stats": (b.CollectionBody, d.collection_statistics),
     "collections/get_load_state": (b.SomePartitionsBody, d.load_state),
     "collections/create": (b.CreateCollectionBody, d.create_collection),

@@ -29,6 +29,10 @@ FIRST_ROWS_MIN: Final = 32
 """Enough rows that their largest error is rarely exceeded."""
 DEEPENING_ERROR_SHARE: Final = 0.5
 """A column is asked for more candidates if its last one is within this share of the largest error of the k-th best."""
+NEAR_COPY_ERROR_SHARE, NEAR_COPY_BIAS_SHARE = 1 / 16, 1 / 2
+"""Rows are near-copies if their scores differ by less than these shares of the largest error, or of the mean one."""
+NEAR_COPY_ERROR_FACTOR: Final = 3
+"""Their estimates differ only by their errors, so the unread ones are off by more than any that was measured."""
 DEPTH_GROWTH: Final = 3
 DEPTH_FACTOR_MAX, DEPTH_MAX = 27, 50_000
 """The codes have failed a query that needs more than this multiple of k, or than this many rows."""
@@ -87,6 +91,13 @@ def _count_first_rows(k: int) -> int:
     return max(FIRST_ROWS_MIN, math.ceil(FIRST_ROWS_PER_HIT * k))
 
 
+def _measure_spread(ascending: Floats, k: int) -> float:
+    """Return the range of the scores that follow the best ones; infinite if they are too few to tell."""
+    best_count = max(k, RANKS[0])
+    following = ascending[-_count_first_rows(k) : 1 - best_count]
+    return float(following[-1] - following[0]) if 2 * len(following) > best_count else math.inf
+
+
 class _QueryRescorer:
     """The candidates of one query. All scores are multiplied by `_sign`, so that larger is better."""
 
@@ -115,10 +126,13 @@ class _QueryRescorer:
         while len(due := np.flatnonzero(is_due & self._is_unread)):
             due = due[self._owners[due].argsort(kind="stable")]
             read, exact = np.concatenate((read, due)), np.concatenate((exact, self._read(due)))
-            cutoff = np.sort(exact)[-k:][0]
+            ascending = np.sort(exact)
+            cutoff = ascending[-k:][0]
             with np.errstate(invalid="ignore"):  # Scores that overflowed rule nothing out.
                 errors = exact - self._guesses[read]
                 error, bias = np.abs(errors).max(), max(errors.sum() / len(errors), 0)
+                if _measure_spread(ascending, k) < max(NEAR_COPY_ERROR_SHARE * error, NEAR_COPY_BIAS_SHARE * bias):
+                    error *= NEAR_COPY_ERROR_FACTOR
                 has_copies = bool(np.count_nonzero(exact == cutoff) > FIRST_ROWS_MIN)
                 self._deepen(cutoff - bias - DEEPENING_ERROR_SHARE * error, has_copies=has_copies)
                 is_due = ~(self._guesses + error < cutoff)

@@ -113,6 +113,39 @@ def test_codes_that_misrank_leave_the_walk_to_the_column() -> None:
     check_both_ways(built, stored)
 
 
+def measure_row_recall(index: VectorIndex, column: Vectors, request: VectorSearch) -> float:
+    """Compare rows, since the scores of near-copies are within any tolerance. The plan is that of a single query."""
+    plan = Scorer(index, column).plan(request.for_queries(request.queries[:1], request.k), None)
+    true_rows = search_planned(None, column, request).rows
+    return float((plan.run(request).rows[:, :, None] == true_rows[:, None]).any(axis=2).mean())
+
+
+def test_codes_that_misrank_give_no_estimates() -> None:
+    stored = VECTORS[:, :32].copy()  # Too few dimensions for two-bit codes.
+    stored[5, 5] = 1e6
+    request = VectorSearch(QUERIES[:, :32].copy(), 1, Metric.L2)
+    assert measure_row_recall(load(build(stored, Metric.L2)), on_disk(stored), request) >= 0.95
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_search_from_disk_finds_the_nearest_of_many_near_copies(seed: int) -> None:
+    near_copies = VECTORS[seed] + np.random.default_rng(seed).normal(0, 0.1, (100, DIMENSION)).astype(np.float32)
+    stored = np.concatenate([VECTORS, near_copies[:70]])
+    built, request = build(stored, Metric.L2), VectorSearch(near_copies[70:], 10, Metric.L2)
+    assert built.two_bit_bytes
+    assert measure_row_recall(load(built), on_disk(stored), request) >= 0.95
+
+
+def test_refine_k_widens_the_walk() -> None:
+    resolved = ResolvedIndex("HNSW_SQ", Metric.COSINE, PARAMS | {"sq_type": "SQ8", "refine": True}, True)
+    index = load(build_for_segment(resolved, VECTORS, 1))
+    narrow, refined, wide = (
+        measure_row_recall(index, Vectors(VECTORS), VectorSearch(QUERIES, 10, Metric.COSINE, params))
+        for params in ({"ef": 10}, {"ef": 10, "refine_k": 4.0}, {"ef": 40})
+    )
+    assert narrow < refined == wide
+
+
 @pytest.mark.parametrize("has_outlier", [False, True])
 def test_a_process_without_the_kernel_keeps_the_recall(has_outlier: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     stored, non_null = VECTORS.copy(), np.arange(ROWS) % 7 > 0

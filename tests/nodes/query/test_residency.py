@@ -77,6 +77,22 @@ def test_a_restart_verifies_only_links_and_codes_until_the_files_fit(
     play(scenario)
 
 
+@pytest.mark.usefixtures("page_cache")
+def test_a_graph_without_usable_codes_walks_its_vectors(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("elanus.index.graphs.hnsw.sq8_ranks_well", lambda *_: False)
+    monkeypatch.setattr("elanus.index.graphs.column_graph.calibrate_codes", lambda *_: ())
+
+    async def scenario(world: World) -> None:
+        client = await indexed(world)
+        await world.restart()
+        await client.load()
+        assert await nearest(client, 7) == 7
+        (span,) = (await client.proxy.explain(search(VECTORS[:1], 1))).profile.named("vector_search")
+        assert (span.details["vectors"], span.details["walked"]) == ("on disk", "vectors")
+
+    play(scenario)
+
+
 def test_the_node_counts_its_indexes_warns_and_does_not_flap(page_cache: dict[str, float]) -> None:
     async def scenario(world: World) -> None:
         page_cache["bytes"] = GIB

@@ -197,7 +197,8 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         if self.kernel_graph is None or not isinstance(vectors, Vectors):
             return PostFilter(self, vectors)
         is_verified = self.blocks is None or self.blocks.is_verified(0, self.size_bytes)
-        if self.kernel_graph.has_codes and (vectors.residency is Residency.DISK or not is_verified):
+        can_estimate = WALK_CODES in self._trailer.sections or (self.kernel_graph.has_codes and not self.walks_column)
+        if can_estimate and (vectors.residency is Residency.DISK or not is_verified):
             return DiskPlanner(self, vectors, self._build_estimator(self.kernel_graph, vectors))
         return KernelPlanner(self, vectors)
 
@@ -237,7 +238,7 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         self, graph: KernelGraph, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams
     ) -> BestRows:
         """Search with the kernel. A walk by slack that would cost more than a scan of the index's rows becomes one."""
-        ef, slack = self.ef_for(k, None, params), self.slack_for(k, None, params)
+        ef, slack = self._choose_first_ef(k, None, params), self.slack_for(k, None, params)
         if not slack.value:
             return graph.walk(k, mask, Widths.fixed(ef)).run(queries)[0]
         ef_max = max(2 * ef, min(SLACK_EF_MAX, graph.ef_within(graph.rows_us(self.row_count))))
@@ -258,6 +259,11 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return max(count, _rerank_count(k, self._ef(k, params))) if is_bytes else count
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
+        """The pool holds the candidates that a `refine_k` asks for."""
+        refined_count = candidate_count(k, {"refine_k": params.get("refine_k")}, self._trailer.params)
+        return max(self._choose_first_ef(k, rank, params), min(refined_count, self.row_count))
+
+    def _choose_first_ef(self, k: int, rank: int | None, params: SearchParams) -> int:
         if rank is not None:
             params = self._calibrate_params(k, rank, params)
         effort = self._walk_effort(params)
@@ -324,7 +330,7 @@ class HnswIndex(KernelSearchable, PlanningIndex):
             visit_us = VISIT_US + VISIT_BIT_US * self.dimension
         ef = self._ef(k, params)
         if self.kernel_graph is not None and KERNEL.entries:
-            ef = max(self.ef_for(k, None, params), self.slack_for(k, None, params).typical_ef)
+            ef = max(self._choose_first_ef(k, None, params), self.slack_for(k, None, params).typical_ef)
         return SEARCH_US + ef * visit_us * self._factor
 
     def _ef(self, k: int, params: SearchParams) -> int:

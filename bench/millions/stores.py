@@ -21,7 +21,7 @@ from bench.support.memory_limit import create_cgroup, evict_files, in_cgroup
 from bench.support.server_process import Launch, Server, wrap_command
 from bench.support.workload import TIE_EPSILON, Floats, Ints
 from bench.systems.client import COLLECTION, wait_for
-from bench.systems.servers import System
+from bench.systems.servers import ELANUS, System
 
 IDLE_CORE_SHARE: Final = 0.05
 
@@ -82,7 +82,10 @@ class Store:
 
     def _prepare_launch(self, limit_bytes: int) -> Launch:
         launch = self.system.launch(self.directory)
-        return replace(launch, command=(*launch.command, *(f"--set={setting}" for setting in self._settings)))
+        options = [f"--set={setting}" for setting in self._settings]
+        if self.system is ELANUS:
+            options.append("--log-level=info")  # For `count_indexed_rows`.
+        return replace(launch, command=(*launch.command, *options))
 
     def _connect(self, port: int) -> Any:
         return MilvusClient(f"http://127.0.0.1:{port}")

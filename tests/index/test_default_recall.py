@@ -34,7 +34,7 @@ CASES = {case.label: case for case in index_cases() if case.data_type in DATA_TY
 
 
 @pytest.fixture(autouse=True)
-def _scans_are_dear(monkeypatch: pytest.MonkeyPatch) -> None:
+def _scans_are_expensive(monkeypatch: pytest.MonkeyPatch) -> None:
     """As on a large segment. A scan would find everything."""
     KERNEL.wait()
     monkeypatch.setattr(IndexPlanner, "scan_us", lambda *_: 1e9)

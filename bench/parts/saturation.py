@@ -197,16 +197,17 @@ def compare_overload(targets: Mapping[str, Target], options: argparse.Namespace)
     if options.loads:
         loads = [(factor, CALLERS, False) for factor in options.loads]
     for factor, connection_count, retries in loads:
-        cells = []
-        for label, target in targets.items():
-            shares = []
-            for _ in range(max(1, options.turns // 3)):
+        shares: dict[str, list[float]] = {label: [] for label in targets}
+        for _ in range(max(1, options.turns // 3)):
+            for label, target in targets.items():
                 capacities[label].append(capacity := measure_capacity(target, name))
-                shares.append(offer_load(target, name, factor * capacity, connection_count, retries=retries) / capacity)
+                timely_per_s = offer_load(target, name, factor * capacity, connection_count, retries=retries)
+                shares[label].append(timely_per_s / capacity)
                 wait_until_calm(target)
-            cells.append(f"{median(shares):.2f}")
-            if connection_count == CALLERS and not retries:
-                curves[label].append((factor, median(shares)))
+        cells = [f"{median(values):.2f}" for values in shares.values()]
+        if connection_count == CALLERS and not retries:
+            for label, values in shares.items():
+                curves[label].append((factor, median(values)))
         how = ", with pymilvus's retries" if retries else "" if connection_count == CALLERS else ", on one connection"
         print_row(f"{factor:g} times the capacity{how}", *cells)
     print_row("The capacity, searches/s", *(f"{median(values):,.0f}" for values in capacities.values()))

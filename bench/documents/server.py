@@ -26,8 +26,8 @@ from bench.systems.milvus import Milvus
 from elanus.index.file import Trailer, read_trailer
 
 CHUNKS: Final = "chunks"
-_IDLE_CPU_MS: Final = 40
-"""A server that uses less in two seconds has no background work."""
+_IDLE_CPU_MS: Final = 150
+"""A server that uses less in two seconds has no background work. An idle cluster uses over 40."""
 
 
 @contextmanager

@@ -43,8 +43,8 @@ Now = Callable[[], float]
 Charge = tuple[Flow[Any], float]
 """A call's flow, and its estimated cost."""
 
-TURN_S: Final = 0.008
-"""A longer turn merges more searches, but another user's call waits for about two. That must stay below 20 ms."""
+TURN_S: Final = 0.003
+"""A longer turn merges more searches, but with 8 ms an overloaded cluster answers almost none in time."""
 WAITING_SHARE_MAX: Final = 0.6
 """The part of its remaining time after which a read in one queue is late."""
 NEWEST_FIRST_S: Final = 1.0

@@ -74,7 +74,7 @@ def test_failed_call_makes_probes_append_until_one_passes(failing_call: str) -> 
             await (log.open(pchannel, 2, ORIGIN, confirm) if failing_call == "open" else writer.append([b"record"]))
         for _ in range(2):
             with pytest.raises(StorageError, match=pchannel):
-                await log.check_appends()
+                await log.check_broker()
         rates.losses = 0.0
         await log.check_appends()
         message_count = len(topics[pchannel].messages)

@@ -176,6 +176,12 @@ class RecordingLog:
         if isinstance(self._log, BrokeredLog):
             await self._log.check_broker()
 
+    async def check_reads(self) -> None:
+        if isinstance(self._log, AppendProbingLog):
+            await self._log.check_reads()
+        else:
+            await self.check_broker()
+
     async def check_appends(self, pchannels: Iterable[str] = ()) -> None:
         if isinstance(self._log, AppendProbingLog):
             await self._log.check_appends(pchannels)

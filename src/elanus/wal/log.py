@@ -229,13 +229,20 @@ class BrokeredLog(Protocol):
     """What a `Log` adds that depends on a message broker."""
 
     async def check_broker(self) -> None:
-        """Make a request that only reads. Raises StorageError if the broker does not serve it."""
+        """Probe the broker, without adding a record. Raises StorageError if it does not serve this process."""
         ...
 
 
 @runtime_checkable
 class AppendProbingLog(BrokeredLog, Protocol):
-    """A log that remembers the channels on which an open or an append has failed."""
+    """A log that remembers the channels on which an open or an append has failed.
+
+    `check_broker` runs both of its checks. A cluster judges them apart, since one topic may fail for all nodes.
+    """
+
+    async def check_reads(self) -> None:
+        """Make a request that only reads. Raises StorageError."""
+        ...
 
     async def check_appends(self, pchannels: Iterable[str] = ()) -> None:
         """Append to those channels and to `pchannels`, without adding a record. Raises StorageError."""

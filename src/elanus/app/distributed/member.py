@@ -255,9 +255,12 @@ class ClusterProcess:
         if isinstance(context.objects, CachedObjectStore):
             checks.add_disk(context.objects.directory, checks.period_s / 3)
         if self.streaming is not None and not self._has_wal_in_store and isinstance(context.log, BrokeredLog):
-            checks.add(Check(BROKER), context.log.check_broker, checks.period_s / 3)
-            if isinstance(context.log, AppendProbingLog):  # Last, so that a verdict names any other failure first.
+            if isinstance(context.log, AppendProbingLog):
+                checks.add(Check(BROKER), context.log.check_reads, checks.period_s / 3)
+                # Last, so that a verdict names any other failure first.
                 checks.add(Check(BROKER_WRITES), partial(self._probe_appends, context.log, checks), checks.period_s / 3)
+            else:
+                checks.add(Check(BROKER), context.log.check_broker, checks.period_s / 3)
         fitness = self._fitness = Fitness(
             context.runtime,
             context.events,

@@ -136,6 +136,10 @@ class BrokerLog:
         self._probes = BrokerProbes(broker)
 
     async def check_broker(self) -> None:
+        await self.check_reads()
+        await self.check_appends()
+
+    async def check_reads(self) -> None:
         await self._probes.read()
 
     async def check_appends(self, pchannels: Iterable[str] = ()) -> None:

@@ -20,10 +20,10 @@ from elanus.index.calibrate import SPOT_CHECK_QUERIES, sample_dense
 from elanus.index.contract import Bytes, Floats, Rows
 from elanus.index.duplicates import find_originals
 from elanus.index.graphs.diskann_layout import Adjacency
+from elanus.index.graphs.hnsw import BYTES, create_empty_graph
 from elanus.index.graphs.sq8_fitness import sq8_ranks_well
 from elanus.index.native.builder import build_vamana
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN
-from elanus.index.scan import refine
 from elanus.index.scan.faiss_kernels import fill_graph, library, threads_set
 from elanus.model.types import Metric
 
@@ -124,15 +124,12 @@ def augment_for_inner_product(vectors: Floats) -> Floats:
 
 def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Adjacency:
     """Build the Vamana graph with at most `degree` neighbours per point, on up to `threads` cores."""
-    faiss, dimension = library(), points.shape[1]
     uses_kernel = KERNEL.wait()
     half_width = max(2, math.ceil(SLACK * degree / 2) if uses_kernel else degree // 2)
+    params = {"M": half_width, "efConstruction": min(max(list_size, degree), len(points))}
     with threads_set(threads):
-        index = faiss.IndexHNSWFlat(dimension, half_width)
-        if _do_codes_rank_well(points):
-            index = faiss.IndexHNSWSQ(dimension, refine.quantizer("BYTE"), half_width)
-            index.train(points)
-        index.hnsw.efConstruction = min(max(list_size, degree), len(points))
+        code = BYTES if _do_codes_rank_well(points) else None
+        index = create_empty_graph(points, library().METRIC_L2, params, code)
         if uses_kernel:
             links = build_vamana(index, points, entry_of(points), degree, threads)
         else:

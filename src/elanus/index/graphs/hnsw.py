@@ -462,7 +462,7 @@ class HnswType(Declaration):
     ) -> LinkedGraph:
         """Link, encode and calibrate a graph, with this thread's faiss thread count."""
         metric, params = trailer.metric, trailer.params
-        graph = _empty_graph(values, faiss_metric(metric), params, build_quantizer)
+        graph = create_empty_graph(values, faiss_metric(metric), params, build_quantizer)
         copies = None
         if reused is not None:
             copies = build_graph(graph, values, metric, thread_limit(), reused.base)
@@ -588,7 +588,7 @@ def _is_kernel_ready_for(values: Floats) -> bool:
     return KERNEL.wait() if values.nbytes >= LONG_BYTES else KERNEL.request()
 
 
-def _empty_graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str | None) -> Any:
+def create_empty_graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str | None) -> Any:
     """Return an empty graph for vectors quantized as `code`, or for the raw vectors if it is None."""
     faiss = library()
     degree = int(params["M"])

@@ -9,6 +9,7 @@ from typing import Final
 
 from elanus.base import compat
 from elanus.base.deferred_imports import defer_imports
+from elanus.base.process.blas_threads import import_numpy_without_threads
 
 DEFERRED: Final = {
     "pyarrow.compute": ("equal", "not_equal", "less", "less_equal", "greater", "greater_equal"),
@@ -28,6 +29,7 @@ def import_server() -> ModuleType:
     """Return `app.server.embedded_server`. Garbage collections during its imports would take a tenth of the start."""
     gc.disable()
     compat.set_call_aliases(enabled=False)
+    import_numpy_without_threads()
     with defer_imports(DEFERRED):
         server = import_module("elanus.app.server.embedded_server")
     gc.freeze()

@@ -14,6 +14,7 @@ from importlib import import_module
 
 from elanus.base import compat
 from elanus.base.platform import SYSTEM
+from elanus.base.process.blas_threads import import_numpy_without_threads
 
 SERVER_COMMANDS = ("serve", "run", "up", "milvus")
 DEMO_GREETING = "Starting a server for the demo.\n"
@@ -25,8 +26,12 @@ EXIT_BY_SIGNAL = 128
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run `app.cli.main`. If `arguments` is given, the caller owns the process, its signals and its collector."""
     if arguments is None:
-        _exit_on_stop_signals(sys.argv[1] if sys.argv[1:] else "")
-        if sys.argv[1:2] == ["demo"] and not {"-h", "--help"} & set(sys.argv):
+        command = sys.argv[1] if sys.argv[1:] else ""
+        shows_help = not {"-h", "--help"}.isdisjoint(sys.argv)
+        _exit_on_stop_signals(command)
+        if command in SERVER_COMMANDS and not shows_help:
+            import_numpy_without_threads()
+        if command == "demo" and not shows_help:
             sys.stdout.write(DEMO_GREETING)
             sys.stdout.flush()
         compat.set_call_aliases(enabled=False)

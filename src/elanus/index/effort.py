@@ -10,6 +10,7 @@ from elanus.index.defaults import BACKGROUND as BACKGROUND
 from elanus.index.defaults import EFFORT as EFFORT
 from elanus.index.native.graph import WALK_EFFORT
 from elanus.index.planner import Scorer, VectorSearch, VectorSearchPlan
+from elanus.index.plans import Scan
 from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
@@ -46,6 +47,8 @@ def plan_with_effort(scorer: Scorer, request: VectorSearch, mask: RowMask | None
         return scorer.plan(request, mask)
     scaled = apply_effort(scorer.index, request)
     plan = scorer.plan(scaled, mask)
+    if isinstance(plan.run, Scan):  # It takes no effort.
+        return plan
     return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.with_params(scaled.params)))
 
 

@@ -18,7 +18,9 @@ from elanus.index.scan.brute_force import (
     FEW_QUERIES,
     SHORT_FLOATS_MAX,
     SHORT_ROWS_MAX,
+    RowPart,
     cost_us,
+    pairs_cost_us,
     scan_short,
     search_exact,
 )
@@ -75,11 +77,25 @@ class VectorSearch:
 class VectorSearchPlan(NamedTuple):
     """A search plan: its estimated microseconds on one core, and a function that runs it on any thread.
 
-    The plan is valid for any search that differs only in its query vectors and has the same number of them.
+    The plan is valid for any search that differs only in its queries. The cost is that of the planned number of them.
     """
 
     cost_us: float
     run: Callable[[VectorSearch], BestRows]
+
+
+class Scan(NamedTuple):
+    """The `run` of a plan that reads all passing rows, with what `splitting` has to know of it."""
+
+    search: Callable[[VectorSearch], BestRows]
+    search_part: Callable[[VectorSearch, RowPart], BestRows] | None
+    pass_us: float
+    """The cost of reading the rows, if the queries share that."""
+    result_us: float
+    """The cost of one exact score."""
+
+    def __call__(self, request: VectorSearch) -> BestRows:
+        return self.search(request)
 
 
 class PlanCache:
@@ -164,11 +180,18 @@ class IndexPlanner:
         """Plan a search by brute force."""
         vectors, query_count = self.vectors, len(request.queries)
         scan_us = self.scan_us(request, mask)
-        if isinstance(vectors, Vectors) and query_count <= FEW_QUERIES:
-            passing = len(vectors) if mask is None else mask.count
-            if 0 < request.k <= passing <= min(SHORT_ROWS_MAX, SHORT_FLOATS_MAX // vectors.dimension):
-                return VectorSearchPlan(scan_us, partial(_scan_short, vectors, mask))
-        return VectorSearchPlan(scan_us, partial(self.scan, mask))
+        if not isinstance(vectors, Vectors):
+            return VectorSearchPlan(scan_us, partial(self.scan, mask))
+        passing = len(vectors) if mask is None else mask.count
+        short_rows_max = min(SHORT_ROWS_MAX, SHORT_FLOATS_MAX // vectors.dimension)
+        if query_count <= FEW_QUERIES and 0 < request.k <= passing <= short_rows_max:
+            return VectorSearchPlan(scan_us, partial(_scan_short, vectors, mask))
+        # The cost of absent vectors is a wait, which more threads do not shorten.
+        search_part = partial(_scan_part, vectors, mask) if vectors.is_local else None
+        pass_us = estimate_scan_us(vectors, passing, 1)
+        return VectorSearchPlan(
+            scan_us, Scan(partial(self.scan, mask), search_part, pass_us, pairs_cost_us(vectors, 1))
+        )
 
     def scan(self, mask: RowMask | None, request: VectorSearch) -> BestRows:
         """Return the top k passing rows by brute force."""
@@ -245,6 +268,12 @@ def is_nearly_all(mask: RowMask | None) -> bool:
 def _search_index(index: VectorIndex, mask: RowMask | None, request: VectorSearch) -> BestRows:
     note_index_search(index, len(request.queries), request.k, request.params)
     return index.search(request.queries, request.k, mask, request.params)
+
+
+def _scan_part(vectors: Vectors, mask: RowMask | None, request: VectorSearch, part: RowPart) -> BestRows:
+    if part.number == 0:
+        note_scan(SCAN, len(request.queries), vectors, mask)
+    return search_exact(vectors, request.queries, request.k, request.metric, mask, part)
 
 
 def _scan_short(vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:

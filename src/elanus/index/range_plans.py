@@ -15,7 +15,7 @@ import numpy as np
 from elanus.index.columns.whole_query_scan import search_scored
 from elanus.index.contract import BestRows, RowMask
 from elanus.index.defaults import NO_EFFORT
-from elanus.index.plans import IndexPlanner, VectorSearch, VectorSearchPlan
+from elanus.index.plans import IndexPlanner, Scan, VectorSearch, VectorSearchPlan
 from elanus.index.profiling import SCAN, note_scan
 from elanus.index.scan.brute_force import best_of, empty_best_rows, pairs_cost_us, score_all
 from elanus.index.scan.range_search import in_range
@@ -49,7 +49,10 @@ def plan_range_search(
         for depth in (factor * request.k for factor in RANGE_FACTORS):
             if plan := planner.plan(request.for_queries(request.queries, depth), mask):
                 attempts.append(_Attempt(depth, plan))
-    return VectorSearchPlan(unbounded.cost_us, partial(_search_range, attempts, planner, mask))
+    search = partial(_search_range, attempts, planner, mask)
+    if attempts and all(isinstance(attempt.plan.run, Scan) for attempt in attempts) and isinstance(unbounded.run, Scan):
+        return VectorSearchPlan(unbounded.cost_us, unbounded.run._replace(search=search, search_part=None))
+    return VectorSearchPlan(unbounded.cost_us, search)
 
 
 def _plan_shallow_attempts(

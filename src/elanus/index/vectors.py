@@ -12,14 +12,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import cached_property
-from typing import Any, Final
+from functools import cached_property, wraps
+from typing import Any, Final, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import InvariantError
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.thread_pools import thread_lock
 from elanus.index.contract import Floats, Rows
 from elanus.model.types import Metric
 
@@ -37,6 +38,7 @@ _HALF_BITS: Final = np.int32(-0x70002000)
 SCATTERED_SHARE_MAX: Final = 1 / 8
 """A disk delivers a larger share of a column's rows faster in one pass over all."""
 
+T = TypeVar("T")
 Stored = npt.NDArray[Any]
 
 
@@ -138,6 +140,22 @@ def _memoize(cache: Floats, rows: Rows, dimension: int, compute: Callable[[Rows]
     for start in range(0, len(missing), step):
         cache[missing[start : start + step]] = compute(missing[start : start + step])
     return cache[rows]
+
+
+def cache_once(compute: Callable[[Any], T]) -> cached_property[T]:
+    """Like `cached_property`, but threads that ask at once, as the parts of a scan do, wait for one computation."""
+    name = compute.__name__
+
+    @wraps(compute)
+    def compute_locked(instance: Any) -> Any:
+        cached = vars(instance)
+        with cached.setdefault(f"_{name}_lock", thread_lock()):
+            if name not in cached:
+                cached[name] = compute(instance)
+        cached.pop(f"_{name}_lock", None)
+        return cached[name]
+
+    return cached_property(compute_locked)
 
 
 @dataclass(frozen=True)
@@ -245,20 +263,21 @@ class Vectors:
         """Return these rows as float32."""
         return as_float32(self.values[rows])
 
-    def blocks(self) -> Iterator[Floats]:
-        """Yield all rows in blocks small enough to widen, or as one block if they are float32."""
+    def blocks(self, start: int = 0, stop: int | None = None) -> Iterator[Floats]:
+        """Yield rows [start, stop) in blocks small enough to widen, or as one block if they are float32."""
+        stop = len(self) if stop is None else stop
         step = max(1, len(self)) if self.is_wide else _block_rows(self.values)
-        for start in range(0, len(self), step):
-            yield self.block(start, start + step)
+        for first in range(start, stop, step):
+            yield self.block(first, min(first + step, stop))
 
-    @cached_property
+    @cache_once
     def squares(self) -> Floats:
         """Squared norms, (n,)."""
         if self.known_squares is not None:
             return self.known_squares
         return np.concatenate([squared_norms(block) for block in self.blocks()] or [np.empty(0, np.float32)])
 
-    @cached_property
+    @cache_once
     def inverse_norms(self) -> Floats:
         """The factors (n,) that turn an inner product with a unit query into a cosine."""
         return inverse(_lengths(self.squares, self.dimension, self.take))

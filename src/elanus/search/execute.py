@@ -85,6 +85,7 @@ class SegmentExecutor:
             masking=masking,
             vector=vector,
             threads=self.threads,
+            count_idle_threads=self.offloader.count_idle_threads,
             checks_plans=self.checks_plans,
             are_vectors_on_disk=self.vectors_exceed_memory or has_cold_lists(readers, vector.field_id),
             waits_for_disk=self.vectors_exceed_memory and any(map(is_on_disk, readers)),

@@ -8,6 +8,7 @@ gets one core, as if there were no extra lanes.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 
@@ -24,12 +25,12 @@ class Lanes:
         self._cores = cores
         self._busy = 0
 
-    async def each(self, work: Sequence[T], do: Callable[[T], Awaitable[R]]) -> list[R]:
+    async def each(self, work: Sequence[T], do: Callable[[T], Awaitable[R]], lanes_max: int = sys.maxsize) -> list[R]:
         """Return the result of `do` for each item, in order.
 
         Extra lanes start only when the first lane waits for a thread, so cheap work runs without them.
         """
-        further = min(len(work) - 1, self._cores - self._busy - 1)
+        further = min(len(work), self._cores - self._busy, lanes_max) - 1
         if further <= 0:
             self._busy += 1
             try:

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import Final
+from typing import Final, NoReturn
 
 import msgspec
 
@@ -28,11 +28,12 @@ from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
 from elanus.app.prefork.process_pool import ProcessPool, SupervisedProcess
 from elanus.app.prefork.read_worker import ReadWorker
 from elanus.app.server.bound_server import start_bound
-from elanus.app.server.serve import ServerAddresses, ServerHooks, forever, run_and_exit
+from elanus.app.server.serve import ServerAddresses, ServerHooks, Start, forever, run_and_exit
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.core_reservation import LONG_WORK
+from elanus.base.runtime.core_shares import CORE_SHARES
 from elanus.base.runtime.system import available_cores
 from elanus.wire.serving.addresses import address_in_use
 
@@ -99,22 +100,29 @@ def serve_with_processes(settings: Settings, ready: Callable[[ServerAddresses], 
         )
         return
     LONG_WORK.include_forks()  # The primary's builds also yield to the workers' searches.
+    CORE_SHARES.include_forks(count, available_cores())
     with shared_port(settings.server) as port:
         settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
         parent_pid = ProcessPool(partial(_read_workers, settings, count), need_first=True)
         worker_config = ReadWorkerConfig(directory, lambda owner: parent_pid.announce_ready(msgspec.json.encode(owner)))
         start = partial(start_bound, worker_config=worker_config)
-        parent_pid.run(SupervisedProcess("owner", partial(run_and_exit, start, settings, ServerHooks(ready, forever))))
+        parent_pid.run(SupervisedProcess("owner", partial(_run_in_slot, 0, start, settings, ready)))
+
+
+def _run_in_slot(slot: int, start: Start, settings: Settings, ready: Callable[[ServerAddresses], None]) -> NoReturn:
+    CORE_SHARES.take_slot(slot)
+    run_and_exit(start, settings, ServerHooks(ready, forever))
 
 
 def _read_workers(settings: Settings, count: int, payload: bytes) -> list[SupervisedProcess]:
     """Return the workers that join the primary at the address in `payload`. Only the primary has a metrics port."""
     owner = msgspec.json.decode(payload, type=PrimaryAddress)
     server = msgspec.structs.replace(settings.server, metrics_port=-1)
-    settings, beside = msgspec.structs.replace(settings, server=server), ServerHooks(lambda _: None, forever)
+    settings = msgspec.structs.replace(settings, server=server)
     return [
         SupervisedProcess(
-            f"mirror {slot}", partial(run_and_exit, partial(ReadWorker.start, owner, slot), settings, beside)
+            f"mirror {slot}",
+            partial(_run_in_slot, slot, partial(ReadWorker.start, owner, slot), settings, lambda _: None),
         )
         for slot in range(1, count)
     ]

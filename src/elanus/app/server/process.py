@@ -23,6 +23,7 @@ from elanus.base.process.malloc_tuning import keep_heap_small, page_cache_bytes,
 from elanus.base.process.memory_budget import RECLAIM_SHARE, MemoryBudget
 from elanus.base.process.memory_usage import HeapGrowth, server_memory_bytes
 from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TIME_SLICE_S, set_time_slice
+from elanus.base.runtime.core_shares import CORE_SHARES
 from elanus.base.runtime.deferred_removal import keep_removing
 from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
 from elanus.base.telemetry.events import Events, Level
@@ -107,6 +108,7 @@ class Host:
         """Handle an event loop lag measurement, which arrives a few times a second."""
         self.metrics.loop_delayed(late_s)
         LONG_WORK.update(self.metrics.read_count)
+        self.runtime.compute.shrink(CORE_SHARES.cores_per_process)
         self._check_memory()
 
     def _check_memory(self) -> None:

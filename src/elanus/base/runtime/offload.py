@@ -23,6 +23,7 @@ T = TypeVar("T")
 
 INLINE_US_MAX: Final = 2000.0
 """Work estimated below this stays on the event loop."""
+HAND_OFFS_MAX: Final = 1024
 SWITCH_S: Final = 0.0005
 """The GIL switch interval in seconds. A request acquires the GIL about ten times.
 
@@ -46,6 +47,11 @@ class LoopBudget(msgspec.Struct):
             return False
         self.left_us -= cost_us
         return True
+
+
+def count_hand_offs(cost_us: float) -> int:
+    """Return among how many threads work of this cost is worth dividing."""
+    return max(1, round(min(cost_us / INLINE_US_MAX, HAND_OFFS_MAX)))
 
 
 async def run_or_offload(compute: Compute, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:

@@ -61,7 +61,10 @@ class ThreadPool:
         self._threads_max = threads
         self._initialize = initialize
         self._calls: queue.SimpleQueue[_Call | None] = queue.SimpleQueue()
-        self._threads: list[threading.Thread] = []
+        self._thread_count = 0
+        self._unfinished: set[asyncio.Future[Any]] = set()
+        """The calls that need a thread. Unlike `_pending`, they include those whose callers were cancelled."""
+        self._unfinished_peak = 0
         self._pending = 0
         self._closed = False
 
@@ -76,7 +79,9 @@ class ThreadPool:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
         self._pending += 1
-        if self._pending > len(self._threads) < self._threads_max:
+        self._unfinished.add(future)
+        self._unfinished_peak = max(self._unfinished_peak, len(self._unfinished))
+        if len(self._unfinished) > self._thread_count < self._threads_max:
             self._start()
         self._calls.put(_Call(loop, future, function, arguments))
         try:
@@ -84,22 +89,31 @@ class ThreadPool:
         finally:
             self._pending -= 1
 
+    def shrink(self, kept_count: int) -> None:
+        """End the threads beyond `kept_count` that no call has needed since the last time."""
+        self._end_threads(max(kept_count, self._unfinished_peak))
+        self._unfinished_peak = len(self._unfinished)
+
     def close(self) -> None:
         """Reject new calls; the threads exit after the running and queued calls. Idempotent."""
-        if not self._closed:
-            self._closed = True
-            for _ in self._threads:
-                self._calls.put(None)
+        self._closed = True
+        self._end_threads(0)
 
     def _start(self) -> None:
-        thread = threading.Thread(target=self._work, name=f"{self._name}-{len(self._threads)}", daemon=True)
-        self._threads.append(thread)
-        thread.start()
+        threading.Thread(target=self._work, name=f"{self._name}-{self._thread_count}", daemon=True).start()
+        self._thread_count += 1
+
+    def _end_threads(self, kept_count: int) -> None:
+        while self._thread_count > kept_count:
+            self._thread_count -= 1
+            self._calls.put(None)
 
     def _work(self) -> None:
         initialize = self._initialize
         while (call := self._calls.get()) is not None:
-            if not call.future.cancelled():
+            if call.future.cancelled():
+                self._unfinished.discard(call.future)
+            else:
                 self._perform(call, initialize)
                 initialize = None
             del call
@@ -112,6 +126,7 @@ class ThreadPool:
             result = call.function(*call.arguments)
         except BaseException as raised:  # every exception is passed to the caller
             result = raised
+        self._unfinished.discard(call.future)
         try:
             call.loop.call_soon_threadsafe(settle, call.future, result)
         except RuntimeError:
@@ -208,6 +223,10 @@ class PoolCompute:
         self.run_background = self._background.run
         self.run_io = self._disk.run
         self.run_aside = self._aside.run
+
+    def shrink(self, cores: int) -> None:
+        """End the serving threads beyond those of this many cores that no call has needed since the last time."""
+        self._serving.shrink(cores + 1)
 
     def close(self) -> None:
         """Close the pools. Idempotent."""

@@ -13,18 +13,21 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.index.contract import BestRows, RowMask, SearchParams
 from elanus.index.native.graph import KERNEL, SLACK_EF_MAX, WALK_EFFORT, KernelGraph, KernelSearch, Widths
 from elanus.index.plans import (
     MEMO_ENTRIES_MAX,
     NEARLY_ALL,
     IndexPlanner,
+    Scan,
     VectorSearch,
     VectorSearchPlan,
     estimate_scan_us,
 )
 from elanus.index.post_filter import PostFilter, plans_each_query
 from elanus.index.profiling import SQ8_SCAN, TWO_BIT_SCAN, note_index_search, note_scan
+from elanus.index.scan.brute_force import RowPart, pairs_cost_us
 from elanus.index.vectors import Vectors
 
 KERNEL_WIDENING_MAX: Final = 32
@@ -163,7 +166,21 @@ class KernelPlanner(IndexPlanner):
     def _plan_kernel_scan(self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan a scan of the passing rows' codes."""
         coded_us = len(request.queries) * graph.scan_us(request.k, self._row_count if mask is None else mask.count)
-        return VectorSearchPlan(coded_us, partial(self._run, graph, graph.scan(request.k, mask), mask, None))
+        search = partial(self._run, graph, graph.scan(request.k, mask), mask, None)
+        if coded_us <= INLINE_US_MAX or not KERNEL.entries:
+            return VectorSearchPlan(coded_us, search)
+        search_part = partial(self._scan_part, graph, mask)
+        return VectorSearchPlan(coded_us, Scan(search, search_part, 0.0, pairs_cost_us(self.vectors, 1)))
+
+    def _scan_part(self, graph: KernelGraph, mask: RowMask | None, request: VectorSearch, part: RowPart) -> BestRows:
+        row_count = len(self.vectors)
+        if mask is None:
+            rows = np.arange(*part.slice_of(row_count).indices(row_count))
+        else:
+            rows = mask.rows[part.slice_of(mask.count)]
+        mask = RowMask.of_rows(rows, row_count)
+        note_scan(SQ8_SCAN, len(request.queries), self.vectors, mask)
+        return graph.scan(request.k, mask).run(request.queries)[0]
 
     def _run(
         self,

@@ -21,10 +21,10 @@ A float32 column is read in place; narrower types are converted block by block.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import isfinite
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -35,9 +35,23 @@ from elanus.index.vectors import BLOCK_FLOATS, Vectors, prepare
 from elanus.model.types import Metric
 
 
-def scan_column(query: Floats, vectors: Vectors, squared_distance: bool) -> Floats:
-    """Score one query (dim,) against all rows, like `faiss_kernels.scan`. Returns shape (n,)."""
-    parts = [scan(query, block, squared_distance) for block in vectors.blocks()]
+class RowPart(NamedTuple):
+    """One of `total` equal runs of the rows that a scan reads."""
+
+    number: int
+    total: int
+
+    def slice_of(self, row_count: int) -> slice:
+        return slice(self.number * row_count // self.total, (self.number + 1) * row_count // self.total)
+
+
+WHOLE: Final = RowPart(0, 1)
+
+
+def scan_column(query: Floats, vectors: Vectors, squared_distance: bool, part: RowPart = WHOLE) -> Floats:
+    """Score one query (dim,) against the part's rows, like `faiss_kernels.scan`. Returns shape (n,)."""
+    span = part.slice_of(len(vectors))
+    parts = [scan(query, block, squared_distance) for block in vectors.blocks(span.start, span.stop)]
     return parts[0] if len(parts) == 1 else np.concatenate([np.empty(0, np.float32), *parts])
 
 
@@ -107,6 +121,8 @@ class _Task:
     metric: Metric
     rows: Rows | None
     keep: Bools | None
+    part: RowPart
+    """Of the column. Listed `rows` are always searched whole."""
 
     @property
     def is_distance(self) -> bool:
@@ -122,13 +138,21 @@ class _Task:
         return self.vectors.largest_square if self.rows is None else float(self.vectors.squares_of(self.rows).max())
 
 
-def search_exact(vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None = None) -> BestRows:
-    """Return each query's top k rows within `mask` (None: all rows), padded as described in `contract`."""
-    if mask is None or mask.count == len(vectors):
-        return _search(_task(vectors, queries, k, metric, None, None))
-    if mask.count < SPARSE_SHARE * len(vectors):
-        return search_rows(vectors, queries, k, metric, mask.rows)
-    return _search(_task(vectors, queries, k, metric, None, mask.keep))
+def search_exact(
+    vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None = None, part: RowPart = WHOLE
+) -> BestRows:
+    """Return each query's top k of the part's rows within `mask` (None: all), padded as described in `contract`."""
+    if mask is not None and mask.count < SPARSE_SHARE * len(vectors):
+        return search_rows(vectors, queries, k, metric, mask.rows[part.slice_of(mask.count)])
+    keep = None if mask is None or mask.count == len(vectors) else mask.keep
+    return _search(_task(vectors, queries, k, metric, keep=keep, part=part))
+
+
+def merge_best_rows(parts: Sequence[BestRows], metric: Metric) -> BestRows:
+    """Return the top k of the same queries' top k among different rows."""
+    scores, rows = map(np.hstack, zip(*parts, strict=True))
+    is_row = rows >= 0
+    return _pack(is_row.nonzero()[0], rows[is_row], scores[is_row], parts[0].rows.shape, metric)
 
 
 def scan_short(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
@@ -165,7 +189,7 @@ def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows:
     """Return the top k among `rows`, which must be distinct and ascending."""
     if len(queries) > 1:  # Their products take the rows block by block, and each block would miss on its own.
         vectors.require(rows)
-    return _search(_task(vectors, queries, k, metric, rows, None))
+    return _search(_task(vectors, queries, k, metric, rows=rows))
 
 
 def score_all(vectors: Vectors, query: Floats, metric: Metric, rows: Rows) -> Floats:
@@ -210,12 +234,12 @@ def _order(badness: Floats, rows: Rows) -> Rows:
 
 def rows_near(vectors: Vectors, query: Floats, k: int, metric: Metric) -> Rows:
     """Return candidates (1, m) for `best_among` that include the top k of one query (1, dim). Requires k <= n."""
-    return _rows_near(_task(vectors, query, k, metric, None, None), 0)[None]
+    return _rows_near(_task(vectors, query, k, metric), 0)[None]
 
 
 def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candidates: Rows) -> BestRows:
     """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
-    task = _task(vectors, queries, k, metric, None, None)
+    task = _task(vectors, queries, k, metric)
     present = np.flatnonzero(candidates >= 0)
     positions, rows = present // max(1, candidates.shape[1]), candidates.reshape(-1)[present]
     scores = score_column_pairs(task.queries, positions, vectors, rows, task.is_distance)
@@ -227,7 +251,7 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
 
 def are_apart(vectors: Vectors, queries: Floats, metric: Metric, scores: Floats, others: Floats) -> Bools:
     """Return whether each query's two scores (q,) differ by more than any order of summation can explain."""
-    task = _task(vectors, queries, 1, metric, None, None)
+    task = _task(vectors, queries, 1, metric)
     scales = np.array([_scale(task, *pair) for pair in zip(task.queries, others.tolist(), strict=True)])
     with np.errstate(invalid="ignore"):  # Scores that overflowed are not apart.
         return np.asarray(np.abs(scores - others) > 4 * (vectors.dimension + 4) * UNIT_ROUNDOFF * scales)
@@ -258,10 +282,19 @@ def empty_best_rows(query_count: int, k: int, metric: Metric) -> BestRows:
     return BestRows(np.full((query_count, k), worst, np.float32), np.full((query_count, k), -1, np.int64))
 
 
-def _task(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows | None, keep: Bools | None) -> _Task:
+def _task(
+    vectors: Vectors,
+    queries: Floats,
+    k: int,
+    metric: Metric,
+    *,
+    rows: Rows | None = None,
+    keep: Bools | None = None,
+    part: RowPart = WHOLE,
+) -> _Task:
     check(queries.shape[1] == vectors.dimension, "queries and vectors differ in dimension")
     check(keep is None or len(keep) == len(vectors), "the mask and the vectors differ in length")
-    return _Task(vectors, prepare(queries, metric), k, metric, rows, keep)
+    return _Task(vectors, prepare(queries, metric), k, metric, rows, keep, part)
 
 
 def _search(task: _Task) -> BestRows:
@@ -283,7 +316,7 @@ def _search_one(task: _Task, position: int) -> BestRows:
     query, vectors = task.queries[position], task.vectors
     rows = task.rows
     if rows is None and task.keep is None and vectors.is_wide and task.k > MANY_SHARE * len(vectors):
-        rows = np.arange(len(vectors))
+        rows = np.arange(len(vectors))[task.part.slice_of(len(vectors))]
     if rows is not None:
         scores = scan_column_rows(query, vectors, rows, task.is_distance)
         return best_of(_without_nan(_to_scores(scores, vectors, rows, task.metric), task), rows, task.k, task.metric)
@@ -296,16 +329,17 @@ def _search_one(task: _Task, position: int) -> BestRows:
 def _rows_near(task: _Task, position: int) -> Rows:
     """Return every row that may be in the top k by pair score; usually only a few more than k."""
     query, vectors = task.queries[position], task.vectors
-    keys = scan_column(query, vectors, task.is_distance)
+    keys, span = scan_column(query, vectors, task.is_distance, task.part), task.part.slice_of(len(vectors))
     if task.is_distance:
         np.negative(keys, out=keys)
     elif task.metric is Metric.COSINE:
-        keys *= vectors.inverse_norms
+        keys *= vectors.inverse_norms[span]
     if task.keep is not None:
-        keys[~task.keep] = WORST
+        keys[~task.keep[span]] = WORST
     bound = float(_bound(keys[:, None], task.k)[0])
     slack = 2 * (vectors.dimension + 4) * UNIT_ROUNDOFF * _scale(task, query, bound)
     rows = np.flatnonzero(keys >= np.float32(bound - slack)) if isfinite(slack) else np.arange(len(keys))
+    rows += span.start
     return rows if task.keep is None else rows[task.keep[rows]]
 
 
@@ -345,6 +379,8 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
         hits = np.flatnonzero(keys >= bound)
         at, position = np.divmod(hits, len(queries))
         taken.append((position, rows[at], keys.reshape(-1)[hits]))
+    if not taken:
+        return empty_best_rows(len(queries), task.k, task.metric)
     position, row, key = (np.concatenate(column) for column in zip(*taken, strict=True))
     stay = key >= bound[position]
     if task.keep is not None:
@@ -356,10 +392,12 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
 
 
 def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Iterator[tuple[Rows, Floats]]:
-    """Yield blocks of rows and their keys (rows, q). Masked-out rows get the worst key."""
-    vectors = task.vectors
-    for start in range(0, task.row_count, ROW_BLOCK):
-        stop = min(start + ROW_BLOCK, task.row_count)
+    """Yield the blocks that have passing rows, and their keys (rows, q). The other rows get the worst key."""
+    vectors, span = task.vectors, task.part.slice_of(task.row_count)
+    for start in range(span.start, span.stop, ROW_BLOCK):
+        stop = min(start + ROW_BLOCK, span.stop)
+        if task.keep is not None and not task.keep[start:stop].any():
+            continue
         rows = np.arange(start, stop) if task.rows is None else task.rows[start:stop]
         values = vectors.block(start, stop) if task.rows is None else vectors.take(rows)
         keys = values @ transposed

@@ -16,16 +16,19 @@ from __future__ import annotations
 import asyncio
 import math
 import sys
+from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import Context, copy_context
 from functools import partial
+from itertools import islice
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
 from elanus.base.cache_miss import CacheMissError
+from elanus.base.runtime.core_shares import CORE_SHARES
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
+from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget, count_hand_offs
 from elanus.base.telemetry.profile import Span, new_stage, stage
 from elanus.index.scan.faiss_kernels import threads_set
 from elanus.search.parallel import Lanes
@@ -37,7 +40,7 @@ T = TypeVar("T")
 
 Step: TypeAlias = tuple[float, Any]
 """A cost in microseconds, and a call without arguments. A step that costs more than `INLINE_US_MAX` may instead have a
-list of calls, which run concurrently and return a list."""
+list of calls, which may run concurrently, and return a list."""
 Steps: TypeAlias = Generator[Step, Any, T]
 
 BARRIER: Final[Step] = (sys.float_info.max, None)
@@ -304,6 +307,13 @@ class Offloader:
         self._compute = compute
         self._lanes = Lanes(threads)
         self._long_steps = asyncio.Semaphore(threads)
+        self._threads = threads
+        self._running_count = 0
+        """The plans that have steps on threads, or waiting for them."""
+
+    def count_idle_threads(self) -> int:
+        """Return the threads that one running plan may use: an equal share among those of the whole server."""
+        return min(math.ceil(self._threads / max(1, self._running_count)), CORE_SHARES.count_cores_per_read())
 
     async def run(self, plan: ReadPlan[T]) -> T:
         """Run the steps that are left, and return the result."""
@@ -314,10 +324,7 @@ class Offloader:
                 if (result := plan.run_inline(LoopBudget(), "threads")) is not None:
                     return result
             while True:
-                # Each turn takes at least one segment, and turns after the last segment do nothing.
-                await self._lanes.each(range(plan.unfinished_count), lambda _: self._run_batch(plan, _take_batch(plan)))
-                if (merging := plan.take_pending()) is not None:
-                    await self._run_batch(plan, [merging])
+                await self._run_on_threads(plan)
                 if plan.miss is not None:
                     await plan.fetch_missed()
                 elif (result := plan.run_inline(LoopBudget(), "threads")) is not None:
@@ -325,8 +332,25 @@ class Offloader:
         finally:
             plan.abandon()
 
+    async def _run_on_threads(self, plan: ReadPlan[Any]) -> None:
+        """Run the steps that need no fetch, of the segments or else of the merge."""
+        weight = 0 if plan.is_background else 1
+        self._count_running(weight)
+        try:
+            # Each turn takes at least one segment, and turns after the last segment do nothing.
+            turns, lanes_max = range(plan.unfinished_count), CORE_SHARES.count_cores_per_read()
+            await self._lanes.each(turns, lambda _: self._run_batch(plan, _take_batch(plan)), lanes_max)
+            if (merging := plan.take_pending()) is not None:
+                await self._run_batch(plan, [merging])
+        finally:
+            self._count_running(-weight)
+
+    def _count_running(self, change: int) -> None:
+        self._running_count += change
+        CORE_SHARES.add_reads(change)
+
     async def _run_batch(self, plan: ReadPlan[Any], batch: list[tuple[Steps[None], Step]]) -> None:
-        """Run these steps in one hand-off to a thread, and then those that follow them."""
+        """Run these steps on threads, and then those that follow them."""
         while batch:
             results = await self._call([step for _, step in batch], plan.is_background)
             budget = LoopBudget(-1.0) if plan.waits_for_disk else LoopBudget()
@@ -338,20 +362,23 @@ class Offloader:
                     batch.append((steps, following))
 
     async def _call(self, steps: list[Step], is_background: bool) -> list[Any]:
-        """Return the result of each step's call. A list of calls gets a thread for each, and the others share one."""
+        """Return the result of each step's call, from as many idle threads as their cost is worth."""
         calls = [call for _, call in steps]
         if is_background:
             return await self._compute.run_background(_call_on_one_core, calls)
-        is_long = sum(cost_us for cost_us, _ in steps) > LONG_STEP_US
-        run = self._run_long if is_long else self._compute.run
-        single = [call for call in calls if not isinstance(call, list)]
-        results = iter(await run(_call_all, single) if single else ())
-        return [
-            _join(await asyncio.gather(*map(partial(run, _try_call), call)))
-            if isinstance(call, list)
-            else next(results)
-            for call in calls
-        ]
+        cost_us = sum(cost_us for cost_us, _ in steps)
+        run = self._run_long if cost_us > LONG_STEP_US else self._compute.run
+        parts = [part for call in calls for part in (call if isinstance(call, list) else [call])]
+        thread_count = min(len(parts), count_hand_offs(cost_us), self.count_idle_threads())
+        if thread_count == 1:
+            return await run(_call_all, calls)
+        waiting, outcomes = deque(enumerate(parts)), list[Any]([None] * len(parts))
+        try:
+            await asyncio.gather(*(run(_call_waiting, waiting, outcomes) for _ in range(thread_count)))
+        finally:
+            waiting.clear()
+        results = iter(outcomes)
+        return [_join(list(islice(results, len(call)))) if isinstance(call, list) else next(results) for call in calls]
 
     async def _run_long(self, function: Callable[..., T], *arguments: Any) -> T:
         async with self._long_steps:
@@ -370,6 +397,16 @@ def _take_batch(plan: ReadPlan[Any]) -> list[tuple[Steps[None], Step]]:
 
 def _call_all(calls: Sequence[Any]) -> list[Any]:
     return [_join(_call_all(call)) if isinstance(call, list) else _try_call(call) for call in calls]
+
+
+def _call_waiting(waiting: deque[tuple[int, Callable[[], Any]]], outcomes: list[Any]) -> None:
+    """Make calls from a queue that other threads empty too, and store each outcome at its position."""
+    while True:
+        try:
+            position, call = waiting.popleft()
+        except IndexError:
+            return
+        outcomes[position] = _try_call(call)
 
 
 def _try_call(call: Callable[[], Any]) -> Any:

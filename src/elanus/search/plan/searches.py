@@ -16,7 +16,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.errors import check
-from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget
+from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
 from elanus.index.contract import BestRows, RowMask
@@ -24,6 +24,7 @@ from elanus.index.effort import BACKGROUND, apply_effort, plan_with_effort
 from elanus.index.planner import EXACT, VectorSearch
 from elanus.index.post_filter import as_planning
 from elanus.index.rescoring import READ_ROW_US, EstimatedRows
+from elanus.index.splitting import split_search
 from elanus.model.columns import Column, Rows
 from elanus.model.read_shape import check_plan
 from elanus.model.reads import Hits, QueryResult, VectorQuery
@@ -57,7 +58,6 @@ from elanus.search.sizing import HIT_BYTES, SMALL_ROWS, SORTING_BYTES, check_res
 from elanus.segment.reader import SegmentReader
 from elanus.segment.vector_columns import query_array
 
-PARALLEL_QUERIES_MIN: Final = 16
 GROWTH: Final = 4
 """Factor by which k grows when the rows found so far do not determine the top k."""
 SHARED_CANDIDATES_FACTOR: Final = 4
@@ -70,12 +70,13 @@ _NO_BUDGET: Final = LoopBudget(-1.0)
 class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     """Finds the top k hits of each query over all segments, with each key at most once.
 
-    `vector` is the read's. A step may split many queries among `threads` threads. If `are_vectors_on_disk`, segments
+    `vector` is the read's. A step may split a search among `threads` threads. If `are_vectors_on_disk`, segments
     that have codes only estimate scores, and the collector reads the vectors that can be among the top k of all.
     """
 
     vector: VectorQuery
     threads: int
+    count_idle_threads: Callable[[], int] | None = None
     params: dict[str, Any] = {}
     checks_plans: bool = False
     shape: Any = None
@@ -245,19 +246,21 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if self.vector.is_merged:  # A scan is cheaper for many queries, and would find other rows than an index.
                 single = request.for_queries(queries[:1], request.k)
                 kernel = plan_with_effort(planner, single, source.mask)
-                kernel_us = kernel.cost_us * len(queries)
+                kernel = kernel._replace(cost_us=kernel.cost_us * len(queries))
             else:
                 kernel = plan_with_effort(planner, request, source.mask)
-                kernel_us = kernel.cost_us
-            cost_us = SEGMENT_US + kernel_us + HIT_US * request.k * len(queries)
+            cost_us = SEGMENT_US + kernel.cost_us + HIT_US * request.k * len(queries)
             if budget.covers(cost_us):
                 return kernel.run(request)
-            if cost_us <= INLINE_US_MAX or self.threads < 2 or len(queries) < PARALLEL_QUERIES_MIN:
-                nearest: BestRows = yield cost_us, partial(kernel.run, request)
-                return nearest
-            blocks = [request.for_queries(block, request.k) for block in np.array_split(queries, self.threads)]
-            found = yield cost_us, [partial(plan_with_effort(planner, one, source.mask).run, one) for one in blocks]
-            return BestRows(*map(np.concatenate, zip(*found, strict=True)))
+            idle_threads = self.threads if self.count_idle_threads is None else self.count_idle_threads()
+            split = split_search(kernel._replace(cost_us=cost_us), request, self.threads, idle_threads)
+            nearest: BestRows
+            if split is None:
+                nearest = yield cost_us, partial(kernel.run, request)
+            else:
+                parts = yield cost_us, split.calls
+                nearest = yield HIT_US * sum(part.rows.size for part in parts), partial(split.join, parts)
+            return nearest
 
     def _estimate(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:
         """Return the rows that may be among the source's k nearest, with scores from their codes."""

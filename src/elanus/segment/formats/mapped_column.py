@@ -15,7 +15,7 @@ import numpy as np
 from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.index.contract import Floats
-from elanus.index.vectors import FETCHED_BYTE_US, WIDENING_NS, Stored, Vectors, as_float32
+from elanus.index.vectors import FETCHED_BYTE_US, WIDENING_NS, Stored, Vectors, as_float32, cache_once
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.objects.block_checksums import BLOCK_BYTES, VERIFIED_BYTE_US, BlockVerifier
 
@@ -183,7 +183,7 @@ class MappedVectors(Vectors):
     def __len__(self) -> int:
         return len(self.column)
 
-    @cached_property
+    @cache_once
     def values(self) -> Stored:
         return np.asarray(self.column.values)
 

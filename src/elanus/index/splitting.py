@@ -1,0 +1,64 @@
+"""Splits a planned search into parts for several threads, by its queries or, for a scan, by its rows.
+
+Each part must be worth a hand-off, and all together may cost little more than the whole. A part of the queries repeats
+a scan's pass over the rows, and a part of the rows repeats the exact scores of a top k. The parts keep the plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from elanus.base.runtime.offload import HIT_US, count_hand_offs
+from elanus.index.contract import BestRows
+from elanus.index.plans import Scan, VectorSearch, VectorSearchPlan
+from elanus.index.scan.brute_force import RowPart, merge_best_rows
+
+REPEATED_SHARE_MAX: Final = 0.15
+"""The work that the further parts repeat, over that of the whole."""
+
+
+class SplitSearch(NamedTuple):
+    """The calls that search the parts on any threads, and the function that joins their results."""
+
+    calls: list[Callable[[], BestRows]]
+    join: Callable[[Sequence[BestRows]], BestRows]
+
+
+def split_search(plan: VectorSearchPlan, request: VectorSearch, threads: int, idle_threads: int) -> SplitSearch | None:
+    """Split a search into as many parts as pay, or return None if that is one.
+
+    Only a scan's parts follow `idle_threads`: an index's hits may depend on the batch, and must not depend on the load.
+    """
+    scan, query_count = plan.run, len(request.queries)
+    count_max = min(threads, count_hand_offs(plan.cost_us))
+    if not isinstance(scan, Scan):
+        return _split_queries(plan, request, min(count_max, query_count))
+    count_max = min(count_max, idle_threads)
+    query_parts = min(count_max, query_count, _count_parts(plan.cost_us, scan.pass_us))
+    results_us = query_count * request.k * (scan.result_us + HIT_US)
+    row_parts = min(count_max, _count_parts(plan.cost_us, results_us))
+    if scan.search_part is None or row_parts <= query_parts:
+        return _split_queries(plan, request, query_parts)
+    return SplitSearch(
+        [partial(scan.search_part, request, RowPart(number, row_parts)) for number in range(row_parts)],
+        partial(merge_best_rows, metric=request.metric),
+    )
+
+
+def _count_parts(cost_us: float, repeated_us: float) -> int:
+    return 1 + int(REPEATED_SHARE_MAX * cost_us / max(repeated_us, 1.0))
+
+
+def _split_queries(plan: VectorSearchPlan, request: VectorSearch, count: int) -> SplitSearch | None:
+    if count < 2:
+        return None
+    blocks = np.array_split(request.queries, count)
+    return SplitSearch([partial(plan.run, request.for_queries(block, request.k)) for block in blocks], _concatenate)
+
+
+def _concatenate(parts: Sequence[BestRows]) -> BestRows:
+    return BestRows(*map(np.concatenate, zip(*parts, strict=True)))

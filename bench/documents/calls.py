@@ -150,14 +150,17 @@ def draw_calls(corpus: Corpus, name: str, count: int, seed: str = "") -> list[Ca
 
 
 def measure_recall(corpus: Corpus, calls: Sequence[Call], answers: Sequence[Iterable[str]]) -> float | None:
-    """Return the mean recall, if the calls are dense top-k searches."""
+    """Return the mean recall, if the calls are top-k searches of dense vectors or their lists."""
     pairs = zip((search_exactly(corpus, call) for call in calls), answers, strict=True)
     recalls = [len(exact.intersection(keys)) / len(exact) for exact, keys in pairs if exact]
     return fmean(recalls) if recalls else None
 
 
 def search_exactly(corpus: Corpus, call: Call) -> set[str]:
-    """Return the keys that a dense top-k search should find; none for any other call."""
+    """Return the keys that such a search should find; none for any other call."""
+    if call.kind == "colbert":
+        similarities = corpus.tokens @ np.array(call.vector, np.float32).T  # (rows, tokens, query tokens)
+        return set(map(str, np.argsort(-similarities.max(axis=1).sum(axis=1))[: call.limit]))
     if call.kind != "search" or "search_params" in call.options:
         return set()
     passes = np.ones(corpus.row_count, np.bool_)

@@ -182,6 +182,11 @@ class Corpus:
             yield [(key, self.draw_tokens(default_rng([4, key]))) for key in range(start, start + 100)]
 
     @cached_property
+    def tokens(self) -> np.ndarray:
+        """The vector lists by their keys: (rows, tokens, dim)."""
+        return np.array([tokens for batch in self.build_token_batches() for _, tokens in batch], np.float32)
+
+    @cached_property
     def size_bytes(self) -> float:
         """The user's data: float32 vectors, and the other values as compact JSON."""
         sample = [[value for name, value in row.items() if name != "vector"] for row in self.build_rows(0, 1000)]

@@ -136,7 +136,8 @@ class Qdrant(Peer):
                 return (str(hit.id) for hit in hits)
             case "splade" | "colbert":
                 query = (self._build_sparse(call.vector), "sparse") if call.kind == "splade" else (call.vector,)
-                self._shards[call.kind].search(edge.SearchRequest(edge.Query.Nearest(*query), call.limit))
+                hits = self._shards[call.kind].search(edge.SearchRequest(edge.Query.Nearest(*query), call.limit))
+                return (str(hit.id) for hit in hits)
             case "get":
                 shard.retrieve(call.where[0][2], **outputs)
             case "query" | "query iterator":

@@ -186,7 +186,8 @@ class Elanus:
             case "splade":
                 client.search("splade", [call.vector])
             case "colbert":
-                client.search("colbert", [EmbeddingList(call.vector)], anns_field="tokens[vector]")
+                (hits,) = client.search("colbert", [EmbeddingList(call.vector)], anns_field="tokens[vector]")
+                return list(map(str, hits.ids))
             case "search iterator":
                 _read_three_batches(
                     client.search_iterator(CHUNKS, [call.vector], call.limit, anns_field="vector", **common)

@@ -1,7 +1,7 @@
 """The server's CPU time for the reads of RAG applications, against qdrant-edge, tantivy and DuckDB.
 
   python -m bench.parts.documents [--rows 105000] [--data FILE] [--only REGEX] [--keep DIR]
-                                  [--servers | --baseline-rows N]
+                                  [--servers | --baseline-rows N | --before COMMIT]
 
 Rows have UUID keys, 768 dimensions, 1.6 KB of text with BM25, and JSON. Elanus has default settings and no scalar index
 of the user's. The peers have their indexes, and search as widely as a recall of 0.95 needs. Each call has new values.
@@ -30,6 +30,7 @@ from threadpoolctl import threadpool_limits
 
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.documents.calls import FULL_TEXT_READS, VECTOR_STORE_READS, WORKLOADS, Call, draw_calls, measure_recall
+from bench.documents.commit_comparison import compare_with_commit
 from bench.documents.corpus import DOCUMENT_CHUNKS, Corpus
 from bench.documents.peers import DuckDb, Peer, Qdrant, Tantivy
 from bench.documents.server import CHUNKS, Elanus, serve, watch_graph_files
@@ -311,20 +312,24 @@ def main() -> int:
     parser.add_argument("--keep", type=Path, help="keep Elanus's stores in this directory, and reuse those in it")
     parser.add_argument("--rows-per-s", type=float, default=500, help="the pace of the ingestion; inf for no pauses")
     parser.add_argument("--baseline-rows", type=int, default=0, help="compare with a collection of this size instead")
+    parser.add_argument("--before", metavar="COMMIT", help="compare with Elanus at this commit instead")
     options = parser.parse_args()
     if options.rows <= 0 or options.rows % SMALL_ROWS or options.baseline_rows % SMALL_ROWS:
         parser.error(f"--rows and --baseline-rows must be positive multiples of {SMALL_ROWS}")
-    if not (options.servers or options.baseline_rows) and not all(find_spec(peer.module) for peer in PEERS):
+    needs_libraries = not (options.servers or options.baseline_rows or options.before)
+    if needs_libraries and not all(find_spec(peer.module) for peer in PEERS):
         parser.error("install the peers: sh tools/install.sh .venv/bin/python 'qdrant-edge-py==0.9.*' tantivy duckdb")
     threadpool_limits(1)  # Idle BLAS threads would spin at the peers' expense.
     corpus = Corpus(options.data, options.rows)
+    names = [name for name in WORKLOADS if re.search(options.only, name)]
     if options.servers:
-        return (
-            0 if compare_servers(corpus, [name for name in WORKLOADS if re.search(options.only, name)]) else GOAL_MISSED
-        )
+        return 0 if compare_servers(corpus, names) else GOAL_MISSED
     with TemporaryDirectory(prefix="elanus-documents-") as temporary:
         directory = Path(options.keep or temporary).resolve()
         directory.mkdir(parents=True, exist_ok=True)
+        if options.before:
+            compare_with_commit(directory, corpus, names, options.before)
+            return 0
         if options.baseline_rows:
             figures = measure_growth(directory, Corpus(options.data, options.baseline_rows), corpus)
         else:

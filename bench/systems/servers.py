@@ -78,19 +78,25 @@ def _serve(command: tuple[str, ...], directory: Path, env: Mapping[str, str] | N
     return Launch((*command, "serve", *options, "--metrics-port", str(metrics_port)), port, directory, env or {})
 
 
+def unpack_source(commit: str) -> Path:
+    """Return a directory from which Python imports Elanus at an earlier commit."""
+    tree = CACHE / f"source-{commit}"
+    if not tree.exists():
+        packed = subprocess.run(["git", "archive", commit, "src"], cwd=ROOT, check=True, capture_output=True).stdout
+        tree.mkdir(parents=True)
+        subprocess.run(["tar", "-x"], cwd=tree, check=True, input=packed)
+        subprocess.run([server_python(), "-m", "compileall", "-q", str(tree)], check=True)
+    return tree / "src"
+
+
 def elanus_before(commit: str) -> System:
     """Return Elanus at an earlier commit, with the dependencies that are installed now."""
-    source = CACHE / f"source-{commit}"
 
     def setup() -> None:
-        if not source.exists():
-            packed = subprocess.run(["git", "archive", commit, "src"], cwd=ROOT, check=True, capture_output=True).stdout
-            source.mkdir(parents=True)
-            subprocess.run(["tar", "-x"], cwd=source, check=True, input=packed)
-        subprocess.run([server_python(), "-m", "compileall", "-q", str(source)], check=True)
+        unpack_source(commit)
 
     def launch(directory: Path) -> Launch:
-        return _serve((server_python(), "-m", "elanus"), directory, {"PYTHONPATH": str(source / "src")})
+        return _serve((server_python(), "-m", "elanus"), directory, {"PYTHONPATH": str(unpack_source(commit))})
 
     return System("before", setup, lambda: f"git {commit}", launch)
 

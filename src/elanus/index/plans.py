@@ -65,9 +65,17 @@ class VectorSearch:
         """The dense queries as scans take them, computed once for all segments."""
         return prepare(self.queries, self.metric)
 
+    @cached_property
+    def rotated_queries(self) -> dict[int, Floats]:
+        """The prepared queries by the checksum of a rotation, which the segments' indexes have in common."""
+        return {}
+
     def for_queries(self, queries: np.ndarray, k: int) -> VectorSearch:
         """Return the same search for the top k of these queries."""
-        return VectorSearch(queries, k, self.metric, self.params, self.is_exact, self.is_measurement, self.effort)
+        search = VectorSearch(queries, k, self.metric, self.params, self.is_exact, self.is_measurement, self.effort)
+        if queries is self.queries:
+            search.__dict__["rotated_queries"] = self.rotated_queries
+        return search
 
     def with_params(self, params: SearchParams) -> VectorSearch:
         """Return the same search with other parameters, which replace its effort too."""

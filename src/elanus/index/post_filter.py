@@ -144,6 +144,8 @@ class PostFilter(IndexPlanner):
         for _ in range(ATTEMPTS_MAX):
             near = self.find_nearest(left, attempt.width, attempt.params)
             passing = mask.contains(near.rows) & (near.rows >= 0)
+            if len(request.queries) == 1 and len(first := passing[0].nonzero()[0][: request.k]) == request.k:
+                return _order_ties(BestRows(near.scores[:, first], near.rows[:, first]), request.metric)
             counts = passing.sum(axis=1)
             done = counts >= request.k
             _take_first(result, pending[done], BestRows(near.scores[done], near.rows[done]), passing[done])
@@ -233,10 +235,6 @@ def _width(k: int, share: float) -> int:
 def _take_first(result: BestRows, positions: Rows, near: BestRows, passing: Bools) -> None:
     """Write the first k kept rows of each line of `near` to the lines `positions` of `result`."""
     k = result.rows.shape[1]
-    if len(passing) == 1:
-        first = np.flatnonzero(passing[0])[:k]
-        result.scores[positions], result.rows[positions] = near.scores[:, first], near.rows[:, first]
-        return
     chosen = passing & (np.cumsum(passing, axis=1) <= k)
     result.scores[positions] = near.scores[chosen].reshape(-1, k)
     result.rows[positions] = near.rows[chosen].reshape(-1, k)

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
+from elanus.base.crc32 import crc32
 from elanus.base.errors import check
 from elanus.base.limits import MIB
 from elanus.index.calibrate import (
@@ -39,10 +40,10 @@ from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMa
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
 from elanus.index.defaults import default_params
 from elanus.index.file import Trailer, map_faiss, read_trailer, write
-from elanus.index.inverted_file.list_plans import ListPlanner
+from elanus.index.inverted_file.list_plans import ListPlanner, zero_nans
 from elanus.index.inverted_file.list_ranges import UnverifiedLists
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
-from elanus.index.plans import IndexPlanner, PlanningIndex
+from elanus.index.plans import IndexPlanner, PlanningIndex, VectorSearch
 from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, sets_candidates, training_rows
@@ -62,6 +63,8 @@ ADDED_BYTES_MAX: Final = 16 * MIB
 BUILD_COPIES: Final = 3
 """The memory of a build per byte of its lists, which grow by doubling and are then serialized, or of its sample."""
 ID_BYTES: Final = 8
+NEAREST_LIST_FIRST: Final = 10
+"""faiss's fast scan of one query at a time. Its default goes list by list, and so fills the heaps with far rows."""
 
 NLIST: Final = IntegerParameter("nlist", 1, 65536, 128)
 NPROBE: Final = IntegerParameter("nprobe", 1, 65536, NPROBE_DEFAULT)
@@ -213,6 +216,9 @@ class IvfIndex(PlanningIndex):
     def __init__(self, kind: IvfType, data: memoryview) -> None:
         trailer = read_trailer(data)
         self._index, self._alive = map_faiss(data)
+        self._lists, self._rotation, self._rotation_checksum = self._index, None, 0
+        if isinstance(self._index, library().IndexPreTransform):
+            self._separate_rotation()
         self._kind = kind
         self._trailer = trailer
         self._list_count = int(trailer.params["nlist"])
@@ -225,34 +231,48 @@ class IvfIndex(PlanningIndex):
         self.unverified: UnverifiedLists | None = None
         """Set by a loader that has verified only the rest of the file."""
 
+    def _separate_rotation(self) -> None:
+        """Take IVF_RABITQ apart, so that a query is rotated once for all segments."""
+        faiss = library()
+        self._rotation = rotation = faiss.downcast_VectorTransform(self._index.chain.at(0))
+        self._rotation_checksum = crc32(faiss.vector_to_array(rotation.A).data.cast("B"))
+        self._lists = faiss.downcast_index(self._index.index)
+        self._lists.implem = NEAREST_LIST_FIRST
+
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
         return ListPlanner(self, vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the nearest lists, applying the mask within them."""
-        check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
-        queries = prepare(queries, self.metric)
-        chosen = None if mask is None else selector(mask)
-        parameters = self._kind.search_parameters_of(self._nprobe(params), chosen, params)
-        if (unverified := self.unverified) is None:
-            scores, rows = self._index.search(queries, k, params=parameters)
-        else:
-            scores, rows = self._verify_and_search(unverified, queries, k, parameters)
-        if not self.scores_exactly:
-            # If all codes in a list are equal, the fast-scan tables have a zero scale and produce NaN.
-            np.nan_to_num(scores, copy=False, nan=0.0, posinf=np.inf, neginf=-np.inf)
-        return BestRows(scores, rows)
+        request = VectorSearch(queries, k, self.metric)
+        best = self.scan_lists(request, k, self.prepare_parameters(params, mask))
+        return best if self.scores_exactly else zero_nans(best)
 
-    def _verify_and_search(self, unverified: UnverifiedLists, queries: Floats, k: int, parameters: Any) -> BestRows:
-        """Do what faiss's `search` does, and verify the lists between choosing and scanning them."""
-        distances, lists = self._index.quantizer.search(queries, parameters.nprobe)
-        if unverified.verify(lists[lists >= 0]):
-            self.unverified = None
-        found = BestRows(np.empty((len(queries), k), np.float32), np.empty((len(queries), k), np.int64))
+    def prepare_parameters(self, params: SearchParams, mask: RowMask | None = None) -> Any:
+        """Return faiss's parameters for `scan_lists`. Searches and threads may share them."""
+        chosen = None if mask is None else selector(mask)
+        return self._kind.search_parameters_of(self._nprobe(params), chosen, params)
+
+    def scan_lists(self, request: VectorSearch, count: int, parameters: Any) -> BestRows:
+        """Return the `count` best rows of each query's nearest lists, with faiss's scores."""
+        check(request.queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
+        queries = np.ascontiguousarray(request.prepared_queries, np.float32)
+        if self._rotation is not None:
+            rotated = request.rotated_queries
+            if self._rotation_checksum not in rotated:
+                rotated[self._rotation_checksum] = self._rotation.apply(queries)
+            queries = rotated[self._rotation_checksum]
+        scores, rows = np.empty((len(queries), count), np.float32), np.empty((len(queries), count), np.int64)
         pointer = library().swig_ptr
-        arrays = map(pointer, (lists, distances, found.scores, found.rows))
-        self._index.search_preassigned_c(len(queries), pointer(queries), k, *arrays, False, parameters)
-        return found
+        if (unverified := self.unverified) is None:
+            self._lists.search_c(len(queries), pointer(queries), count, pointer(scores), pointer(rows), parameters)
+        else:  # The lists are verified between choosing and scanning them.
+            distances, lists = self._lists.quantizer.search(queries, parameters.nprobe)
+            if unverified.verify(lists[lists >= 0]):
+                self.unverified = None
+            arrays = map(pointer, (lists, distances, scores, rows))
+            self._lists.search_preassigned_c(len(queries), pointer(queries), count, *arrays, False, parameters)
+        return BestRows(scores, rows)
 
     def candidates(self, k: int, params: SearchParams) -> int:
         return k if self.scores_exactly else candidate_count(k, params, self._trailer.params)

@@ -191,9 +191,6 @@ class IvfRabitq(IvfType):
 
         Milvus's user guide calls it `rbq_query_bits`.
         """
-        faiss = library()
         requested = params.get("rbq_bits_query", params.get("rbq_query_bits", 0))
-        inner = faiss.IVFRaBitQSearchParameters(
-            nprobe=nprobe, sel=chosen, qb=requested if isinstance(requested, int) else 0
-        )
-        return faiss.SearchParametersPreTransform(index_params=inner)
+        bits = requested if isinstance(requested, int) else 0
+        return library().IVFRaBitQSearchParameters(nprobe=nprobe, sel=chosen, qb=bits)

@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Any, Final
+
+import numpy as np
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import BestRows, Floats, RowMask, VectorIndex
-from elanus.index.plans import Estimator, VectorSearch, VectorSearchPlan, is_nearly_all
+from elanus.index.contract import BestRows, Floats, RowMask, SearchParams, VectorIndex
+from elanus.index.plans import MEMO_ENTRIES_MAX, Estimator, VectorSearch, VectorSearchPlan, is_nearly_all
 from elanus.index.post_filter import PostFilter, as_planning
-from elanus.index.profiling import SCAN, note_scan
+from elanus.index.profiling import SCAN, note_index_search, note_scan
 from elanus.index.rescoring import READ_ROW_US
-from elanus.index.scan.brute_force import search_rows
+from elanus.index.scan.brute_force import best_among, search_rows, try_rescore
 from elanus.index.vectors import Vectors
 
 _ALL_LISTS: Final = {"nprobe": 1 << 16}
+LISTED_SCORES_MAX: Final = 256
+"""Up to this many hits, `try_rescore` is faster than `best_among`."""
+
+
+def zero_nans(estimates: BestRows) -> BestRows:
+    """If all codes in a list are equal, the fast-scan tables have a zero scale and produce NaN."""
+    estimates.scores[np.isnan(estimates.scores)] = 0.0
+    return estimates
 
 
 class CodedVectors(Vectors):
@@ -67,10 +77,36 @@ class CodedVectors(Vectors):
 
 
 class ListPlanner(PostFilter):
-    """The planner of an IVF index."""
+    """The planner of an `IvfIndex`. A scan of lists empties the CPU's cache, so each call around it is expensive."""
+
+    index: Any
 
     def __init__(self, index: VectorIndex, vectors: Vectors | ScoredVectors) -> None:
         super().__init__(index, vectors, bounds_fetches=True)
+        self._prepared: dict[tuple[object, ...], tuple[int, Any]] = {}
+        """The number of candidates and faiss's parameters, by the width and the parameters of an attempt."""
+
+    def find_nearest(self, request: VectorSearch, width: int, params: SearchParams) -> BestRows:
+        index, vectors = self.index, self.vectors
+        assert isinstance(vectors, Vectors)
+        key = (width, *params.items())
+        count, parameters = self._prepared.get(key) or self._prepare(key, width, params)
+        note_index_search(index, len(request.queries), count, params)
+        nearest: BestRows = index.scan_lists(request, count, parameters)
+        if not self._rescores:
+            return nearest if index.scores_exactly else zero_nans(nearest)
+        rows, best = nearest.rows, None
+        if len(rows) == 1 and width <= min(count, LISTED_SCORES_MAX) and rows.item(rows.argmin()) >= 0:
+            best = try_rescore(vectors, request.prepared_queries[0], width, request.metric, rows[0])
+        return best or best_among(vectors, request.queries, width, request.metric, rows)
+
+    def _prepare(self, key: tuple[object, ...], width: int, params: SearchParams) -> tuple[int, Any]:
+        index = self.index
+        if len(self._prepared) >= MEMO_ENTRIES_MAX:
+            self._prepared = {}
+        count = min(index.row_count, index.candidates(width, params)) if self._rescores else width
+        prepared = self._prepared[key] = count, index.prepare_parameters(params)
+        return prepared
 
     def estimator(self) -> Estimator | None:
         if self.index.scores_exactly or not isinstance(self.vectors, Vectors):

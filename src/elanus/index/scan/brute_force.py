@@ -249,6 +249,25 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
     return _pack(positions, rows, scores, (len(queries), k), metric)
 
 
+def try_rescore(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows: Rows) -> BestRows | None:
+    """Return what `best_among` would for one `prepared` query (dim,) and at least k rows (m,), in a few NumPy calls.
+
+    Return None if the best scores need more care: if they tie, overflow, or exceed the range of a cosine.
+    """
+    scores = scan_column_rows(prepared, vectors, rows, metric is Metric.L2)
+    if metric is Metric.COSINE:
+        scores *= vectors.inverse_norms_of(rows)
+    ascending = scores.argsort()
+    order = ascending[: k + 1] if metric is Metric.L2 else ascending[: -k - 2 : -1]
+    best = scores[order]
+    values = best.tolist()
+    if len(set(values)) < len(values) or not isfinite(sum(values)):
+        return None
+    if metric is Metric.COSINE and (values[0] > 1 or values[-1] < -1):
+        return None
+    return BestRows(best[None, :k], rows[order][None, :k])
+
+
 def are_apart(vectors: Vectors, queries: Floats, metric: Metric, scores: Floats, others: Floats) -> Bools:
     """Return whether each query's two scores (q,) differ by more than any order of summation can explain."""
     task = _task(vectors, queries, 1, metric)

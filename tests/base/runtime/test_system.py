@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import errno
 import fcntl
+import gc
 import inspect
 import os
 import subprocess
 import sys
 import threading
 import time
+import weakref
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -254,3 +257,26 @@ def test_task_cancelled_before_start_leaves_no_unawaited_coroutine() -> None:
             scope.spawn(asyncio.sleep(1), name="after the end")
 
     assert with_runtime(work) == []
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_finished_call_frees_its_arguments_without_the_garbage_collector(fails: bool) -> None:
+    def read(mapping: object) -> None:
+        if fails:
+            raise StorageError("not cached")
+
+    async def is_freed(pool: ThreadPool) -> bool:
+        mapping = set[int]()
+        reference = weakref.ref(mapping)
+        with suppress(StorageError):
+            await pool.run(read, mapping)
+        del mapping
+        await asyncio.sleep(0)  # The step that resumed this task has the exception.
+        return reference() is None
+
+    gc.disable()
+    try:
+        with closing(ThreadPool("test", 1)) as pool:
+            assert all(asyncio.run(is_freed(pool)) for _ in range(20))
+    finally:
+        gc.enable()

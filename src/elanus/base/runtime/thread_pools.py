@@ -54,7 +54,11 @@ class _Call(NamedTuple):
 
 
 class ThreadPool:
-    """Up to `threads` daemon threads that run calls in FIFO order for any number of event loops."""
+    """Up to `threads` daemon threads that run calls in FIFO order for any number of event loops.
+
+    When the caller resumes, neither a thread nor a reference cycle holds the call's arguments or its outcome. They may
+    map a cached file, whose disk space an eviction would then not free.
+    """
 
     def __init__(self, name: str, threads: int, initialize: Callable[[], None] | None = None) -> None:
         self._name = name
@@ -88,6 +92,7 @@ class ThreadPool:
             return await future
         finally:
             self._pending -= 1
+            del future  # Its exception's traceback has this frame.
 
     def shrink(self, kept_count: int) -> None:
         """End the threads beyond `kept_count` that no call has needed since the last time."""
@@ -111,27 +116,33 @@ class ThreadPool:
     def _work(self) -> None:
         initialize = self._initialize
         while (call := self._calls.get()) is not None:
-            if call.future.cancelled():
-                self._unfinished.discard(call.future)
-            else:
-                self._perform(call, initialize)
+            loop, outcomes = call.loop, []
+            if not call.future.cancelled():
+                outcomes.append((call.future, _perform(call.function, call.arguments, initialize)))
                 initialize = None
-            del call
+            self._unfinished.discard(call.future)
+            del call  # Before the woken loop can take this thread's core.
+            try:
+                loop.call_soon_threadsafe(_deliver, outcomes)
+            except RuntimeError:
+                outcomes.clear()
+                if not loop.is_closed():
+                    raise
+            del loop
 
-    def _perform(self, call: _Call, initialize: Callable[[], None] | None) -> None:
-        result: Any
-        try:
-            if initialize is not None:
-                initialize()
-            result = call.function(*call.arguments)
-        except BaseException as raised:  # every exception is passed to the caller
-            result = raised
-        self._unfinished.discard(call.future)
-        try:
-            call.loop.call_soon_threadsafe(settle, call.future, result)
-        except RuntimeError:
-            if not call.loop.is_closed():
-                raise
+
+def _perform(function: Callable[..., Any], arguments: tuple[Any, ...], initialize: Callable[[], None] | None) -> Any:
+    try:
+        if initialize is not None:
+            initialize()
+        return function(*arguments)
+    except BaseException as raised:  # every exception is passed to the caller
+        return raised
+
+
+def _deliver(outcomes: list[tuple[asyncio.Future[Any], Any]]) -> None:
+    if outcomes:
+        settle(*outcomes.pop())
 
 
 def thread_lock() -> AbstractContextManager[object]:

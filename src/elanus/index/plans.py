@@ -92,7 +92,8 @@ class VectorSearchPlan(NamedTuple):
     run: Callable[[VectorSearch], BestRows]
 
 
-class Scan(NamedTuple):
+@dataclass(slots=True)
+class Scan:
     """The `run` of a plan that reads all passing rows, with what `splitting` has to know of it."""
 
     search: Callable[[VectorSearch], BestRows]

@@ -7,6 +7,7 @@ only for the queries that those do not settle.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -50,8 +51,8 @@ def plan_range_search(
             if plan := planner.plan(request.for_queries(request.queries, depth), mask):
                 attempts.append(_Attempt(depth, plan))
     search = partial(_search_range, attempts, planner, mask)
-    if attempts and all(isinstance(attempt.plan.run, Scan) for attempt in attempts) and isinstance(unbounded.run, Scan):
-        return VectorSearchPlan(unbounded.cost_us, unbounded.run._replace(search=search, search_part=None))
+    if attempts and isinstance(first := attempts[0].plan.run, Scan):
+        return VectorSearchPlan(unbounded.cost_us, replace(first, search=search, search_part=None))
     return VectorSearchPlan(unbounded.cost_us, search)
 
 

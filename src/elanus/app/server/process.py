@@ -6,7 +6,6 @@ import asyncio
 import traceback
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
@@ -67,7 +66,7 @@ class Host:
             on_fault=self.on_fault,
             cores=self.serving_threads,
             initialize_serving=initialize_thread,
-            initialize_background=partial(set_time_slice, 0),
+            initialize_background=self._initialize_background_thread,
             task_cores=self.building_threads,
         )
         memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes, page_cache_bytes)
@@ -86,6 +85,10 @@ class Host:
         self.certificates = self.telemetry.certificates
         self._warned_ms: dict[str, int] = {}
 
+    def _initialize_background_thread(self) -> None:
+        set_time_slice(0)
+        initialize_thread(self.building_threads)  # OpenMP would count the machine's cores, despite a CPU limit.
+
     def prepare_libraries(self) -> None:
         """Limit the numeric libraries' threads and memory. Must run before they are used."""
         CompileListener.notify = self._on_compiling
@@ -95,6 +98,7 @@ class Host:
         disable_signal_polling()
         keep_heap_small()
         threadpool_limits(1, user_api="blas")
+        pa.set_cpu_count(available_cores())
         pa.set_memory_pool(pa.system_memory_pool())
 
     def _on_compiling(self, name: str) -> None:

@@ -254,13 +254,12 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                 return kernel.run(request)
             idle_threads = self.threads if self.count_idle_threads is None else self.count_idle_threads()
             split = split_search(kernel._replace(cost_us=cost_us), request, self.threads, idle_threads)
-            nearest: BestRows
             if split is None:
-                nearest = yield cost_us, partial(kernel.run, request)
-            else:
-                parts = yield cost_us, split.calls
-                nearest = yield HIT_US * sum(part.rows.size for part in parts), partial(split.join, parts)
-            return nearest
+                nearest: BestRows = yield cost_us, partial(kernel.run, request)
+                return nearest
+            parts = yield cost_us, split.calls
+            joined: BestRows = yield HIT_US * sum(part.rows.size for part in parts), partial(split.join, parts)
+            return joined
 
     def _estimate(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:
         """Return the rows that may be among the source's k nearest, with scores from their codes."""

@@ -43,7 +43,6 @@ nav:
       - get-started/modes.md
       - get-started/migration.md
       - get-started/clients.md
-      - get-started/frameworks.md
   - Guides:
       - guides/client.md
       - guides/embedded-helper.md
@@ -54,8 +53,11 @@ nav:
           - guides/query.md
           - guides/multitenancy.md
           - guides/row-security.md
-          - guides/import-export.md
+          - guides/import-files.md
+          - guides/dataframes.md
+          - guides/bulk-import.md
           - guides/pipelines.md
+          - guides/export.md
       - Search:
           - guides/vector-search.md
           - guides/full-text-search.md
@@ -70,6 +72,8 @@ nav:
           - guides/security.md
           - guides/audit.md
           - guides/sizing.md
+          - guides/overload.md
+          - guides/quotas.md
           - guides/bucket.md
           - guides/cache.md
           - guides/monitoring.md
@@ -99,6 +103,7 @@ nav:
       - reference/indexes.md
       - reference/search.md
       - reference/properties.md
+      - reference/import-rules.md
       - reference/analyzers.md
       - reference/providers.md
       - reference/privileges.md

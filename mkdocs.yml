@@ -10,7 +10,8 @@ theme:
   font: false
   icon:
     logo: material/bird
-  features: [navigation.tabs, navigation.footer, navigation.top, content.code.copy, search.highlight]
+  # toc.integrate frees the right column, so that code of 100 characters fits a window of 1,280 pixels.
+  features: [navigation.tabs, navigation.footer, navigation.top, content.code.copy, search.highlight, toc.integrate]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
@@ -41,6 +42,7 @@ nav:
       - get-started/install.md
       - get-started/tutorial.md
       - get-started/modes.md
+      - get-started/trade-offs.md
       - get-started/migration.md
       - get-started/clients.md
   - Guides:

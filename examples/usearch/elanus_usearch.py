@@ -23,8 +23,8 @@ class Usearch(Declaration):
     search_parameters = (IntegerParameter("ef", low=1, high=65_536),)
 
     def build(self, resolved, vectors, threads):
-        kind = KINDS[resolved.metric]
-        graph = Index(ndim=vectors.shape[1], metric=kind, dtype="f32", connectivity=resolved.params["M"])
+        kind, links = KINDS[resolved.metric], resolved.params["M"]
+        graph = Index(ndim=vectors.shape[1], metric=kind, dtype="f32", connectivity=links)
         graph.add(np.arange(len(vectors)), vectors, threads=threads)
         return graph.save()
 
@@ -38,15 +38,16 @@ class UsearchIndex:
 
     def __init__(self, data):
         header = Index.metadata(data)
-        self.metric, self.dimension = METRICS[header["kind_metric"]], header["dimensions"]
-        self._graph = Index(ndim=self.dimension, metric=header["kind_metric"], dtype="f32", expansion_search=1)
+        kind = header["kind_metric"]
+        self.metric, self.dimension = METRICS[kind], header["dimensions"]
+        self._graph = Index(ndim=self.dimension, metric=kind, dtype="f32", expansion_search=1)
         self._graph.view(data)
         self._data = data  # The graph does not keep the mapping alive.
         self._lock = threading.Lock()  # Elanus searches from several threads.
         self.row_count, self.size_bytes = len(self._graph), len(data)
 
     def search(self, queries, k, mask, params):
-        # USearch's Python API has neither a filter nor an `ef` per call, so fetch `ef` rows and filter them.
+        # USearch takes neither a filter nor an `ef` per call, so fetch `ef` rows and filter them.
         count = min(self.row_count, max(k, params.get("ef", EF_DEFAULT)))
         distances = np.full((len(queries), k), np.inf, np.float32)
         rows = np.full((len(queries), k), -1, np.int64)

@@ -79,7 +79,7 @@ def newest(directory: Path) -> None:
 
 def integrations(directory: Path) -> None:
     """Install what each example's docstring says to, and check its answer."""
-    lines = [re.findall(r"pip install elanus (.+)", example.read_text())[0] for example in EXAMPLES]
+    lines = [re.findall(r"pip install (.+)  #", example.read_text())[0] for example in EXAMPLES]
     python = install(directory, *PROJECT["dependencies"], *" ".join(lines).split())
     for example in EXAMPLES:
         output = run(python, example, directory)

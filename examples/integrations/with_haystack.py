@@ -1,6 +1,6 @@
 """Elanus as a Haystack document store.
 
-    pip install elanus milvus-haystack
+    pip install milvus-haystack  # beside Elanus
     python with_haystack.py
 
 For a server, set `uri` to its address, such as "http://127.0.0.1:19530".

@@ -1,6 +1,6 @@
 """Elanus as a LangChain vector store.
 
-    pip install elanus langchain-milvus
+    pip install langchain-milvus  # beside Elanus
     python with_langchain.py
 
 For a server, set `uri` to its address, such as "http://127.0.0.1:19530".

@@ -1,6 +1,6 @@
 """Elanus as a LlamaIndex vector store.
 
-    pip install elanus llama-index-vector-stores-milvus
+    pip install llama-index-vector-stores-milvus  # beside Elanus
     python with_llamaindex.py
 
 For a server, set `uri` to its address, such as "http://127.0.0.1:19530".

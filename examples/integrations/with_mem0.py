@@ -1,6 +1,6 @@
 """Elanus as the vector store of mem0.
 
-    pip install elanus mem0ai langchain
+    pip install mem0ai langchain  # beside Elanus
     python with_mem0.py
 
 For a server, set `uri` to its address, such as "http://127.0.0.1:19530". LangChain only wraps the two stand-in models,

@@ -63,7 +63,10 @@ def commands_of(example: Example) -> Iterator[tuple[str, str]]:
 
 def assert_shows(printed: str, shown: str) -> None:
     """Assert that the output is what the page shows, ignoring the amount of white space."""
-    pattern = r"\s*.*\s*".join(re.escape(" ".join(part.split())) for part in shown.split("…"))
+    first, *others = (re.escape(" ".join(part.split())) for part in shown.split("…"))
+    # The earliest match of a middle part leaves most for the rest, so an atomic group never tries a later one.
+    middle = "".join(f"(?>.*?{part})" for part in others[:-1])
+    pattern = f"{first}{middle}.*{others[-1]}" if others else first
     assert re.fullmatch(pattern, " ".join(printed.split())), f"the page shows\n{shown}\nbut the output is\n{printed}"
 
 

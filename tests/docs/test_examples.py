@@ -47,3 +47,15 @@ def test_wrong_output_and_unknown_options_are_noticed() -> None:
         assert_shows("2 rows, 0.2 s\n", "3 rows, … s")
     with pytest.raises(SystemExit):
         check_syntax(Example("", "console", "", "$ elanus up --no-such-option\n", ""))
+
+
+@pytest.mark.parametrize("shown", ["a b", "b …", "… a", "… c … a …", "a b … b c", "… c … c"])
+def test_parts_must_match_in_order_and_at_both_ends(shown: str) -> None:
+    with pytest.raises(AssertionError, match="the page shows"):
+        assert_shows("a b c", shown)
+
+
+def test_a_mismatch_after_many_gaps_does_not_backtrack() -> None:
+    assert_shows("1 ms " * 200, "… ms " * 50)
+    with pytest.raises(AssertionError, match="the page shows"):
+        assert_shows("1 ms " * 200, "… ms " * 50 + "… total")

@@ -10,7 +10,8 @@ theme:
   font: false
   icon:
     logo: material/bird
-  features: [navigation.tabs, navigation.footer, navigation.top, content.code.copy, search.highlight]
+  # toc.integrate frees the right column, so that code of 100 characters fits a window of 1,280 pixels.
+  features: [navigation.tabs, navigation.footer, navigation.top, content.code.copy, search.highlight, toc.integrate]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
@@ -41,9 +42,9 @@ nav:
       - get-started/install.md
       - get-started/tutorial.md
       - get-started/modes.md
+      - get-started/trade-offs.md
       - get-started/migration.md
       - get-started/clients.md
-      - get-started/frameworks.md
   - Guides:
       - guides/client.md
       - guides/embedded-helper.md
@@ -54,8 +55,11 @@ nav:
           - guides/query.md
           - guides/multitenancy.md
           - guides/row-security.md
-          - guides/import-export.md
+          - guides/import-files.md
+          - guides/dataframes.md
+          - guides/bulk-import.md
           - guides/pipelines.md
+          - guides/export.md
       - Search:
           - guides/vector-search.md
           - guides/full-text-search.md
@@ -70,6 +74,8 @@ nav:
           - guides/security.md
           - guides/audit.md
           - guides/sizing.md
+          - guides/overload.md
+          - guides/quotas.md
           - guides/bucket.md
           - guides/cache.md
           - guides/monitoring.md
@@ -99,6 +105,7 @@ nav:
       - reference/indexes.md
       - reference/search.md
       - reference/properties.md
+      - reference/import-rules.md
       - reference/analyzers.md
       - reference/providers.md
       - reference/privileges.md

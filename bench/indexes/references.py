@@ -1,11 +1,16 @@
-"""SCANN and IVF_RABITQ beside their inventors' libraries, each with its fastest settings that reach the recall."""
+"""SCANN, IVF_RABITQ and DISKANN beside their inventors' libraries, each as fast as it gets at the recall."""
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -18,6 +23,7 @@ from bench.support.workload import K
 REQUIREMENTS: Final = ("scann==1.4.*", "rabitqlib==0.9.*")
 LIST_COUNTS: Final = (128, 512)
 """Milvus's default, and about twice the root of the rows."""
+SEARCH_LISTS: Final = range(K, 200, 2)
 PASSES: Final = 3
 
 Prepare = Callable[[int, int], Search]
@@ -72,7 +78,7 @@ PAIRS: Final = {
 
 
 class Setting(NamedTuple):
-    contender: Contender
+    name: str
     label: str
     build_s: float
     search: Search
@@ -87,21 +93,66 @@ def _find_settings(contender: Contender, workload: Workload) -> Iterator[Setting
             position = bisect_left(searches, RECALL_MIN, key=workload.measure_recall)
             if position < len(searches):
                 label = f"{position + 1} of {list_count} lists" + (f", {count} rescored" if count else "")
-                yield Setting(contender, label, build_s, searches[position])
+                yield Setting(contender.name, label, build_s, searches[position])
 
 
 def compare_with_references(workload: Workload, names: list[str]) -> None:
-    """Print the table for these keys of `PAIRS`."""
+    """Print the table for those of these index types that have a library."""
     virtual_environment("references", *REQUIREMENTS, f"numpy=={np.__version__}")
     import_from("references")
     print_table([f"Top {K} at a recall of {RECALL_MIN}", "Fastest setting", "µs", "Over the library", "Build, s"])
-    for name in names:
+    for name in filter(PAIRS.__contains__, names):
         fastest = []
         for contender in PAIRS[name]:
             settings = list(_find_settings(contender, workload))
             times_us = workload.time_in_turns([setting.search for setting in settings])
             fastest.append(settings[np.argmin(times_us)])
-        times_us = workload.time_in_turns([setting.search for setting in fastest], PASSES)
-        for setting, time_us in zip(fastest, times_us, strict=True):
-            ratio = time_us / times_us[-1]
-            print_row(setting.contender.name, setting.label, f"{time_us:.0f}", f"{ratio:.1f}", f"{setting.build_s:.1f}")
+        _print_pair(workload, fastest)
+    if "DISKANN" in names:
+        _compare_diskann(workload)
+
+
+def _print_pair(workload: Workload, pair: list[Setting]) -> None:
+    times_us = workload.time_in_turns([setting.search for setting in pair], PASSES)
+    for setting, time_us in zip(pair, times_us, strict=True):
+        print_row(
+            setting.name, setting.label, f"{time_us:,.0f}", f"{time_us / times_us[-1]:.1f}", f"{setting.build_s:.1f}"
+        )
+
+
+def _compare_diskann(workload: Workload) -> None:
+    if sys.version_info >= (3, 12):
+        print_row("Microsoft's diskannpy", "needs Python 3.11", "", "", "")
+        return
+    python = virtual_environment("diskannpy", "diskannpy==0.7.0") / "bin/python"
+    built = workload.build("DISKANN", {})
+
+    def find_setting(name: str, build_s: float, prepare: Callable[[int], Search]) -> Setting:
+        size = next(size for size in SEARCH_LISTS if workload.measure_recall(prepare(size)) >= RECALL_MIN)
+        return Setting(name, f"a search list of {size}", build_s, prepare(size))
+
+    own = find_setting("DISKANN", built.build_s, lambda size: workload.prepare_search(built, {"search_list": size}))
+    with TemporaryDirectory() as directory:
+        np.save(f"{directory}/vectors.npy", workload.values)
+        command = [python, Path(__file__).with_name("diskannpy_worker.py"), directory]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
+            (build_s,) = json.loads(worker.stdout.readline())
+            _print_pair(workload, [own, find_setting("Microsoft's diskannpy", build_s, partial(_WorkerSearch, worker))])
+
+
+class _WorkerSearch:
+    """A `Search` by `diskannpy_worker`, with that process's clock."""
+
+    def __init__(self, worker: Any, list_size: int) -> None:
+        self._worker = worker
+        self._list_size = list_size
+        self._cpu_s = 0.0
+
+    def __call__(self, query: np.ndarray) -> np.ndarray:
+        print(json.dumps([query[0].tolist(), K, self._list_size]), file=self._worker.stdin, flush=True)
+        cpu_s, *rows = json.loads(self._worker.stdout.readline())
+        self._cpu_s += cpu_s
+        return np.array([rows])
+
+    def read_cpu_s(self) -> float:
+        return self._cpu_s

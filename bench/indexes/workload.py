@@ -100,10 +100,11 @@ class Workload:
 
 
 def _time_queries_us(search: Search, queries: np.ndarray) -> float:
-    start_s = time.thread_time()
+    read_cpu_s = getattr(search, "read_cpu_s", time.thread_time)
+    start_s = read_cpu_s()
     for query in queries:
         search(query)
-    return 1e6 * (time.thread_time() - start_s) / len(queries)
+    return 1e6 * (read_cpu_s() - start_s) / len(queries)
 
 
 def time_build(build: Callable[[], T]) -> tuple[T, float]:

@@ -3,7 +3,7 @@
 A document is three random descriptions of Debian packages, and a query is several distinct words of one document.
 Elanus runs with all roles in this process and is called through its proxy. Its rows are durable, flushed and indexed in
 one segment, like tantivy's. Each system finds the top ten, one query at a time, and the process's CPU time is measured.
-Needs `pip install 'elanus[bench]'`.
+Needs `pip install '.[bench]'`.
 """
 
 from __future__ import annotations

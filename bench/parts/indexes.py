@@ -1,4 +1,4 @@
-"""Every vector index type in process, beside faiss, ScaNN and rabitqlib: `make bench PART=indexes`.
+"""Every vector index type in process, beside faiss, ScaNN, rabitqlib and diskannpy: `make bench PART=indexes`.
 
 Searches use one thread and one query per call, on unit vectors with cosine similarity; binary indexes use the Hamming
 distance of the signs. Times are CPU times, of the searching thread or, for builds on all cores, of the process. Elanus
@@ -146,8 +146,8 @@ def main() -> None:
         parser.error(f"unknown indexes {sorted(unknown)}: choose among {', '.join(entries)}")
     results = [measure(entries[name], bits if name.startswith("BIN") else floats) for name in names]
     report(results, len(data.vectors))
-    if paired := [name for name in PAIRS if name in names]:
-        compare_with_references(floats, paired)
+    if {*PAIRS, "DISKANN"} & set(names):
+        compare_with_references(floats, names)
     if "DISKANN" in names:
         report_defaults(floats)
     if options.chart:

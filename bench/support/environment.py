@@ -18,7 +18,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / "bench" / ".cache"
 PYMILVUS_VERSION = "2.6.17"
-INSTALL = "pip install 'elanus[bench]'"
+INSTALL = "pip install '.[bench]'"
 """The command that installs the benchmarks' dependencies."""
 SERVER_PYTHON = "BENCH_SERVER_PYTHON"
 """The variable that names the project's interpreter once the benchmark runs in another environment."""

@@ -354,7 +354,7 @@ def _declare_storage() -> Iterator[Property]:
 
 def _declare_limits() -> Iterator[Property]:
     for key in (INSERT_RATE_PROPERTY, UPSERT_RATE_PROPERTY, DELETE_RATE_PROPERTY, IMPORT_RATE_PROPERTY):
-        yield _limit(key, _COLLECTION, "[Rate limits](../guides/sizing.md#quotas) in MB per second; 0 rejects all.")
+        yield _limit(key, _COLLECTION, "[Rate limits](../guides/quotas.md) in MB per second; 0 rejects all.")
     for key in (SEARCH_RATE_PROPERTY, QUERY_RATE_PROPERTY):
         yield _limit(key, _COLLECTION, "Query vectors, and queries, per second.")
     for key in (COLLECTION_QUOTA_PROPERTY, PARTITION_QUOTA_PROPERTY):

@@ -34,9 +34,7 @@ FLAGS: Final[dict[str, Flag]] = {
     "--wal": Flag(
         "cluster.wal", "URL", "the cluster's WAL: store:// in the object store, or kafka://… or pulsar://… in topics"
     ),
-    "--cache": Flag(
-        "cluster.cache", "DIR", "cache directory, the only one written to; nothing is lost if it is deleted"
-    ),
+    "--cache": Flag("cluster.cache", "DIR", "cache directory; nothing is lost if it is deleted"),
     "--host": Flag("server.host", "ADDRESS", "address to listen on for Milvus clients"),
     "--port": Flag("server.port", "PORT", "port for Milvus clients; 0 picks a free one"),
     "--processes": Flag("server.processes", "N", "number of processes that serve the port; 0 chooses by core count"),

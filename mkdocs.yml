@@ -114,7 +114,13 @@ nav:
       - reference/limits.md
       - reference/platforms.md
       - reference/formats.md
-      - reference/benchmarks.md
+      - Benchmarks:
+          - Overview: reference/benchmarks.md
+          - reference/benchmarks/documents.md
+          - reference/benchmarks/systems.md
+          - reference/benchmarks/scale.md
+          - reference/benchmarks/indexes.md
+          - reference/benchmarks/load.md
   - Concepts:
       - concepts/architecture.md
       - concepts/consistency.md

@@ -1,6 +1,6 @@
-"""Measures the figures of the benchmarks page, its charts and the README's table: `make bench-docs` (as root; hours).
+"""Measures the figures of the benchmark pages, the charts and the README's table: `make bench-docs` (as root; hours).
 
-The page is both the plan and the progress. A block from `<!-- python -m COMMAND -->` to `<!-- end BUILD -->` holds the
+A page is both the plan and the progress. A block from `<!-- python -m COMMAND -->` to `<!-- end BUILD -->` holds the
 tables that the command printed on that build. Blocks of the current build are skipped, so an interrupted run resumes.
 """
 
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import platform
 import re
 import subprocess
 import sys
@@ -18,12 +17,15 @@ from typing import Final
 
 import psutil  # type: ignore[import-untyped]
 
+import elanus
 from bench import summary
 from bench.support.environment import ROOT, compile_kernel
 from bench.support.results import GOAL_MISSED, find_tables, without_goals
 
-PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
+DIRECTORY: Final = ROOT / "docs" / "reference" / "benchmarks"
+PAGES: Final = sorted(DIRECTORY.glob("*.md"))
 BLOCK: Final = re.compile(r"<!-- python -m (?P<command>[^\n]+) -->\n.*?<!-- end ?(?P<build>\w*) -->", re.DOTALL)
+CHANGELOG: Final = ROOT / "CHANGELOG.md"
 SOURCE: Final = ("src", "pyproject.toml")
 IDLE_PERCENT_MAX: Final = 10.0
 IDLE_WAIT_S_MAX: Final = 300.0
@@ -78,30 +80,22 @@ def update_blocks(page: Path, build: str, selection: str = "") -> list[str]:
         if measured != build and re.search(selection, command):
             wait_idle()
             if tables := measure(command):
-                write_block(page, f"python -m {command}", "\n\n".join((f"`python -m {command}`", *tables)), build)
-                write_block(page, "build", describe_build(page, build))
+                caption = f"`python -m {command}`, on Elanus {describe_version()} with {os.cpu_count()} cores:"
+                write_block(page, f"python -m {command}", "\n\n".join((caption, *tables)), build)
             else:
                 failed.append(command)
     return failed
 
 
-def read_sections(page: Path) -> dict[str, str]:
-    """Return the page's sections by their titles."""
-    return dict(one.split("\n", 1) for one in page.read_text(encoding="utf-8").split("\n## ")[1:])
+def read_sections(*pages: Path) -> dict[str, str]:
+    """Return the pages' sections by their titles."""
+    sections = [section for page in pages for section in page.read_text(encoding="utf-8").split("\n## ")[1:]]
+    return dict(section.split("\n", 1) for section in sections)
 
 
-def describe_build(page: Path, build: str) -> str:
-    """Return the line that names the build and the machine, and the builds of any other sections."""
-    model = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
-    line = (
-        f"Measured on build `{build}`: {model[1] if model else platform.machine()}, {os.cpu_count()} cores, "
-        f"{psutil.virtual_memory().total / 2**30:.0f} GiB, Python {platform.python_version()}."
-    )
-    older: dict[str, list[str]] = {}
-    for title, text in read_sections(page).items():
-        for other in sorted({block["build"] or "unknown" for block in BLOCK.finditer(text)} - {build}):
-            older.setdefault(other, []).append(title)
-    return "\n".join([line, *(f"From build `{other}`: {', '.join(titles)}." for other, titles in older.items())])
+def describe_version() -> str:
+    is_unreleased = "\n## Unreleased" in CHANGELOG.read_text(encoding="utf-8")
+    return f"after {elanus.__version__}" if is_unreleased else elanus.__version__
 
 
 def main() -> None:
@@ -109,11 +103,12 @@ def main() -> None:
     parser.add_argument("selection", nargs="?", default="", help="a regular expression that the commands must match")
     options = parser.parse_args()
     compile_kernel()
-    if failed := update_blocks(PAGE, find_build(), options.selection):
+    build = find_build()
+    if failed := [command for page in PAGES for command in update_blocks(page, build, options.selection)]:
         raise SystemExit(f"bench: these failed, and keep their earlier figures: {'; '.join(failed)}")
-    sections = read_sections(PAGE)
+    sections = read_sections(*PAGES)
     write_block(ROOT / "README.md", "make bench-docs", summary.format_readme_table(sections))
-    summary.draw_chart(summary.compare_headlines(sections), PAGE.with_name("summary.png"))
+    summary.draw_charts(sections, DIRECTORY)
 
 
 if __name__ == "__main__":

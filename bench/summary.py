@@ -1,10 +1,11 @@
-"""The headline figures of the benchmarks page, as the README's table and as a chart."""
+"""The headline figures of the benchmark pages, as the README's table and as charts."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from textwrap import fill
 from typing import Final, NamedTuple
 
 from bench.support.results import RUN_TO_RUN_FACTOR, format_table, read_row
@@ -42,17 +43,38 @@ README_HEADLINES: Final = (
 )
 """Latencies in ms, from tables with the same three servers."""
 SATURATION_TITLE: Final = "Searches a second at saturation: 32 callers, top 100 of 20,000 chunks"
-HEADLINES: Final = (
-    *(headline._replace(title=f"Document chunks: {headline.title}, ms") for headline in README_HEADLINES),
-    Headline("Bucket with an empty cache, 1 GB: load and IVF search, round trips", _COLD, "search", 2),
-    Headline("… MB read", _COLD, "search"),
-    Headline("Server, 60,000 short rows: search, ms", _SERVERS, "single search p50, ms"),
-    Headline("… insert, index and load, s", _SERVERS, "first insert to indexed and loaded, s"),
-    Headline("Embedded, 60,000 short rows: search, µs", _EMBEDDED, "search, µs"),
-    Headline("… with a new filter that 1 % pass, µs", _EMBEDDED, "search, 1 % passes, a changing literal, µs"),
-    Headline("… get by key, µs", _EMBEDDED, "get by key, µs"),
-    Headline("… durable insert, µs", _EMBEDDED, "insert one row, durably, µs"),
-)
+CHARTS: Final = {
+    "rag": README_HEADLINES,
+    "servers": (
+        Headline("Search", _SERVERS, "single search p50, ms"),
+        Headline("Search with a filter", _SERVERS, "filtered search p50, ms"),
+        Headline("Insert, index and load", _SERVERS, "first insert to indexed and loaded, s"),
+        Headline("Memory", _SERVERS, "memory after 1,000 queries, MiB PSS"),
+        Headline("Start", _SERVERS, "start on an empty store, s"),
+    ),
+    "embedded": (
+        Headline("Search", _EMBEDDED, "search, µs"),
+        Headline("Search with a new, selective filter", _EMBEDDED, "search, 1 % passes, a changing literal, µs"),
+        Headline("Get by key", _EMBEDDED, "get by key, µs"),
+        Headline("Durable insert", _EMBEDDED, "insert one row, durably, µs"),
+        Headline("Insert and index all", _EMBEDDED, "first insert to indexed, s"),
+        Headline("Open a store", _EMBEDDED, "import, open, first search, s"),
+    ),
+    "cold": tuple(
+        Headline(f"{title}: {unit}", _COLD, row, position)
+        for title, row in (("IVF search", "search"), ("BM25 search", "BM25 search"), ("Get", "get"))
+        for unit, position in (("round trips", 2), ("bytes", 0))
+    ),
+}
+FAULTS: Final = {
+    "kill-streaming": "A streaming node dies",
+    "pause-streaming": "A streaming node hangs",
+    "pause-query": "A query node hangs",
+    "kill-coordinator": "The coordinator dies",
+    "etcd-down": "etcd is down for 45 s",
+    "store-down": "The bucket is down for 45 s",
+}
+CLIENTS: Final = {"Bounded": "Default search", "Strong": "Strong search", "insert": "Insert"}
 
 
 class Comparison(NamedTuple):
@@ -92,35 +114,56 @@ def compare(headline: Headline, section: str) -> Comparison:
     return Comparison(headline.title, short_name, ratio, is_level)
 
 
-def compare_headlines(sections: Mapping[str, str]) -> list[Comparison]:
-    """Compare all headlines, given the page's sections by their titles."""
-    return [compare(headline, sections[headline.columns.section]) for headline in HEADLINES]
+def compare_headlines(sections: Mapping[str, str], chart: str) -> list[Comparison]:
+    """Compare a chart's headlines, given the sections by their titles."""
+    return [compare(headline, sections[headline.columns.section]) for headline in CHARTS[chart]]
 
 
 def format_readme_table(sections: Mapping[str, str]) -> str:
     """Return the README's table, given the page's sections by their titles."""
     rows = {headline.title: read_figures(headline, sections[headline.columns.section]) for headline in README_HEADLINES}
-    servers = list(rows[README_HEADLINES[0].title])
+    servers = list(rows[README_HEADLINES[-1].title])
     cells = [(title, *map(figures.__getitem__, servers)) for title, figures in rows.items()]
     rates = read_row(sections["Saturation"], "The capacity, searches/s")
-    rates["Elanus"] = rates["This"]
     cells.append((SATURATION_TITLE, *(rates.get(server, "not measured") for server in servers)))
     return format_table(("Median latency in ms, unless the row says otherwise", *servers), cells)
 
 
-def draw_chart(comparisons: Sequence[Comparison], path: Path) -> None:
-    """Draw each ratio as a bar from 1, on a logarithmic axis. Needs matplotlib."""
+def draw_charts(sections: Mapping[str, str], directory: Path) -> None:
+    """Needs matplotlib."""
+    for chart in CHARTS:
+        _draw_ratios(compare_headlines(sections, chart), directory / f"{chart}.png")
+    _draw_faults(sections["Availability"], directory / "faults.png")
+
+
+def _draw_faults(section: str, path: Path) -> None:
     from matplotlib.figure import Figure
 
-    figure = Figure(figsize=(12, 5.5), layout="constrained")
+    figure = Figure(figsize=(7.5, 2.6), layout="constrained")
+    panels = figure.subplots(1, len(CLIENTS), sharex=True, sharey=True)
+    for axes, (column, title) in zip(panels, CLIENTS.items(), strict=True):
+        waits_s = [float(_NUMBER.findall(read_row(section, fault)[column])[0]) for fault in FAULTS]
+        axes.bar_label(axes.barh(list(FAULTS.values()), waits_s, color="#30638e"), padding=3)
+        axes.margins(x=0.35)
+        axes.set(title=title, xlabel="Longest wait, s")
+    panels[0].invert_yaxis()
+    figure.savefig(path, dpi=120)
+
+
+def _draw_ratios(comparisons: Sequence[Comparison], path: Path) -> None:
+    """Draw each ratio as a bar from 1, on a logarithmic axis."""
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(7.5, 0.7 + 0.42 * len(comparisons)), layout="constrained")
     axes = figure.subplots()
     for row in reversed(comparisons):
         colour = "#d1495b" if row.ratio > 1 else "#30638e"
-        bars = axes.barh(row.title, row.ratio - 1, left=1, color="#8d8d8d" if row.is_level else colour)
-        axes.bar_label(bars, [f"{row.verdict} ({row.peer})"], padding=4, fontsize=8)
-    ratios = [row.ratio for row in comparisons]
-    axes.set(xscale="log", xlim=(min(ratios) / 40, max(ratios) * 40))
+        bars = axes.barh(fill(row.title, 32), row.ratio - 1, left=1, color="#8d8d8d" if row.is_level else colour)
+        axes.bar_label(bars, [f"{row.verdict}\n({row.peer})"], padding=4)
+    ratios = [1.0, *(row.ratio for row in comparisons)]
+    margin = (max(ratios) / min(ratios)) ** 0.45  # For the labels.
+    axes.set(xscale="log", xlim=(min(ratios) / margin, max(ratios) * margin))
     axes.set_xlabel("Elanus over the best other system; less is better")
     axes.xaxis.set_major_formatter("{x:g}")
     axes.axvline(1, color="black", linewidth=0.8)
-    figure.savefig(path, dpi=100)
+    figure.savefig(path, dpi=120)

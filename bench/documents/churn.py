@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import contextmanager
 from multiprocessing import get_context
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from numpy.random import Generator, default_rng
 from pymilvus import MilvusClient
@@ -85,10 +85,10 @@ class Writer(Protocol):
 
 
 class MilvusWriter:
-    """Writes through pymilvus."""
+    """Writes through pymilvus, or a client with its API."""
 
-    def __init__(self, port: int) -> None:
-        self._client = MilvusClient(f"http://127.0.0.1:{port}")
+    def __init__(self, port: int, connect: Callable[[str], Any] = MilvusClient) -> None:
+        self._client = connect(f"http://127.0.0.1:{port}")
 
     def replace_document(self, old_keys: Sequence[str], rows: Sequence[Row]) -> None:
         # By key, since a Strong delete by a filter waits so long in Milvus that it could not take the same load.

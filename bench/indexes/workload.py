@@ -71,14 +71,7 @@ class Workload:
         return Built(registry.load(map_parts(file.parts)), build_s, file.searched_bytes)
 
     def prepare_search(self, built: Built, params: Mapping[str, Any], k: int = K) -> Search:
-        """Return a search that keeps its plan, as a segment does."""
-        scorer = Scorer(built.loaded, self.column)
-
-        def search(query: np.ndarray) -> np.ndarray:
-            request = VectorSearch(query, k, self.metric, params)
-            return scorer.plan(request, None).run(request).rows
-
-        return search
+        return prepare_search(Scorer(built.loaded, self.column), k, self.metric, params)
 
     def measure_recall(self, search: Search) -> float:
         return self.count_recall(np.concatenate([search(query[None]) for query in self.queries]))
@@ -93,10 +86,23 @@ class Workload:
         return float((is_true & (rows >= 0)).mean())
 
     def time_in_turns(self, searches: Sequence[Search], passes: int = 1) -> list[float]:
-        """Return each search's median CPU time for a query, in microseconds. A round has a share of the queries."""
-        rounds = np.array_split(self.queries[:, None], ROUNDS) * passes
-        rounds_us = [[_time_queries_us(search, queries) for search in searches] for queries in rounds]
-        return list(np.median(rounds_us, axis=0))
+        return time_in_turns(searches, self.queries, passes)
+
+
+def prepare_search(scorer: Scorer, k: int, metric: Metric, params: Mapping[str, Any]) -> Search:
+    """Return a search that keeps its plan, as a segment does."""
+
+    def search(query: np.ndarray) -> np.ndarray:
+        request = VectorSearch(query, k, metric, params)
+        return scorer.plan(request, None).run(request).rows
+
+    return search
+
+
+def time_in_turns(searches: Sequence[Search], queries: np.ndarray, passes: int = 1) -> list[float]:
+    """Return each search's median CPU time for a query, in microseconds. A round has a share of the queries."""
+    shares = np.array_split(queries[:, None], ROUNDS) * passes
+    return list(np.median([[_time_queries_us(search, share) for search in searches] for share in shares], axis=0))
 
 
 def _time_queries_us(search: Search, queries: np.ndarray) -> float:

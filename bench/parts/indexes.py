@@ -19,6 +19,7 @@ from threadpoolctl import threadpool_limits
 
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.indexes.entries import Entry, list_entries
+from bench.indexes.late_interaction import report_max_sim
 from bench.indexes.references import PAIRS, compare_with_references
 from bench.indexes.workload import RECALL_MIN, Built, Search, Workload, time_build
 from bench.support.environment import require
@@ -112,7 +113,7 @@ def draw(results: Sequence[Figures], path: Path, heading: str) -> None:
     """Plot recall against queries per second."""
     from matplotlib.figure import Figure
 
-    figure = Figure(figsize=(11, 7), layout="tight")
+    figure = Figure(figsize=(8, 5.5), layout="tight")
     panel = figure.subplots()
     for position, figures in enumerate(results):
         colour, marker = f"C{position % 10}", "o" if position < 10 else "s"
@@ -123,7 +124,7 @@ def draw(results: Sequence[Figures], path: Path, heading: str) -> None:
     panel.set_ylabel("queries per second of one core (dotted: bare faiss)")
     panel.set_title(heading, fontsize=9)
     panel.grid(alpha=0.3)
-    panel.legend(fontsize=8)
+    panel.legend(loc="center left", bbox_to_anchor=(1, 0.5))
     figure.savefig(path, dpi=110)
 
 
@@ -138,7 +139,8 @@ def main() -> None:
     KERNEL.wait()
     threadpool_limits(1, "blas")
     initialize_thread()
-    data = load(FULL_DATA if FULL_DATA.exists() else SAMPLE, options.rows)
+    path = FULL_DATA if FULL_DATA.exists() else SAMPLE
+    data = load(path, options.rows)
     floats, bits = Workload(data, is_binary=False), Workload(data, is_binary=True)
     entries = {entry.name: entry for entry in list_entries()}
     names = options.indexes.split(",") if options.indexes else list(entries)
@@ -150,6 +152,8 @@ def main() -> None:
         compare_with_references(floats, names)
     if "DISKANN" in names:
         report_defaults(floats)
+    if not options.indexes:
+        report_max_sim(path)
     if options.chart:
         draw(results, options.chart, f"{len(data.vectors):,} rows of {floats.dimension} dimensions, one query per call")
 

@@ -15,18 +15,20 @@ import time
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import cycle
 from pathlib import Path
 from statistics import fmean, median
 from tempfile import TemporaryDirectory
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
+from pymilvus import MilvusClient
 from threadpoolctl import threadpool_limits
 
+import elanus
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.documents.calls import WORKLOADS, Call, Draw, draw_calls, measure_recall
 from bench.documents.churn import (
@@ -53,6 +55,7 @@ from bench.support.watched_server import Hold, read_holds
 DENSE_SEARCHES: Final = ("top 10", "tenant ==", "JSON document in 10 (Dify)", "groups any of 3")
 SEARCHES: Final = (*DENSE_SEARCHES, "BM25, 4 words")
 PEERS: Final = {"milvus": MilvusPeer, "postgres": PostgresPeer}
+OWN_CLIENT: Final = "Elanus with `elanus.connect`"
 CHECKED_CALLS: Final = 10
 """Of each kind, after each window."""
 TUNING_CALLS: Final = 40
@@ -195,7 +198,9 @@ def check_answers(subject: Subject, model: Corpus, outcome: Outcome, seed: str) 
             outcome.recalls[name].append(recall)
 
 
-def measure_elanus(corpus: Corpus, load: Load) -> tuple[Outcome, dict[str, float], list[Hold]]:
+def measure_elanus(
+    corpus: Corpus, load: Load, connect: Callable[[str], Any]
+) -> tuple[Outcome, dict[str, float], list[Hold]]:
     """Return the outcome, the CPU ratio of each search, and the holds of the event loop under the load."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="elanus-live-")))
@@ -204,12 +209,13 @@ def measure_elanus(corpus: Corpus, load: Load) -> tuple[Outcome, dict[str, float
         shutil.copytree(directory / "live", directory / "rest")
         live, rest = (stack.enter_context(serve(directory / name, program=WATCHED_SERVER)) for name in ("live", "rest"))
         for server in (live, rest):
+            server.client = stack.enter_context(closing(connect(f"http://127.0.0.1:{server.port}")))
             server.client.load_collection(CHUNKS)
             for name in SEARCHES:  # This loads the kernels and the indexes.
                 for call in draw_calls(corpus, name, TUNING_CALLS, "tune"):
                     server.run(call)
             server.wait_until_idle()
-        subject = Subject(live.run, live.count_chunks, partial(MilvusWriter, live.port), SEARCHES)
+        subject = Subject(live.run, live.count_chunks, partial(MilvusWriter, live.port, connect), SEARCHES)
         meter = CpuMeter(live.process.pid, rest.process.pid, rest.run)
         outcome = run_load(subject, corpus, load, meter)
         holds = read_holds(directory / "live.log")
@@ -250,7 +256,9 @@ def find_lost(outcomes: Mapping[str, Outcome]) -> list[str]:
                 ("median", "p99"), ours.latencies_ms(name) or (), theirs.latencies_ms(name) or (), strict=False
             )
             lost += [
-                f"{name}: {title} against {label}" for title, own, other in figures if label != ELANUS and own >= other
+                f"{name}: {title} against {label}"
+                for title, own, other in figures
+                if label not in (ELANUS, OWN_CLIENT) and own >= other
             ]
     return lost
 
@@ -298,10 +306,10 @@ def main() -> int:
     compile_kernel()
     corpus = Corpus(options.data, options.rows)
     load = Load(options.seconds, min(options.window, options.seconds), options.searches_per_s, options.writes_per_s)
-    outcome, ratios, holds = measure_elanus(corpus, load)
-    if outcome.faults:
-        raise SystemExit(f"bench: Elanus's answers differ from the model: {'; '.join(outcome.faults)}")
-    outcomes = {ELANUS: outcome}
+    outcome, ratios, holds = measure_elanus(corpus, load, MilvusClient)
+    outcomes = {ELANUS: outcome, OWN_CLIENT: measure_elanus(corpus, load, elanus.connect)[0]}
+    if faults := outcome.faults + outcomes[OWN_CLIENT].faults:
+        raise SystemExit(f"bench: Elanus's answers differ from the model: {'; '.join(faults)}")
     for kind in map(PEERS.__getitem__, options.peers):
         with serve_subject(kind, corpus) as subject:
             outcomes[describe_peer(kind)] = run_load(subject, corpus, load)

@@ -2,7 +2,7 @@
 
   python -m bench.parts.saturation [--only cpu,overload,fairness] [--milvus] [--cluster] [--chart FILE] [--keep DIR]
 
-This release and the previous one hold the same chunks, and take turns. The capacity is a server's rate with 32 callers
+The servers hold the same chunks, and take turns. The capacity is a server's rate with 32 callers
 that each wait for their reply. Past it, calls arrive at a steady rate, and each is cancelled at its deadline. The
 cluster needs `etcd` on the PATH. `--turn-ms 3,12` adds this release with other lengths of its call queue's turn.
 """
@@ -111,20 +111,20 @@ def measure_cpu_us(target: Target, name: str, caller_count: int, call_count: int
 
 
 def compare_cpu(targets: Mapping[str, Target], options: argparse.Namespace) -> None:
-    releases = {label: target for label, target in targets.items() if label.startswith(("Previous", "This"))}
-    _, *labels = releases
+    releases = {label: target for label, target in targets.items() if label.startswith(("Previous", "Elanus"))}
+    first, *labels = releases
     headings = [heading for label in labels for heading in (label, "Ratio")]
-    print_table(["CPU µs of a search", "Callers", "Previous", *headings])
+    print_table(["CPU µs of a search", "Callers", first, *headings])
     for name in ("top 10", "top 100, keys", "top 10 of a tenant"):
         for caller_count, call_count in ((1, 100), (CALLERS, 320)):
             turns = [
                 [measure_cpu_us(target, name, caller_count, call_count) for target in releases.values()]
                 for _ in range(options.turns)
             ]
-            previous_us, *others_us = np.transpose(turns)
-            cells = [f"{median(previous_us):.0f}"]
+            first_us, *others_us = np.transpose(turns)
+            cells = [f"{median(first_us):.0f}"]
             for costs_us in others_us:
-                cells += [f"{median(costs_us):.0f}", f"{median(costs_us / previous_us):.2f}"]
+                cells += [f"{median(costs_us):.0f}", f"{median(costs_us / first_us):.2f}"]
             print_row(name, caller_count, *cells)
 
 
@@ -222,8 +222,7 @@ def draw_chart(curves: Mapping[str, np.ndarray], path: Path) -> None:
     figure = Figure(figsize=(7, 3.6), layout="constrained")
     axes = figure.subplots()
     for label, points in curves.items():
-        name = {"Previous": "Elanus, previous release", "This": "Elanus"}.get(label, label)
-        axes.plot(*zip((0, 0), *points, strict=True), marker="o", label=name)
+        axes.plot(*zip((0, 0), *points, strict=True), marker="o", label=label)
     axes.set(xlabel="Searches sent, a second", ylabel=f"Answered within {1000 * TIMEOUT_S:.0f} ms, a second")
     axes.spines[["top", "right"]].set_visible(False)
     axes.legend(frameon=False)
@@ -280,12 +279,13 @@ def parse_numbers(text: str) -> list[float]:
 
 def start_targets(stack: ExitStack, directory: Path, options: argparse.Namespace) -> dict[str, Target]:
     corpus, targets = Corpus(options.data, options.rows), {}
-    packages = {"Previous": previous_release(directory / "src"), "This": PACKAGE}
+    packages = {"Previous": previous_release(directory / "src")} if options.previous else {}
+    packages["Elanus"] = PACKAGE
     for turn_ms in options.turn_ms:
-        packages[f"This-{turn_ms:g}ms"] = copy_with_turn(directory / f"src-{turn_ms:g}", turn_ms)
+        packages[f"Elanus-{turn_ms:g}ms"] = copy_with_turn(directory / f"src-{turn_ms:g}", turn_ms)
     filled = Path(options.keep or directory) / f"documents-{options.rows}"
     if not options.cluster and not filled.exists():
-        with serve(packages["Previous"], filled, settings=()) as server:
+        with serve(packages.get("Previous", PACKAGE), filled, settings=()) as server:
             server.fill_chunks(corpus)
     for label, package in packages.items():
         if options.cluster:
@@ -320,6 +320,7 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(sections))
     parser.add_argument("--loads", type=parse_numbers, help="offer only these multiples of the capacity")
     parser.add_argument("--turn-ms", type=parse_numbers, default=[], help="also run with these lengths of a turn")
+    parser.add_argument("--previous", action="store_true", help="put the previous release under the same load")
     parser.add_argument("--milvus", action="store_true", help="put Milvus under the same load")
     parser.add_argument("--cluster", action="store_true", help="run one process for each role")
     parser.add_argument("--chart", type=Path, help="draw the answers in time into this PNG file")

@@ -15,7 +15,7 @@ from bench.support import environment
 from bench.support.results import GOAL_MISSED, read_row
 
 
-def test_publishing_resumes_and_names_the_sections_that_are_older(
+def test_publishing_resumes_and_names_the_version_of_what_it_measured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publish, "ROOT", tmp_path)
@@ -23,7 +23,7 @@ def test_publishing_resumes_and_names_the_sections_that_are_older(
     page, codes = tmp_path / "page.md", {"Met": 0, "Missed": GOAL_MISSED, "Failed": 1}
     table = "| | a | Goal |\n|---|---|---|\n| time | {} | 0 |"
     block = "\n## {}\n<!-- python -m part {} -->\n" + table.format(1) + "\n<!-- end -->\n"
-    page.write_text("<!-- build -->\n<!-- end -->\n" + "".join(block.format(*one) for one in codes.items()))
+    page.write_text("".join(block.format(*one) for one in codes.items()))
 
     def run(figure: int, exit_code: str) -> tuple[list[str], list[str]]:
         (tmp_path / "part.py").write_text(f"import sys; print({table.format(figure)!r}); sys.exit({exit_code})")
@@ -31,9 +31,8 @@ def test_publishing_resumes_and_names_the_sections_that_are_older(
         return failed, [read_row(text, "time")["a"] for text in publish.read_sections(page).values()]
 
     assert run(2, "int(sys.argv[1])") == (["part 1"], ["2", "2", "1"])
-    assert "From build `unknown`: Failed." in page.read_text()
+    assert page.read_text().count(f"on Elanus {publish.describe_version()} ") == 2
     assert run(3, "0") == ([], ["2", "2", "3"])
-    assert "From build" not in page.read_text()
     assert "Goal" not in page.read_text()
 
 
@@ -53,9 +52,11 @@ def test_a_difference_within_the_noise_is_level(ours: str, paired: str, verdict:
 
 
 def test_the_readme_has_the_figures_of_the_page() -> None:
-    sections = publish.read_sections(publish.PAGE)
+    sections = publish.read_sections(*publish.PAGES)
     assert summary.format_readme_table(sections) in (publish.ROOT / "README.md").read_text(encoding="utf-8")
-    assert all(comparison.ratio > 0 for comparison in summary.compare_headlines(sections))
+    assert all(
+        comparison.ratio > 0 for chart in summary.CHARTS for comparison in summary.compare_headlines(sections, chart)
+    )
 
 
 @pytest.mark.slow
@@ -71,6 +72,6 @@ def test_the_server_comparison_starts_in_an_environment_without_elanus(monkeypat
 
 
 def test_every_table_of_the_page_comes_from_a_command() -> None:
-    text = publish.PAGE.read_text(encoding="utf-8")
+    text = "".join(page.read_text(encoding="utf-8") for page in publish.PAGES)
     assert "|---" not in publish.BLOCK.sub("", text)
     assert all(find_spec(command.split()[0]) for command, _ in publish.BLOCK.findall(text))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from elanus.app.config import settings
@@ -69,9 +69,9 @@ FLAGS: Final[dict[str, Flag]] = {
 SECURITY: Final = ("--access", "--reset-root-password", "--tls-certificate", "--tls-key", "--tls-authority")
 
 
-def add(command: argparse.ArgumentParser, *names: str) -> None:
-    """Add these options, `--config` and `--set` to a command."""
-    defaults = {setting.name: setting.default for setting in settings.describe()}
+def add(command: argparse.ArgumentParser, *names: str, own_defaults: Mapping[str, str] | None = None) -> None:
+    """Add these options, `--config` and `--set` to a command. Its help shows its `own_defaults`, by setting."""
+    defaults = {setting.name: setting.default for setting in settings.describe()} | dict(own_defaults or {})
     for name in names:
         flag = FLAGS[name]
         shown = f" (default: {defaults[flag.setting]})" if defaults[flag.setting] != "" else ""

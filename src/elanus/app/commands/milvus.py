@@ -8,11 +8,12 @@ import sys
 from typing import Final
 
 from elanus.app.commands import flags
+from elanus.app.commands.serve_args import MILVUS_DEFAULTS
 from elanus.app.config.milvus_settings import translate
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.server.data_directory import META_NAME
 
-_DEFAULTS: Final = {"ELANUS_STORAGE_DATA": "/var/lib/milvus", "ELANUS_SERVER_HOST": "0.0.0.0"}
+_DEFAULTS: Final = {f"ELANUS_{name.replace('.', '_').upper()}": value for name, value in MILVUS_DEFAULTS.items()}
 _MILVUS_ENTRIES: Final = ("rdb_data", "rdb_data_meta_kv", "etcd", "etcd.data", "data", "nats", "woodpecker", "wp")
 
 

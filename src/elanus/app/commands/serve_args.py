@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import elanus
 from elanus.app.commands import flags, ui_args
@@ -13,6 +13,7 @@ from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.connection_args import add_store_argument
 from elanus.app.config import settings
 
+MILVUS_DEFAULTS: Final = {"storage.data": "/var/lib/milvus", "server.host": "0.0.0.0"}
 FLAGS = (
     "--data",
     "--cache",
@@ -63,7 +64,7 @@ def _add_serve(command: argparse.ArgumentParser) -> None:
 def _add_milvus(command: argparse.ArgumentParser) -> None:
     command.add_argument("verb", choices=("run",), help="as for Milvus")
     command.add_argument("mode", choices=("standalone",), help="for a cluster, see `elanus run`")
-    flags.add(command, *FLAGS)
+    flags.add(command, *FLAGS, own_defaults=MILVUS_DEFAULTS)
     command.set_defaults(action=Implementation("serve", "run_milvus"))
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import numpy as np
 import pytest
 
@@ -75,3 +77,23 @@ def test_an_index_gets_the_same_blocks_under_any_load_and_none_is_empty(idle_thr
     calls, join = split_search(plan, request, 64, idle_threads)
     assert len(calls) == 5
     assert_same(join([call() for call in calls]), plan.run(request))
+
+
+@pytest.mark.parametrize("case", ["copies", "listed copies", "few passing rows"])
+def test_a_part_without_hits_does_not_hold_all_its_rows_as_candidates(case: str) -> None:
+    rng, rows = np.random.default_rng(0), np.arange(200_000)
+    values, half = rng.standard_normal((len(rows), 8), np.float32), len(rows) // 2
+    values[half:] = 0  # Placeholders, which all tie.
+    keep = {"copies": None, "listed copies": rows % 3 == 0, "few passing rows": (rows < half) | (rows % 4000 == 0)}
+    mask = None if keep[case] is None else RowMask.of(keep[case])
+    request = VectorSearch(values[:32], 30, Metric.COSINE)
+    scan = plan_search(None, Vectors(values), request, mask).run
+    expected = scan(request)
+    tracemalloc.start()
+    try:
+        parts = [scan.search_part(request, RowPart(number, 2)) for number in range(2)]
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert_same(merge_best_rows(parts, request.metric), expected)
+    assert peak_bytes < 16 << 20

@@ -22,7 +22,7 @@ A float32 column is read in place; narrower types are converted block by block.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import isfinite
 from typing import Final, NamedTuple
 
@@ -108,6 +108,8 @@ MATRIX_ROW_NS: Final = 1.0
 SCORED_ROW_NS: Final = 40.0
 """Cost of one query per float or row read. Measured on 60k x 384 on one core, beyond its caches."""
 UNIT_ROUNDOFF: Final = 2.0**-24
+TIED_FACTOR: Final = 4
+"""A block with this many times k candidates per query shows that its bound is too low."""
 WORST: Final = np.float32(-np.inf)
 
 
@@ -123,6 +125,8 @@ class _Task:
     keep: Bools | None
     part: RowPart
     """Of the column. Listed `rows` are always searched whole."""
+    all_rows: Rows | None = None
+    """The list of which `rows` are a part."""
 
     @property
     def is_distance(self) -> bool:
@@ -141,9 +145,12 @@ class _Task:
 def search_exact(
     vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None = None, part: RowPart = WHOLE
 ) -> BestRows:
-    """Return each query's top k of the part's rows within `mask` (None: all), padded as described in `contract`."""
+    """Return each query's top k of the part's rows within `mask` (None: all), padded as described in `contract`.
+
+    A part may omit rows that are worse than k rows of the whole.
+    """
     if mask is not None and mask.count < SPARSE_SHARE * len(vectors):
-        return search_rows(vectors, queries, k, metric, mask.rows[part.slice_of(mask.count)])
+        return search_rows(vectors, queries, k, metric, mask.rows, part)
     keep = None if mask is None or mask.count == len(vectors) else mask.keep
     return _search(_task(vectors, queries, k, metric, keep=keep, part=part))
 
@@ -185,11 +192,17 @@ def scan_short(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows:
     return BestRows(badness[:, :k].copy() if is_distance else -badness[:, :k], best)
 
 
-def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
-    """Return the top k among `rows`, which must be distinct and ascending."""
+def search_rows(
+    vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows, part: RowPart = WHOLE
+) -> BestRows:
+    """Return the top k among this part of `rows`, which must be distinct and ascending."""
+    task = _task(vectors, queries, k, metric, rows=rows)
+    if part != WHOLE:
+        rows = rows[part.slice_of(len(rows))]
+        task = replace(task, rows=rows, all_rows=task.rows)
     if len(queries) > 1:  # Their products take the rows block by block, and each block would miss on its own.
         vectors.require(rows)
-    return _search(_task(vectors, queries, k, metric, rows=rows))
+    return _search(task)
 
 
 def score_all(vectors: Vectors, query: Floats, metric: Metric, rows: Rows) -> Floats:
@@ -390,12 +403,16 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
     slack = _slack(task, queries, largest_square)
     best: Floats | None = None
     bound = np.full(len(queries), WORST)
+    may_sample = task.part != WHOLE or task.all_rows is not None
     taken: list[tuple[Rows, Rows, Floats]] = []
     for rows, keys in _key_blocks(task, transposed, may_overflow=not isfinite(largest_square)):
         best = _best_maxima(best, _maxima(keys, task.k), task.k)
         if len(best) == task.k:
-            bound = best.min(axis=0) - slack
+            bound = np.maximum(bound, best.min(axis=0) - slack)
         hits = np.flatnonzero(keys >= bound)
+        if may_sample and len(hits) > TIED_FACTOR * task.k * len(queries):
+            bound, may_sample = np.fmax(bound, _sample_bound(task, transposed, slack)), False
+            hits = np.flatnonzero(keys >= bound)
         at, position = np.divmod(hits, len(queries))
         taken.append((position, rows[at], keys.reshape(-1)[hits]))
     if not taken:
@@ -408,6 +425,19 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
     scores = score_column_pairs(queries, position, task.vectors, row, task.is_distance)
     scores = _without_nan(_to_scores(scores, task.vectors, row, task.metric), task)
     return _pack(position, row, scores, (len(queries), task.k), task.metric)
+
+
+def _sample_bound(task: _Task, transposed: Floats, slack: Floats) -> Floats:
+    """Return a lower bound (q,) on the keys of the top k of all parts, from evenly spaced passing rows.
+
+    A part's own bound excludes nothing if its rows are copies of one vector, or if fewer than k of them pass.
+    """
+    rows = task.all_rows
+    if rows is None:
+        rows = np.arange(len(task.vectors)) if task.keep is None else np.flatnonzero(task.keep)
+    sample = replace(task, rows=rows[:: len(rows) // ROW_BLOCK + 1].copy(), keep=None, part=WHOLE)
+    ((_, keys),) = _key_blocks(sample, transposed, may_overflow=True)
+    return _bound(keys, task.k) - np.maximum(slack, _slack(sample, transposed.T, sample.largest_square))
 
 
 def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Iterator[tuple[Rows, Floats]]:

@@ -150,3 +150,12 @@ def test_a_range_search_with_a_generous_limit_finds_its_hits(
             patch.setattr(range_plans, "SHALLOW_DEPTHS", ())
             true_rows = search_planned(None, data.column, request.with_params(params)).rows
         assert (rows >= 0).sum() == pytest.approx((true_rows >= 0).sum(), rel=0.01), params
+
+
+def test_the_cost_of_a_list_search_follows_the_length_of_its_query() -> None:
+    column, _ = draw_texts(DataType.FLOAT_VECTOR)
+    case = next(case for case in CASES.values() if (case.index_type, case.metric) == ("HNSW", Metric.COSINE))
+    index = build(case, Metric.MAX_SIM, column)
+    requests = [VectorSearch(column.pack_queries(np.arange(length)[None]), 10, Metric.MAX_SIM) for length in (8, 32)]
+    short_us, long_us = (plan_vector_search(index, column, request).cost_us for request in requests)
+    assert long_us == pytest.approx(4 * short_us)

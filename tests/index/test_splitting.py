@@ -97,3 +97,11 @@ def test_a_part_without_hits_does_not_hold_all_its_rows_as_candidates(case: str)
         tracemalloc.stop()
     assert_same(merge_best_rows(parts, request.metric), expected)
     assert peak_bytes < 16 << 20
+
+
+@pytest.mark.parametrize("metric", [Metric.L2, Metric.IP])
+def test_a_batch_has_all_its_hits_although_scores_overflow(metric: Metric) -> None:
+    values = np.random.default_rng(0).normal(0, 1e25, (500, 8)).astype(np.float32)
+    request = VectorSearch(np.vstack((np.zeros((4, 8), np.float32), values[:4])), 5, metric)
+    with np.errstate(all="ignore"):
+        assert plan_search(None, Vectors(values), request, None).run(request).is_full

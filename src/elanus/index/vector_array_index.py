@@ -28,6 +28,7 @@ from elanus.index.columns.vector_arrays import (
     MultiVectors,
     packed_bits,
 )
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import (
     BestRows,
     FileIndexType,
@@ -41,9 +42,11 @@ from elanus.index.contract import (
 from elanus.index.file import INNER_BYTES as INNER_BYTES
 from elanus.index.file import Trailer, read_array, read_trailer, split_nested, write_nested
 from elanus.index.parameters import FLOAT32_MAX, NumberParameter
-from elanus.index.post_filter import choose_params
+from elanus.index.plans import IndexPlanner, PlanningIndex, VectorSearch, VectorSearchPlan
+from elanus.index.post_filter import PostFilter, choose_params
 from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.scan.refine import CANDIDATES
+from elanus.index.vectors import Vectors
 
 RETRIEVAL_RATIO: Final = 3
 """The fewest candidates per requested row, unless a search sets `RETRIEVAL_ANN_RATIO`."""
@@ -73,7 +76,19 @@ def is_vector_array_index(trailer: Trailer) -> bool:
     return trailer.metric in LIST_METRICS
 
 
-class VectorArrayIndex:
+class _VectorArrayPlanner(PostFilter):
+    """Scales the index's cost to queries of more than `QUERY_VECTORS` vectors, as a scan's is."""
+
+    def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        plan = super().plan(request, mask)
+        factor = request.queries.shape[1] / self.index.dimension / QUERY_VECTORS
+        if plan is None or factor <= 1:
+            return plan
+        cost_us = factor * plan.cost_us
+        return VectorSearchPlan(cost_us, plan.run) if cost_us < self.scan_us(request, mask) else None
+
+
+class VectorArrayIndex(PlanningIndex):
     """A memory-mapped row-level index over vector arrays."""
 
     scores_exactly = False
@@ -91,6 +106,9 @@ class VectorArrayIndex:
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
+
+    def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+        return _VectorArrayPlanner(self, vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Return the best rows by imputed score. Queries are packed as described in `columns.vector_arrays`."""

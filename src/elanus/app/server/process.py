@@ -98,7 +98,7 @@ class Host:
         disable_signal_polling()
         keep_heap_small()
         threadpool_limits(1, user_api="blas")
-        pa.set_cpu_count(available_cores())
+        pa.set_cpu_count(min(pa.cpu_count(), available_cores()))
         pa.set_memory_pool(pa.system_memory_pool())
 
     def _on_compiling(self, name: str) -> None:

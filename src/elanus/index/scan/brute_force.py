@@ -408,7 +408,7 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
     for rows, keys in _key_blocks(task, transposed, may_overflow=not isfinite(largest_square)):
         best = _best_maxima(best, _maxima(keys, task.k), task.k)
         if len(best) == task.k:
-            bound = np.maximum(bound, best.min(axis=0) - slack)
+            bound = np.fmax(bound, best.min(axis=0) - slack)  # An overflow makes the difference NaN.
         hits = np.flatnonzero(keys >= bound)
         if may_sample and len(hits) > TIED_FACTOR * task.k * len(queries):
             bound, may_sample = np.fmax(bound, _sample_bound(task, transposed, slack)), False

@@ -38,6 +38,17 @@ def test_memory_comes_from_libproc_in_bytes(monkeypatch: pytest.MonkeyPatch) -> 
     assert (MAC.resident_bytes(), MAC.anonymous_bytes(1)) == (5000, 3000)
 
 
+def test_instruction_cache_is_invalidated_once_the_code_is_in_place(monkeypatch: pytest.MonkeyPatch) -> None:
+    invalidated = []
+
+    def invalidate(start: ctypes.c_void_p, size: ctypes.c_size_t) -> None:
+        invalidated.append((start.value, ctypes.string_at(start, size.value)))
+
+    monkeypatch.setattr(macos, "libc", lambda: SimpleNamespace(sys_icache_invalidate=invalidate))
+    start = MAC.map_code(b"machine code")
+    assert invalidated == [(start, b"machine code")]
+
+
 def test_canonical_path_is_the_kernels(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fcntl, "fcntl", lambda _, command, buffer: {50: b"/Users/Demo.db".ljust(1024, b"\0")}[command])
     assert MAC.canonical_path(str(tmp_path)) == "/Users/Demo.db"

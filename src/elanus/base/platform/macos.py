@@ -73,6 +73,12 @@ class MacOS(Posix):
         with suppress(OSError):
             fcntl.fcntl(descriptor, F_RDAHEAD, 0)
 
+    def map_code(self, code: bytes) -> int:
+        """Also invalidate the instruction cache, which on Apple silicon does not see writes to memory."""
+        start = super().map_code(code)
+        libc().sys_icache_invalidate(ctypes.c_void_p(start), ctypes.c_size_t(len(code)))
+        return start
+
     def resident_bytes(self) -> int:
         return int(_usage(os.getpid()).resident_size)
 

@@ -1,23 +1,42 @@
-"""A search of several segments' postings in one call. The plan of a search has replaced it."""
+"""Former parts of sparse search: the search of several segments' postings in one call, and growth by chunks."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX
-from elanus.index.columns.sparse import query_terms
+from elanus.index.columns.sparse import SparseVectors, query_terms
 from elanus.index.contract import Floats, RowMask, SearchParams
 from elanus.index.inverted_index.posting_search import InvertedIndex, SparseScoringParams
+from elanus.index.inverted_index.sparse_interim import SparseHead, invert_column
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, ShardRead, VectorQuery
+from elanus.model.types import Metric
 from elanus.search.merging.reduce import merge_hits
 from elanus.segment.reader import SegmentReader
 
 SEGMENT_US: Final = 40.0
 """Fixed cost per segment, excluding its posting lists and hits."""
+TAIL_SHARE_MIN = 0.5
+
+
+class HiddenRowStatistics(NamedTuple):
+    """The number of the rows outside `keep`, their token count, and their document frequency for each dimension."""
+
+    keep: np.ndarray
+    row_count: int
+    token_count: int
+    holder_counts: np.ndarray
+
+
+def extend_postings(
+    head: SparseHead | None, vectors: SparseVectors, metric: Metric, params: Mapping[str, object]
+) -> SparseHead:
+    """Return postings of all these rows. Unlike a `GrowingHead`, any `head` may be extended, so none is reused."""
+    return invert_column(vectors, metric, params)
 
 
 class SegmentPostings(NamedTuple):

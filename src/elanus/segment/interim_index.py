@@ -6,6 +6,7 @@ head are immutable, so it is built concurrently with appends and searches and th
 that started with fewer rows than the head covers does not use it. All state here changes only on the event loop.
 
 The head of a small growing segment is SQ8 codes (`index.scan.growing_codes`), which each read extends to its own rows.
+So it does with a sparse field's postings (`index.inverted_index.growing_head`), unless a build is extending them.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from weakref import WeakValueDictionary
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
-from elanus.index.inverted_index.sparse_interim import SparseHead, SparseInterim, extend_postings, is_worth_postings
+from elanus.index.inverted_index.growing_head import GrowingHead
+from elanus.index.inverted_index.sparse_interim import SparseHead, SparseInterim, invert_column, is_worth_postings
 from elanus.index.scan.growing_codes import CodeScan, GrowingCodes, can_have_codes, has_outgrown_codes
 from elanus.index.scan.interim import InterimIndex, build_head, is_worth_a_head
 from elanus.index.scan.two_bit import TwoBitCodes
@@ -36,10 +38,11 @@ def build_interim_head(
 ) -> Head | None:
     """Build the head over these rows. Return None if it would not speed up searches.
 
-    `params` are the parameters of those searches. `before` is the previous head, if any.
+    `params` are the parameters of those searches. `before` is the previous head, if any. For a growing sparse
+    column, use `build_growing_head`.
     """
     if isinstance(vectors, SparseVectors):
-        return extend_postings(before if isinstance(before, SparseHead) else None, vectors, metric, params)
+        return invert_column(vectors, metric, params)
     if not isinstance(vectors, Vectors):
         return None
     if _gets_codes(vectors, metric, before):
@@ -84,6 +87,12 @@ class InterimHeads:
         head = self._heads.get(field_id)
         if isinstance(head, GrowingCodes) and isinstance(vectors, Vectors):
             return None if head.is_too_coarse else self._scan_codes(field_id, head, vectors)
+        if isinstance(head, GrowingHead) and isinstance(vectors, SparseVectors):
+            if field_id not in self._busy and head.is_quick_to_extend(vectors):
+                head = self._heads[field_id] = head.extended(vectors)
+            head = head.limited_to(len(vectors))
+            if head is not None and head.appended.row_count == len(vectors):
+                return head.appended
         if head is None or head.row_count > len(vectors):
             return None
         key = id(head), id(vectors)

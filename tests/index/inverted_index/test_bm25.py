@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
+from unittest import mock
 
 import numpy as np
 import pyarrow as pa
@@ -17,7 +18,7 @@ from elanus.index.compiled.text_postings import best_documents
 from elanus.index.contract import RowMask, VectorIndex
 from elanus.index.errors import IndexParameterError
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B, term_weights
-from elanus.index.inverted_index.sparse_interim import PostingChunks, SparseInterim, extend_postings
+from elanus.index.inverted_index.sparse_interim import SparseInterim, extend_postings, invert_column
 from elanus.index.inverted_index.term_statistics import term_statistics
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.model.errors import RequestError
@@ -94,7 +95,7 @@ def test_index_of_first_rows_plus_scan_covers_all_rows(seed: int, known: int, me
     head = None
     for stop in (known * 3 // 4, known * 15 // 16, known):
         head = extend_postings(head, SparseVectors(column.values[:stop]), metric, params)
-    assert head is not None and (known < 64 or (isinstance(head, PostingChunks) and len(head.chunks) == 3))
+    assert head is not None
     index = SparseInterim(head, column)
     terms = np.unique(random.integers(0, TERMS, 6)).astype(np.uint32)
     packed = pack_sparse_queries([entries(terms, random.random(len(terms)) + 0.1)] * 2)
@@ -125,6 +126,20 @@ def test_statistics_respect_row_mask(seeds: list[int]) -> None:
         assert by_index.holder_counts.tolist() == by_scan.holder_counts.tolist()
     retained = ROWS if mask is None else mask.count
     assert by_scan.row_count == retained
+
+
+def test_counts_last_exactly_while_the_visible_rows_are_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+    column, _ = texts(7)
+    index, terms = invert_column(column, Metric.BM25, {}), np.arange(9, dtype=np.uint32)
+    monkeypatch.setattr(index, "count_without", count := mock.Mock(wraps=index.count_without))
+    for parity, term_count in ((0, 4), (0, 4), (0, 9), (1, 9)):
+        mask = RowMask.of(np.arange(ROWS) % 2 == parity)
+        by_index, by_scan = (term_statistics(source, column, terms[:term_count], mask) for source in (index, None))
+        assert by_index.token_count == by_scan.token_count
+        assert by_index.holder_counts.tolist() == by_scan.holder_counts.tolist()
+    assert [len(call.args[0]) for call in count.call_args_list] == [4, 5, 9]
+    term_statistics(index, column, np.arange(5000, dtype=np.uint32), mask)
+    assert index.visible is not None and not index.visible.frequencies
 
 
 def test_rare_terms_have_higher_weight() -> None:

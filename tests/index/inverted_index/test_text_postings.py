@@ -10,7 +10,7 @@ from elanus.base.jit import is_compiled
 from elanus.expr.binding.bound_tree import MatchText
 from elanus.functions.bm25 import few_counts, term_counts
 from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries, query_terms
-from elanus.index.compiled.text_postings import WINDOW, best_documents, mark_phrase, unpack_lists
+from elanus.index.compiled.text_postings import WINDOW, best_documents, count_documents, mark_phrase, unpack_lists
 from elanus.index.contract import RowMask
 from elanus.index.inverted_index import text_format
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B
@@ -43,7 +43,7 @@ def draw_text(rng: np.random.Generator, word_count: int) -> str:
 def texts(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Column:
     """Texts with nulls, and with frequencies beyond a byte. The extended cases run the compiled kernels."""
     is_extended = request.node.get_closest_marker("extended") is not None
-    for kernel in (best_documents, mark_phrase, unpack_lists):
+    for kernel in (best_documents, count_documents, mark_phrase, unpack_lists):
         for name in ("soon", "now"):
             monkeypatch.setattr(kernel, name, kernel.compiled if is_extended else kernel.reference)
     monkeypatch.setattr(text_format, "PACKED_AT_ONCE", 500)

@@ -10,7 +10,6 @@ import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
-from unittest import mock
 
 import msgspec
 import numpy as np
@@ -18,8 +17,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from elanus.index.inverted_index import sparse_interim
-from elanus.index.inverted_index.text_format import encode_term_vectors
+from elanus.base.process.memory_budget import MemoryBudget
+from elanus.index.columns.sparse import SparseVectors
+from elanus.index.inverted_index import growing_head, sparse_interim
+from elanus.index.inverted_index.growing_postings import GrowingPostings
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import CreateCollectionRequest, SearchReply, SearchRequest
@@ -162,6 +163,8 @@ def test_scores_always_use_collection_wide_statistics(
     with pytest.MonkeyPatch.context() as patch:
         if seed % 2:
             patch.setattr(sparse_interim, "SCAN_US_MIN", 0.0)  # index growing rows immediately
+            patch.setattr(growing_head, "BASE_SIZE_MIN", 100)
+            patch.setattr(growing_head, "CAPACITY_MIN", 200)
         run(scenario, Options(codec=seed % 3 == 0, query_nodes=1 + seed % 4))
 
 
@@ -260,9 +263,44 @@ def test_analyzer_is_selected_by_language_field() -> None:
     run(scenario)
 
 
-def test_writes_extend_the_postings_of_searched_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sparse_interim, "SCAN_US_MIN", 0.0)
-    monkeypatch.setattr(sparse_interim, "encode_term_vectors", build := mock.Mock(wraps=encode_term_vectors))
+@pytest.fixture
+def appended_counts(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Give the fewest growing rows postings, and record the number of rows of each append."""
+    counts, extend = list[int](), GrowingPostings.extended
+
+    def record(postings: GrowingPostings, added: SparseVectors) -> GrowingPostings:
+        counts.append(len(added))
+        return extend(postings, added)
+
+    monkeypatch.setattr(sparse_interim, "SCAN_US_MIN", 1e-6)
+    monkeypatch.setattr(GrowingPostings, "extended", record)
+    return counts
+
+
+def test_rows_are_scanned_while_their_postings_do_not_fit_the_memory(appended_counts: list[int]) -> None:
+    async def scenario(world: World) -> None:
+        client, texts = TextClient(world), dict[int, str]()
+        await client.create_texts()
+        await step(world, client, texts, "insert", list(range(100)), 1)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(MemoryBudget, "free_space", lambda *_: False)
+            check_reply(await client.ask("a b"), texts, ["a b"], 5)
+        assert not appended_counts
+        check_reply(await client.ask("a b"), texts, ["a b"], 5)
+        assert appended_counts == [100]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("tail_share", "by_writes", "by_search"), [(0, [20, 4, 2], []), (1e9, [], [26])])
+def test_long_tails_are_appended_after_a_write_and_short_ones_by_a_search(
+    tail_share: float,
+    by_writes: list[int],
+    by_search: list[int],
+    appended_counts: list[int],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sparse_interim, "TAIL_SCAN_SHARE", tail_share)
 
     async def scenario(world: World) -> None:
         client, texts = TextClient(world), dict[int, str]()
@@ -272,7 +310,8 @@ def test_writes_extend_the_postings_of_searched_rows(monkeypatch: pytest.MonkeyP
         for keys in (range(100, 120), range(115, 119), range(120, 122)):
             await step(world, client, texts, "upsert", list(keys), keys.start)
             await world.sleep(0.1)
-        assert [len(call.args[1]) for call in build.call_args_list] == [100, 20, 4, 4 + 2]
+        assert appended_counts == [100, *by_writes]
         check_reply(await client.ask("a b", "c"), texts, ["a b", "c"], 5)
+        assert appended_counts == [100, *by_writes, *by_search]
 
     run(scenario)

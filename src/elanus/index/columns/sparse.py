@@ -77,11 +77,13 @@ class SparseVectors:
 
     def cost_us(self, queries: np.ndarray) -> float:
         rows_us = len(self) * ROW_NS * len(queries) / 1000
-        return rows_us + self._entry_count * SCANNED_NS * len(queries) / 1000
+        return rows_us + self.entry_count * SCANNED_NS * len(queries) / 1000
 
     @cached_property
-    def _entry_count(self) -> int:
-        return int(self._bounds[-1] - self._bounds[0]) // ENTRY_BYTES
+    def entry_count(self) -> int:
+        """The number of entries in all rows."""
+        bounds = self._bounds
+        return int(bounds[-1] - bounds[0]) // ENTRY_BYTES
 
     @property
     def _bounds(self) -> Rows:

@@ -1,4 +1,4 @@
-"""Kernels over the compressed postings of `inverted_index.text_format`: decoding, BM25's top k, and phrases.
+"""Kernels over the compressed postings of `inverted_index.text_format`: decoding, BM25's counts and top k, and phrases.
 
 A term's rows are in a *packed* list, which a query decodes once, or in a *dense* one, which has a frequency byte for
 every row and is read in place. A dense term has both: its packed list holds the rows whose frequency exceeds a byte.
@@ -113,6 +113,34 @@ def _decode_term(words: Uints32, dense: Uints8, entries: TermEntries, term: int)
 # --- BM25 -----------------------------------------------------------------------------------------------------------
 
 
+def count_documents_numpy(words: Uints32, dense: Uints8, entries: TermEntries, keep: Uints8, listed: Ints64) -> Ints64:
+    """NumPy fallback of `count_documents`."""
+    bounds, packed_rows, _ = unpack_lists_numpy(words, entries)
+    counts = np.diff(np.flatnonzero(keep.take(packed_rows)).searchsorted(bounds))
+    for term in np.flatnonzero(entries["dense"] >= 0):
+        counts[term] += np.count_nonzero(dense[entries["dense"][term]].take(listed))
+    return counts
+
+
+@kernel(count_documents_numpy)
+def count_documents(words: Uints32, dense: Uints8, entries: TermEntries, keep: Uints8, listed: Ints64) -> Ints64:
+    """Return how many of the `listed` rows, which are those that are 1 in `keep`, have each term."""
+    counts = np.empty(len(entries), np.int64)
+    for term in range(len(entries)):
+        entry = entries[term]
+        gap_bits = int(np.int64(entry["gap_bits"]))
+        row, count = 0, 0
+        for at in range(entry["packed_count"]):
+            row += _read_value(words, entry["first_bit"] + at * gap_bits, gap_bits)
+            count += keep[np.uint64(row)]
+        if entry["dense"] >= 0:
+            frequencies = dense[entry["dense"]]
+            for at in range(len(listed)):
+                count += frequencies[np.uint64(listed[at])] != 0
+        counts[term] = count
+    return counts
+
+
 def best_documents_numpy(
     words: Uints32,
     dense: Uints8,
@@ -133,7 +161,11 @@ def best_documents_numpy(
         is_hit[rows] = True
     if len(keep):
         is_hit &= keep.view(np.bool_)
-    rows = listed[is_hit[listed]] if len(listed) else np.flatnonzero(is_hit)
+    return select_best(sums, listed[is_hit[listed]] if len(listed) else np.flatnonzero(is_hit), options, k)
+
+
+def select_best(sums: Floats64, rows: Ints64, options: Bm25Options, k: int) -> tuple[Floats32, Ints64]:
+    """Round the sums of these rows to scores, and return the top k within the range, best first."""
     scores = sums[rows].astype(np.float32)
     is_inside = (scores > options.floor) & (scores <= options.ceiling)
     rows, scores = rows[is_inside], scores[is_inside]

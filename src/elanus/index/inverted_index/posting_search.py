@@ -1,4 +1,4 @@
-"""What the searches of weighted postings (`sparse_index`) and of compressed ones (`text_postings`) have in common."""
+"""What the searches of `sparse_index`, `text_postings` and `growing_postings` have in common."""
 
 from __future__ import annotations
 
@@ -63,21 +63,21 @@ class SparseScoringParams(NamedTuple):
         )
 
 
-class HiddenRowStatistics(NamedTuple):
-    """Cached statistics of the documents that `keep` excluded when they were last counted.
+class VisibleCounts(NamedTuple):
+    """The statistics of the rows in `mask` (None: all), whose complement is `hidden`.
 
-    These are their number, their total token count, and their document frequency for each dimension of the index,
-    which is -1 until a query needs it.
+    `frequencies` has the document frequency of the dimensions that queries have needed so far. `token_count` is None
+    until the first of them.
     """
 
-    keep: np.ndarray
-    row_count: int
-    token_count: int
-    holder_counts: np.ndarray
+    mask: RowMask | None
+    hidden: RowMask | None
+    token_count: int | None
+    frequencies: dict[int, int]
 
 
 class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
-    """Posting lists by dimension. `L` is a query's lists. `hidden` is a cache that `term_statistics` owns."""
+    """Posting lists by dimension. `L` is a query's lists. `visible` is a cache that `term_statistics` owns."""
 
     def __init__(self, trailer: Trailer, size_bytes: int, term_count: int) -> None:
         self.index_type = trailer.index_type
@@ -88,7 +88,7 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         self.unread_vectors: UnreadSparseVectors = UnreadSparseVectors(self.row_count)
         self._term_count = term_count
         self._last: tuple[bytes, L] | None = None
-        self.hidden = HiddenRowStatistics(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(term_count, np.int32))
+        self.visible: VisibleCounts | None = None
 
     @property
     def term_count(self) -> int:
@@ -115,6 +115,14 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
     def count_among(self, positions: Rows, rows: RowMask) -> Rows:
         """Return the document frequency, within these rows, of the dimension at each position."""
         raise NotImplementedError
+
+    def count_without(self, dimensions: Dimensions, hidden: RowMask | None) -> Rows:
+        """Return each dimension's document frequency outside these rows, by default from the two methods above."""
+        positions, counts = self.holders(dimensions)
+        if hidden is not None:
+            occurs = positions >= 0
+            counts[occurs] -= self.count_among(positions[occurs], hidden)
+        return counts
 
     def lists(self, dimensions: Dimensions, weights: Floats) -> L:
         """Return the posting lists of a query's terms, whose dimensions must be ascending."""

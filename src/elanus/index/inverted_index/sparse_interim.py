@@ -1,7 +1,7 @@
 """The interim index of a sparse column, the counterpart of `scan.interim` for dense vectors.
 
-The first rows (the *head*) have postings, and rows added since (the *tail*) are scanned. Results are exact. The head
-consists of immutable chunks. The tail becomes a new chunk, which absorbs the small chunks before it, so they stay few.
+The first rows (the *head*) have postings, and the others (the *tail*) are scanned. Results are exact. A growing column
+has a tail only while its head (`growing_head`) waits for a build, or for memory.
 """
 
 from __future__ import annotations
@@ -27,12 +27,10 @@ from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
-TAIL_SHARE_MIN: Final = 0.5
-"""A new chunk absorbs the preceding one if it has at least this fraction of its rows."""
 SCAN_US_MIN: Final = 1000.0
 """A column gets postings once it takes this long to scan."""
 TAIL_SCAN_SHARE: Final = 0.2
-"""After that, the tail becomes a chunk once its scan takes this fraction of `SCAN_US_MIN`."""
+"""After that, a build inverts the tail once its scan takes this fraction of `SCAN_US_MIN`."""
 
 
 class PostingChunks:
@@ -54,21 +52,11 @@ def _as_chunks(head: SparseHead) -> PostingChunks:
     return head if isinstance(head, PostingChunks) else PostingChunks([head])
 
 
-def extend_postings(
-    head: SparseHead | None, vectors: SparseVectors, metric: Metric, params: Mapping[str, object]
-) -> SparseHead:
-    """Return postings of all these rows that reuse the large chunks of `head`."""
-    chunks = [] if head is None or head.metric is not metric else list(_as_chunks(head).chunks)
-    start = sum(chunk.row_count for chunk in chunks)
-    while chunks and len(vectors) - start >= TAIL_SHARE_MIN * chunks[-1].row_count:
-        start -= chunks.pop().row_count
-    rest = SparseVectors(vectors.values[start:])
-    newest: SparseHead
+def invert_column(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex | TextPostings:
+    """Return immutable postings of these rows, in the form of an index file."""
     if metric is Metric.BM25:
-        newest = TextPostings(memoryview(b"".join(encode_term_vectors(SparseInverted.name, rest))))
-    else:
-        newest = build_postings(rest, metric, params)
-    return PostingChunks([*chunks, newest]) if chunks else newest
+        return TextPostings(memoryview(b"".join(encode_term_vectors(SparseInverted.name, vectors))))
+    return build_postings(vectors, metric, params)
 
 
 def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex:

@@ -12,23 +12,32 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.index.columns.sparse import Dimensions, SparseVectors
-from elanus.index.contract import RowMask, Rows, VectorIndex
-from elanus.index.inverted_index.posting_search import HiddenRowStatistics, InvertedIndex
+from elanus.index.contract import RowMask, VectorIndex
+from elanus.index.inverted_index.growing_postings import GrowingPostings
+from elanus.index.inverted_index.posting_search import InvertedIndex, VisibleCounts
 from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.model.reads import TermStatistics
 
 ROW_US: Final = 0.0005
 HIDDEN_ROW_US: Final = 0.005
 """Cost of comparing one row's visibility with the cached mask, and of looking up a query's terms in a hidden row."""
+CACHED_TERMS_MIN: Final = 256
+ROWS_PER_CACHED_TERM: Final = 16
+"""An index caches the frequencies of `CACHED_TERMS_MIN` terms, and of one more for this many rows."""
+_NO_TERMS: Final[Dimensions] = np.empty(0, np.uint32)
 
 
-def statistics_cost_us(index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None) -> float:
+def statistics_cost_us(
+    index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None, terms: Dimensions = _NO_TERMS
+) -> float:
     """Estimate the microseconds that `term_statistics` takes."""
     if isinstance(index, SparseInterim):
-        return sum(statistics_cost_us(part.postings, part.vectors, visible) for part, visible in index.split(mask))
+        parts = index.split(mask)
+        return sum(statistics_cost_us(part.postings, part.vectors, visible, terms) for part, visible in parts)
     if not isinstance(index, InvertedIndex):
         return texts.cost_us(np.empty(1))
-    return 0.0 if mask is None else ROW_US * index.row_count + HIDDEN_ROW_US * (index.row_count - mask.count)
+    mask_us = 0.0 if mask is None else ROW_US * index.row_count + HIDDEN_ROW_US * (index.row_count - mask.count)
+    return mask_us + (index.estimate_pass_us(terms) if isinstance(index, GrowingPostings) else 0.0)
 
 
 def term_statistics(
@@ -45,15 +54,7 @@ def term_statistics(
             sum(part.token_count for part in parts),
             np.sum([part.holder_counts for part in parts], axis=0),
         )
-    if not isinstance(index, InvertedIndex):
-        return _by_scan(texts, terms, mask)
-    positions, counts = index.holders(terms)
-    if mask is None:
-        return TermStatistics(index.row_count, index.token_count, counts)
-    occurs = positions >= 0
-    hidden = _count_hidden(index, positions[occurs], mask)
-    counts[occurs] -= hidden.holder_counts[positions[occurs]]
-    return TermStatistics(index.row_count - hidden.row_count, index.token_count - hidden.token_count, counts)
+    return _by_postings(index, terms, mask) if isinstance(index, InvertedIndex) else _by_scan(texts, terms, mask)
 
 
 def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> TermStatistics:
@@ -64,19 +65,35 @@ def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> T
     return TermStatistics(len(lengths), int(lengths.sum(dtype=np.float64)), document_counts)
 
 
-def _count_hidden(index: InvertedIndex[Any], positions: Rows, mask: RowMask) -> HiddenRowStatistics:
-    """Return the statistics of the rows outside the mask, with the frequencies of the terms at these positions."""
-    hidden, keep = index.hidden, mask.keep
-    if hidden.keep is keep or np.array_equal(hidden.keep, keep):
-        hidden = hidden._replace(keep=keep)
-        uncounted = positions[hidden.holder_counts[positions] < 0]
-        if len(uncounted):
-            hidden.holder_counts[uncounted] = index.count_among(uncounted, RowMask(~keep, hidden.row_count))
-    else:
-        outside, counts = RowMask.of(~keep), np.full(index.term_count, -1, np.int32)
-        counts[positions] = index.count_among(positions, outside)
-        hidden = HiddenRowStatistics(
-            keep, outside.count, int(index.lengths[outside.rows].sum(dtype=np.float64)), counts
-        )
-    index.hidden = hidden
-    return hidden
+def _by_postings(index: InvertedIndex[Any], terms: Dimensions, mask: RowMask | None) -> TermStatistics:
+    visible = _find_counts(index, mask)
+    frequencies, dimensions = visible.frequencies, terms.tolist()
+    if uncounted := [dimension for dimension in dimensions if dimension not in frequencies]:
+        counts = index.count_without(np.array(uncounted, np.uint32), visible.hidden)
+        frequencies.update(zip(uncounted, counts.tolist(), strict=True))
+    token_count = visible.token_count
+    if token_count is None:  # Only now, since a file that is not cached fetches the lengths together with the lists.
+        token_count = _count_tokens(index, visible.hidden)
+    is_full = len(frequencies) > CACHED_TERMS_MIN + index.row_count // ROWS_PER_CACHED_TERM
+    index.visible = VisibleCounts(mask, visible.hidden, token_count, {} if is_full else frequencies)
+    counts = np.array([frequencies[dimension] for dimension in dimensions], np.int64)
+    return TermStatistics(index.row_count if mask is None else mask.count, token_count, counts)
+
+
+def _find_counts(index: InvertedIndex[Any], mask: RowMask | None) -> VisibleCounts:
+    """Return the cached counts if they are of exactly these rows, and otherwise new ones."""
+    cached = index.visible
+    if cached is not None and _are_same_rows(cached.mask, mask):
+        return cached
+    hidden = None if mask is None else RowMask(~mask.keep, mask.row_count - mask.count)
+    return VisibleCounts(mask, hidden, None, {})
+
+
+def _are_same_rows(mask: RowMask | None, other: RowMask | None) -> bool:
+    if mask is other or mask is None or other is None:
+        return mask is other
+    return mask.count == other.count and np.array_equal(mask.keep, other.keep)
+
+
+def _count_tokens(index: InvertedIndex[Any], hidden: RowMask | None) -> int:
+    return index.token_count - (0 if hidden is None else int(index.lengths.take(hidden.rows).sum(dtype=np.float64)))

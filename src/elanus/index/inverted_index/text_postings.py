@@ -20,7 +20,14 @@ from elanus.base.jit import Kernel
 from elanus.expr.binding.bound_tree import MatchText, RowLeaf
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.index.columns.sparse import Dimensions, hash_term
-from elanus.index.compiled.text_postings import Bm25Options, TermEntries, best_documents, mark_phrase, unpack_lists
+from elanus.index.compiled.text_postings import (
+    Bm25Options,
+    TermEntries,
+    best_documents,
+    count_documents,
+    mark_phrase,
+    unpack_lists,
+)
 from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows, SearchParams
 from elanus.index.file import read_trailer
 from elanus.index.inverted_index.posting_search import (
@@ -176,11 +183,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
     def count_among(self, positions: Rows, rows: RowMask) -> Rows:
         self._verify_for_scoring(positions.tolist())
         entries = self._entries.take(positions)
-        bounds, packed_rows, _ = self._run(unpack_lists, self._words, entries)
-        counts = np.diff(np.flatnonzero(rows.keep.take(packed_rows)).searchsorted(bounds))
-        for term in np.flatnonzero(entries["dense"] >= 0):
-            counts[term] += np.count_nonzero(self._dense[entries["dense"][term]].take(rows.rows))
-        return counts
+        return self._run(count_documents, self._words, self._dense, entries, view_passing(rows), rows.rows)
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a query of ten frequent terms. `queries_cost_us` is more accurate."""

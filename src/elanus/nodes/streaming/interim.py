@@ -1,29 +1,31 @@
 """Builds interim indexes on growing segments, for the fields and metrics that are searched.
 
 Searches trigger the builds, so a segment that is never searched gets no index. If a segment is sealed and dropped
-during a build, the index is discarded with it. Once a field has postings, writes extend them, since scanning sparse
-rows is slow.
+during a build, the index is discarded with it. A read appends a few new rows to a field's postings itself. For more,
+the write starts a build, since scanning sparse rows is slow. Postings that do not fit the memory budget are not built.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
 from elanus.base.errors import OverloadedError, UnforeseenError
+from elanus.base.process.memory_budget import BACKGROUND_SHARE
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.telemetry.events import Events
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
+from elanus.index.inverted_index.growing_head import build_growing_head, estimate_build_bytes
 from elanus.index.vectors import Vectors
 from elanus.model.reads import VectorQuery
 from elanus.model.types import Metric
 from elanus.segment.growing import GrowingReader, GrowingSegment
-from elanus.segment.interim_index import InterimHeads, build_interim_head
+from elanus.segment.interim_index import Head, InterimHeads, build_interim_head
 
 _SETTLED: Final = "needs no interim index"
 """Among what a segment has prepared: the row count below which that holds."""
@@ -49,10 +51,9 @@ class InterimBuilds:
         """
         if not self._enabled:
             return
-        metric = Metric(vector.metric)
         for reader in _with_vectors(readers, vector):
             vectors, heads = reader.vectors(vector.field_id), reader.segment.interim
-            if heads.begin(vector.field_id, vectors, metric):
+            if self._begin(heads, vectors, vector):
                 is_first = heads.index(vector.field_id, vectors) is None
                 if isinstance(vectors, SparseVectors):
                     searches = self._sparse_searches.setdefault(reader.segment, {})
@@ -67,7 +68,7 @@ class InterimBuilds:
             if segment.schema.field_by_id(field_id) is None:
                 continue
             vectors = segment.vectors(field_id, segment.row_count)
-            if segment.interim.begin(field_id, vectors, Metric(search.metric)):
+            if self._begin(segment.interim, vectors, search):
                 self._start_build(segment.interim, vectors, search)
 
     def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> bool:
@@ -86,6 +87,17 @@ class InterimBuilds:
                 reader.prepare(key, reader.row_count + 1 + reader.row_count // _RECHECK_SHARE)
         return False
 
+    def _begin(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> bool:
+        """Like `InterimHeads.begin`, but return False for postings that do not fit the memory budget."""
+        field_id, metric = vector.field_id, Metric(vector.metric)
+        if not heads.wants(field_id, vectors, metric):
+            return False
+        if isinstance(vectors, SparseVectors):
+            size_bytes = estimate_build_bytes(vectors, metric, heads.head(field_id))
+            if not self._runtime.memory.free_space(size_bytes, BACKGROUND_SHARE):
+                return False
+        return heads.begin(field_id, vectors, metric)
+
     def _start_build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> Job:
         build = self._build(heads, vectors, vector)
         return self._runtime.tasks.spawn(build, name=f"interim index of field {vector.field_id}")
@@ -93,9 +105,11 @@ class InterimBuilds:
     async def _build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> None:
         """Build an interim index. If the thread pool is full, a later search tries again."""
         metric, before = Metric(vector.metric), heads.head(vector.field_id)
+        is_sparse = isinstance(vectors, SparseVectors)
+        build: Callable[..., Head | None] = build_growing_head if is_sparse else build_interim_head
         try:
             with isolate_errors(self._runtime.tasks, f"interim index of field {vector.field_id}"):
-                head = await self._runtime.compute.run(build_interim_head, vectors, metric, vector.params, before)
+                head = await self._runtime.compute.run(build, vectors, metric, vector.params, before)
         except UnforeseenError:
             head = None  # The rows are scanned instead.
         except OverloadedError as error:

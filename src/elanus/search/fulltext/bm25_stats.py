@@ -43,7 +43,7 @@ def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask:
     texts = as_planning(index).unread_vectors
     if texts is None:
         texts = _texts_of(reader, request.field_id)
-    cost_us = COUNTING_US + TERM_US * len(request.terms) + statistics_cost_us(index, texts, mask)
+    cost_us = COUNTING_US + TERM_US * len(request.terms) + statistics_cost_us(index, texts, mask, request.terms)
     return cost_us, partial(term_statistics, index, texts, request.terms, mask)
 
 

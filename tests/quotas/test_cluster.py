@@ -56,6 +56,9 @@ def test_two_proxies_share_a_limit() -> None:
         assert sorted(passed) == ["proxy 1", "proxy 2"]
         assert all(count == pytest.approx(RATE * 20 / 2, rel=0.1) for count in passed.values())
         assert sum(passed.values()) <= RATE * (20 + BURST_S) + len(passed)
+        with pytest.raises(RateLimitError, match=r"\[rate=40\]; this proxy process's share is 20,"):
+            for _ in range(round(RATE)):
+                await world.proxy.admit(Quota.FLUSH, FlushRequest())
 
     play_cluster(scenario, Limited(proxies=2))
 

@@ -119,7 +119,6 @@ class HostedReadWorkers:
         self, worker_config: ReadWorkerConfig, host: Host, settings: Settings, context: ProcessContext, cluster_id: str
     ) -> None:
         log = FeedingLog(context.log)
-        self.context = replace(context, log=log)
         self._worker_config = worker_config
         self._settings = settings
         self._cluster_id = cluster_id
@@ -127,6 +126,7 @@ class HostedReadWorkers:
         self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
         manifests = Manifests(context.runtime, context.meta, context.objects)
         self.read_workers = ReadWorkers(context.runtime, context.events, manifests, log, self._transport)
+        self.context = replace(context, log=log, take_tokens=self.read_workers.take_tokens)
 
     async def open(self, roles: AllRoles) -> None:
         """Start accepting workers."""

@@ -25,5 +25,9 @@ class RateLimitError(ElanusError):
     code = 8
     action = Action.RETRY
 
-    def __init__(self, rate: float) -> None:
-        super().__init__(f"{_REJECTED}: rate limit exceeded[rate={rate:g}]")
+    def __init__(self, rate: float, share: float = 1.0) -> None:
+        """`share` is the part of the rate that the refusing proxy may admit."""
+        message = f"{_REJECTED}: rate limit exceeded[rate={rate:g}]"
+        if share < 1:
+            message += f"; this proxy process's share is {share * rate:.4g}, so spread the calls over all of them"
+        super().__init__(message)

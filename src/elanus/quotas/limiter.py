@@ -7,8 +7,8 @@ seconds, plus one request.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -25,6 +25,10 @@ class RateLimit(msgspec.Struct, frozen=True):
 
     key: str
     rate: float
+
+
+TakeTokens: TypeAlias = Callable[[tuple[RateLimit, ...], float], Awaitable[None]]
+"""Takes an amount from all of the limits, or from none and raises RateLimitError."""
 
 
 class Bucket(msgspec.Struct, frozen=True):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final, cast
 
@@ -53,6 +54,7 @@ class ReadWorkerRoles:
         self._name = name
         self._primary = transport.connect(address, Primary)
         self._factory = roles = make(self._primary)
+        roles.context = replace(roles.context, take_tokens=self._primary.take_tokens)
         roles.streaming_kind = ReadWorkerStreamingNode
         coordinator = transport.connect(address, Coordinator)
         streaming = roles.streaming(0)

@@ -57,6 +57,7 @@ from elanus.objects.cache import CachedObjectStore
 from elanus.objects.export_locations import ExportLocations
 from elanus.objects.import_sources import ImportSources
 from elanus.objects.store import ObjectStore, PinningStore
+from elanus.quotas.limiter import TakeTokens
 from elanus.search.execute import SegmentExecutor
 from elanus.text.grpc_tokenizer import TokenizerAllowlist
 from elanus.wal.log import Log
@@ -93,6 +94,8 @@ class ProcessContext:
     """The estimated work that one read may do on the event loop."""
     checks_plans: bool = False
     """Whether each cached read plan is compared with a fresh one, as in tests and in the simulator."""
+    take_tokens: TakeTokens | None = None
+    """The primary's token buckets, in each process of a server with read workers."""
 
     @property
     def resources(self) -> NodeResources:
@@ -289,6 +292,7 @@ class Roles:
             protocol=protocol,
             checks_plans=context.checks_plans,
             keeps_stale_policy=protocol is not None and context.settings.access.keep_stale_policy,
+            take_tokens=context.take_tokens,
         )
 
     def start_policy_refresh(self, proxy: Proxy, node_id: int) -> None:

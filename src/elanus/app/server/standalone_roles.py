@@ -36,8 +36,9 @@ class StandaloneRoles:
         if transport is not None:
             context = factory.context
             log, manifests = FeedingLog(context.log), Manifests(context.runtime, context.meta, context.objects)
-            factory.context, factory.streaming_kind = replace(context, log=log), PrimaryStreamingNode
             self.read_workers = ReadWorkers(context.runtime, context.events, manifests, log, transport)
+            factory.context = replace(context, log=log, take_tokens=self.read_workers.take_tokens)
+            factory.streaming_kind = PrimaryStreamingNode
             boundary = self.read_workers.boundary
         self.roles = factory.build_all(NODE_ID, query_count, boundary)
 

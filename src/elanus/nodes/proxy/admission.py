@@ -3,8 +3,8 @@
 `admit` runs once for a call, after its privileges are checked. `admit_rows` then applies the row policies, and runs
 again whenever the call is retried on a newer entry of its collection, which may have become protected.
 
-Limits come from the settings and, for a collection's writes and reads, from its properties. Each proxy enforces its
-share of them.
+Limits come from the settings and, for a collection's writes and reads, from its properties. Each proxy of a
+cluster enforces its share of them. The processes of a standalone server take their tokens from the primary.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.row_security import RowSecurity
 from elanus.quotas.errors import DiskQuotaError, RateLimitError
-from elanus.quotas.limiter import Limiter, RateLimit
+from elanus.quotas.limiter import Limiter, RateLimit, TakeTokens
 from elanus.quotas.rates import LevelRates, Quota, QuotaLevel, QuotaLimits, rate_of_property
 
 _DENIED_BY: Final[Mapping[Quota, tuple[str, ...]]] = {
@@ -57,11 +57,15 @@ _VALUE_BYTES: Final = 8
 class CallAdmission:
     """Enforces denials and quotas. `part`/`WHOLE_LIMIT` is this proxy's share, 0 until the coordinator sets it."""
 
-    def __init__(self, clock: Clock, cache: CollectionCache, limits: QuotaLimits) -> None:
+    def __init__(
+        self, clock: Clock, cache: CollectionCache, limits: QuotaLimits, take_tokens: TakeTokens | None = None
+    ) -> None:
+        """With `take_tokens`, the proxy uses those buckets instead of its share."""
         self._clock = clock
         self._cache = cache
         self._limits = limits
         self._limiter = Limiter()
+        self._take_tokens = take_tokens or self._take_from_share
         self.part = 0
 
     async def admit(self, quota: Quota, request: Any) -> None:
@@ -78,9 +82,13 @@ class CallAdmission:
         if 0 in own.values():
             raise DeniedError
         limits = tuple(_limits_of(quota, request, entries, rates, own))
-        now_s = self._clock.monotonic_s()
-        if refusal := self._limiter.take(limits, _amount(request), now_s, self.part / WHOLE_LIMIT):
-            raise RateLimitError(refusal.rate)
+        if limits:
+            await self._take_tokens(limits, _amount(request))
+
+    async def _take_from_share(self, limits: tuple[RateLimit, ...], amount: float) -> None:
+        share = self.part / WHOLE_LIMIT
+        if exhausted := self._limiter.take(limits, amount, self._clock.monotonic_s(), share):
+            raise RateLimitError(exhausted.rate, share)
 
     def is_free(self, quota: Quota, request: Any) -> bool:
         """Return whether no limit or denial applies. This is the only cost of admission when no quotas are set."""
@@ -170,7 +178,7 @@ def _limits_of(
     named = (getattr(request, "database", "") or DEFAULT_DATABASE)[:NAME_LENGTH_MAX]
     database = f"{quota}/{entries[0].view.description.database if entries else named}"
     if rate := rates.get(QuotaLevel.CLUSTER):
-        yield RateLimit(quota, rate)
+        yield RateLimit(quota.value, rate)
     if rate := rates.get(QuotaLevel.DATABASE):
         yield RateLimit(database, rate)
     for entry in entries:

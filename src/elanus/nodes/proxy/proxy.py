@@ -54,6 +54,7 @@ from elanus.nodes.proxy.writes.row_edits import RowEditor
 from elanus.nodes.proxy.writes.upsert import Upserter
 from elanus.nodes.proxy.writes.writer import Writer
 from elanus.objects.store import ObjectStore
+from elanus.quotas.limiter import TakeTokens
 from elanus.quotas.rates import NO_LIMITS, QuotaLimits
 
 
@@ -80,6 +81,7 @@ class Proxy(Frontend, ProxyCache):
         protocol: ClusterProtocol | None = None,
         checks_plans: bool = False,
         keeps_stale_policy: bool = False,
+        take_tokens: TakeTokens | None = None,
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
@@ -88,7 +90,7 @@ class Proxy(Frontend, ProxyCache):
         self.access = PolicyCache(runtime.clock, coordinator, outlives_refresh=keeps_stale_policy)
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks, checks_plans=checks_plans)
-        self._admission = CallAdmission(runtime.clock, cache, limits)
+        self._admission = CallAdmission(runtime.clock, cache, limits, take_tokens)
         self.row_security = RowSecurity(runtime, coordinator)
         routes = ShardRouter(
             runtime.clock,

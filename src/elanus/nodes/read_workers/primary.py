@@ -47,6 +47,8 @@ from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.reads import SegmentRead
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.read_workers.protocol import Records, WorkerMetrics
+from elanus.quotas.errors import RateLimitError
+from elanus.quotas.limiter import Limiter, RateLimit
 from elanus.search.pending import StartedRead
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import Visibility
@@ -131,6 +133,7 @@ class ReadWorkers:
         self._count = 0
         self._peers = Peers()
         self._controls_access = False
+        self._limiter = Limiter()
 
     def start(self, peers: Peers, *, controls_access: bool) -> None:
         """Start accepting workers, whose proxies are added to the coordinator's peers."""
@@ -351,6 +354,10 @@ class ReadWorkers:
     async def log_end(self, worker: str, pchannel: str) -> Position:
         self._check(worker)
         return self._log.last(pchannel)
+
+    async def take_tokens(self, limits: tuple[RateLimit, ...], amount: float) -> None:
+        if exhausted := self._limiter.take(limits, amount, self._runtime.clock.monotonic_s()):
+            raise RateLimitError(exhausted.rate)
 
     async def item(self, key: str) -> Item | None:
         return await self._meta.get(key)

@@ -16,6 +16,7 @@ import numpy as np
 from elanus.meta.store import Item
 from elanus.model.channel import Position
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
+from elanus.quotas.limiter import RateLimit
 from elanus.wal.worker_feed import StoredRecord
 
 
@@ -70,6 +71,11 @@ class Primary(Protocol):
 
         Raises FencedError after eviction.
         """
+        ...
+
+    @call(Effect.MORE)
+    async def take_tokens(self, limits: tuple[RateLimit, ...], amount: float) -> None:
+        """Charge a call against the whole server's rate limits. Raises RateLimitError if one is exhausted."""
         ...
 
     @reads

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import struct
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
@@ -12,7 +13,7 @@ from elanus.base.errors import OverloadedError
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.interpreter import python_command
 from elanus.base.process.memory_usage import COUNTED_CHILDREN
-from elanus.base.process.subprocess_rpc import LENGTH_BYTES, START_S_MAX, CompanionError, unwrap_response
+from elanus.base.process.subprocess_rpc import FRAME_HEADER, START_S_MAX, CompanionError, unwrap_response
 
 
 class BlockingRpcSubprocess:
@@ -60,12 +61,12 @@ class BlockingRpcSubprocess:
     def _exchange(self, process: Popen[bytes], message: bytes) -> bytes:
         assert process.stdin is not None
         assert process.stdout is not None
-        with suppress(OSError):
-            process.stdin.write(len(message).to_bytes(LENGTH_BYTES) + message)
+        with suppress(OSError, struct.error):
+            process.stdin.write(FRAME_HEADER.pack(len(message), 0) + message)
             process.stdin.flush()
-            length = int.from_bytes(process.stdout.read(LENGTH_BYTES))
+            length, _ = FRAME_HEADER.unpack(process.stdout.read(FRAME_HEADER.size))
             response = process.stdout.read(length)
-            if length and len(response) == length:
+            if len(response) == length:
                 return response
         process.kill()
         process.wait()

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 import numpy as np
 
 from elanus.base.runtime.core_reservation import available_cores
-from elanus.base.runtime.thread_pools import run_in_threads
+from elanus.base.runtime.shared_cores import SharedCores, SizedStep
 from elanus.functions.encoders.bert import BertNetwork, Floats, read_safetensors
 from elanus.functions.encoders.config import GRAPH_POOLING, ModelConfig, TextTooLongError, UnusableModelError
 from elanus.functions.encoders.model_files import ModelFiles, fetch_model
@@ -49,7 +49,7 @@ class Network(Protocol):
 class Encoder:
     """A loaded embedding or reranking model. `dense_weights` has the tensors of each of its dense layers.
 
-    `attention_bytes_max` limits the memory of the texts that run at once (0: no limit).
+    `attention_bytes_max` limits the memory of the texts that run at once, in all threads' calls (0: no limit).
     """
 
     def __init__(
@@ -61,13 +61,13 @@ class Encoder:
         attention_bytes_max: int = 0,
     ) -> None:
         self._graph = network if isinstance(network, OnnxNetwork) and network.has_pooling else None
-        self._attention_max = min(CONCURRENT_ATTENTION_MAX, config.fitting_tokens(attention_bytes_max) ** 2)
+        attention_max = min(CONCURRENT_ATTENTION_MAX, config.fitting_tokens(attention_bytes_max) ** 2)
         self._tolerated_tokens = config.fitting_tokens(REFUSED_ATTENTION_FACTOR * attention_bytes_max)
         self._config = config
         self._tokenizer = tokenizer
         self._network = network
         self._dense_weights = dense_weights
-        self._cores = available_cores()
+        self._cores = SharedCores(available_cores(), attention_max)
         self.engine = network.engine
 
     def embed(self, texts: Sequence[str], *, are_queries: bool = False, prompt: str | None = None) -> Floats:
@@ -132,17 +132,14 @@ class Encoder:
                 f"a text has {max(lengths)} tokens, and the memory budget allows {self._tolerated_tokens}; shorten it, "
                 "give the function a lower max_tokens, or raise memory.limit (--memory)"
             )
-        batches = group_by_length(lengths)
-        pending = iter(batches)  # shared by the threads
         rows: dict[int, Floats] = {}
 
-        def work() -> None:
-            for positions in pending:
-                batch = self._tokenizer.pad([inputs[position] for position in positions])
-                rows.update(zip(positions, compute(batch), strict=True))
+        def run_batch(positions: list[int]) -> None:
+            batch = self._tokenizer.pad([inputs[position] for position in positions])
+            rows.update(zip(positions, compute(batch), strict=True))
 
-        threads = min(self._cores, len(batches), self._attention_max // max(lengths) ** 2)
-        run_in_threads([work] * max(1, threads))
+        batches = group_by_length(lengths)
+        self._cores.run([SizedStep(partial(run_batch, batch), lengths[batch[0]] ** 2) for batch in batches])
         return np.stack([rows[position] for position in range(len(inputs))])
 
 

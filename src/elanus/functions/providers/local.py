@@ -1,7 +1,8 @@
 """Local models, which run in subprocesses: built-in ones, those of the hub or a directory, and plug-ins.
 
 A model that Elanus runs itself (`functions.encoders`) has one process for queries and one of lower priority for
-ingestion, so that a search waits neither behind an insert's batches nor for a core. A plug-in has one process.
+ingestion, so that a search waits neither behind an insert's batches nor for a core. Each takes as many calls at once
+as there are cores. A plug-in need not be thread-safe, so it has one process that takes one call at a time.
 
 An entry point in the group `elanus.embeddings` is a callable that takes a list of texts and returns an array with one
 vector per text. If it has a method `embed_queries`, that is used for query texts. One in `elanus.rerankers` takes a
@@ -15,7 +16,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from http import HTTPStatus
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final, NamedTuple
@@ -27,6 +28,7 @@ import numpy.typing as npt
 from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.platform.interpreter import module_command
 from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, CompanionError, RpcSubprocess
+from elanus.base.runtime.core_reservation import available_cores
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
@@ -251,11 +253,19 @@ class LocalModels:
         return key._replace(name=name), False
 
     def _create_process(
-        self, key: _ModelKey, niceness: int = 0, response_s_max: float = RESPONSE_S_MAX
+        self, key: _ModelKey, niceness: int = 0, response_s_max: float = RESPONSE_S_MAX, concurrency: int = 1
     ) -> RpcSubprocess:
-        arguments = (key.group, key.name, key.revision, *map(str, (self._bytes_max, niceness, *key.encoding)))
+        arguments = (
+            key.group,
+            key.name,
+            key.revision,
+            *map(str, (self._bytes_max, niceness, *key.encoding, concurrency)),
+        )
         command = module_command("elanus.functions.providers.worker", *arguments)
-        return RpcSubprocess(self._runtime, f"local model {key.name}", command, response_s_max=response_s_max)
+        name = f"local model {key.name}"
+        return RpcSubprocess(
+            self._runtime, name, command, response_s_max=response_s_max, is_stateless=True, concurrency=concurrency
+        )
 
     async def read_plugin_revision(self, name: str) -> str:
         """Return the revision that an embedding plug-in declares; empty if it has none, or is no plug-in."""
@@ -293,7 +303,8 @@ class LocalModels:
         if model is None:
             if sum(other.calls_in_flight > 0 for other in self._encoders.values()) >= BUSY_MODELS_MAX:
                 raise OverloadedError(f"{BUSY_MODELS_MAX} local models are in use; retry later")
-            model = _RunningModel(self._create_process(key), self._create_process(key, INGESTION_NICENESS, START_S_MAX))
+            create = partial(self._create_process, key, concurrency=available_cores())
+            model = _RunningModel(create(), create(INGESTION_NICENESS, START_S_MAX))
         self._encoders[key] = model
         is_ingestion = key.group == EMBEDDINGS and not task.are_queries
         model.calls_in_flight += 1

@@ -18,6 +18,7 @@ import numpy as np
 
 from elanus.base.platform import SYSTEM
 from elanus.base.process.subprocess_rpc import serve_requests
+from elanus.base.runtime.thread_pools import thread_lock
 from elanus.functions.encoders.config import GRAPH_POOLING, Encoding, TextTooLongError, UnusableModelError
 from elanus.functions.encoders.encoder import Encoder, load_encoder
 from elanus.functions.encoders.model_files import ModelFiles, fetch_model
@@ -28,7 +29,7 @@ from elanus.model import pooling
 class ModelWorker:
     """Runs a local model: takes a `Task` and returns an `ArrayReply`.
 
-    `bytes_max` limits the size of its files, and the memory of its attention.
+    `bytes_max` limits the size of its files, and the memory of its attention. Thread-safe, except for a plug-in.
     """
 
     def __init__(
@@ -39,6 +40,7 @@ class ModelWorker:
         self._name = name
         self._revision = revision
         self._bytes_max = bytes_max
+        self._loading = thread_lock()
 
     def handle(self, message: bytes) -> bytes:
         """Handle one encoded task and return the encoded result."""
@@ -120,21 +122,22 @@ class ModelWorker:
         return _to_reply(embed([(task.prompt or "") + text for text in task.texts]), revision=self._plugin_revision)
 
     def _run_encoder(self, task: Task) -> ArrayReply:
-        files = self._files
+        with self._loading:
+            files, encoder, differs_from_graph = self._files, self._encoder, self._differs_from_graph
         if not task.texts:
             return self._propose_encoding()
         if self._group == RERANKERS:
-            values = self._encoder.score(task.query, task.texts)
+            values = encoder.score(task.query, task.texts)
         else:
-            values = self._encoder.embed(task.texts, are_queries=task.are_queries, prompt=task.prompt)
+            values = encoder.embed(task.texts, are_queries=task.are_queries, prompt=task.prompt)
             if 0 < task.dimension == files.config.truncated_dimension:
                 values = values[:, : task.dimension]
         return _to_reply(
             values,
-            engine=self._encoder.engine,
+            engine=encoder.engine,
             revision=files.revision,
             model_bytes=files.size_bytes,
-            differs_from_graph=self._differs_from_graph,
+            differs_from_graph=differs_from_graph,
         )
 
 
@@ -153,12 +156,14 @@ def main(
     niceness: str = "0",
     modes: str = "",
     tokens_max: str = "0",
+    concurrency: str = "1",
 ) -> None:
     """Serve one model until standard input ends."""
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")  # Standard error is the server's log.
     if int(niceness):
         SYSTEM.lower_process_priority(int(niceness))
-    serve_requests(ModelWorker(group, name, revision, int(bytes_max), Encoding(modes, int(tokens_max))).handle)
+    worker = ModelWorker(group, name, revision, int(bytes_max), Encoding(modes, int(tokens_max)))
+    serve_requests(worker.handle, int(concurrency))
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ from elanus.nodes.protocols.contracts import Coordinator, Streaming
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.primary import ReadWorkers
-from elanus.nodes.read_workers.protocol import Primary
+from elanus.nodes.read_workers.protocol import Primary, PrimaryModels
 from elanus.objects.cache import CachedObjectStore
 from elanus.objects.store import ObjectStore
 from elanus.wal.worker_feed import FeedingLog
@@ -133,6 +133,7 @@ class HostedReadWorkers:
         self.read_workers.start(roles.coordinator.leader.peers, controls_access=self._settings.access.enabled)
         offered: dict[type, object] = {
             Primary: self.read_workers,
+            PrimaryModels: roles.proxy.monitoring.process.local_models,
             Coordinator: roles.known_coordinator,
             Streaming: roles.streaming,
         }

@@ -25,7 +25,7 @@ from elanus.nodes.protocols.contracts import Coordinator, ProxyCache, Query, Str
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.nodes.read_workers.protocol import Primary, WorkerMetrics
+from elanus.nodes.read_workers.protocol import Primary, PrimaryModels, WorkerMetrics
 from elanus.nodes.read_workers.worker import LocalFirstReads, PrimaryLog, PrimaryMeta, ReadReports
 from elanus.nodes.streaming.read_worker import ReadWorkerStreamingNode
 from elanus.objects.posix import open_posix
@@ -54,7 +54,8 @@ class ReadWorkerRoles:
         self._name = name
         self._primary = transport.connect(address, Primary)
         self._factory = roles = make(self._primary)
-        roles.context = replace(roles.context, take_tokens=self._primary.take_tokens)
+        models = transport.connect(address, PrimaryModels)
+        roles.context = replace(roles.context, take_tokens=self._primary.take_tokens, primary_models=models)
         roles.streaming_kind = ReadWorkerStreamingNode
         coordinator = transport.connect(address, Coordinator)
         streaming = roles.streaming(0)

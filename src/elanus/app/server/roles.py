@@ -25,6 +25,7 @@ from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events
 from elanus.functions.contract import Services
+from elanus.functions.providers.local import LocalModels, ModelHost
 from elanus.functions.providers.models import Models
 from elanus.meta.store import MetaStore
 from elanus.model.erasure import CLEANUP_SHARE
@@ -96,6 +97,8 @@ class ProcessContext:
     """Whether each cached read plan is compared with a fresh one, as in tests and in the simulator."""
     take_tokens: TakeTokens | None = None
     """The primary's token buckets, in each process of a server with read workers."""
+    primary_models: ModelHost | None = None
+    """Runs the local models for a read worker."""
 
     @property
     def resources(self) -> NodeResources:
@@ -186,8 +189,10 @@ class Roles:
             allowance = settings.allowance(os.environ, is_shared=_is_shared(self.context.settings))
         except ValueError as error:
             raise SettingsError(f"a setting under models is invalid: {error}") from error
-        models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, self.context.events)
-        self.monitor.local_models = models.local
+        local = self.context.primary_models
+        if local is None:
+            local = self.monitor.local_models = LocalModels(runtime, allowance, self.context.events)
+        models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, local=local)
         return Services(runtime, models, self.context.events, self.context.settings.quotas.schema_limits())
 
     @cached_property

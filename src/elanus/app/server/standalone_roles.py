@@ -11,7 +11,7 @@ from elanus.nodes.coordinator.election import SoleLeadership
 from elanus.nodes.protocols.contracts import Coordinator, Streaming
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.read_workers.primary import ReadWorkers
-from elanus.nodes.read_workers.protocol import Primary
+from elanus.nodes.read_workers.protocol import Primary, PrimaryModels
 from elanus.nodes.streaming.read_worker import PrimaryStreamingNode
 from elanus.wal.worker_feed import FeedingLog
 
@@ -49,7 +49,11 @@ class StandaloneRoles:
         self._factory.start_policy_refresh(roles.proxy, NODE_ID)
         if workers is not None and self._transport is not None:
             workers.start(roles.coordinator.leader.peers, controls_access=self._factory.context.settings.access.enabled)
-            self.worker_address = await self._transport.serve(
-                {Primary: workers, Coordinator: roles.known_coordinator, Streaming: roles.streaming}
-            )
+            offered: dict[type, object] = {
+                Primary: workers,
+                PrimaryModels: self._factory.services.models.local,
+                Coordinator: roles.known_coordinator,
+                Streaming: roles.streaming,
+            }
+            self.worker_address = await self._transport.serve(offered)
         return leadership

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache, partial
-from http import HTTPStatus
 from importlib.metadata import EntryPoint, entry_points
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 import numpy as np
@@ -42,6 +42,7 @@ from elanus.functions.encoders.names import (
     is_revision,
 )
 from elanus.functions.providers.allowlist import ProviderPolicy
+from elanus.functions.providers.batches import TextRefusedError
 from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError
 from elanus.model.pooling import ASSUMED
 
@@ -107,6 +108,33 @@ class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
     model_tokens_max: int = 0
 
 
+class ModelChoice(msgspec.Struct, frozen=True):
+    """A local model as a function's parameters name it. `group` is `EMBEDDINGS` or `RERANKERS`."""
+
+    group: str
+    name: str
+    revision: str = ""
+    encoding: Encoding = Encoding()
+    plugin_revision: str = ""
+
+
+class ModelHost(Protocol):
+    """The `LocalModels` of this process, or in a read worker those of the primary."""
+
+    async def run(self, model: ModelChoice, task: Task) -> npt.NDArray[Any]: ...
+    async def inspect(self, name: str, revision: str, encoding: Encoding) -> ArrayReply | None: ...
+    async def read_plugin_revision(self, name: str) -> str: ...
+
+
+@contextmanager
+def blame_model(name: str) -> Iterator[None]:
+    """Raise FunctionUnavailableError in place of a ValueError about the model's output."""
+    try:
+        yield
+    except ValueError as error:
+        raise FunctionUnavailableError(f"local model {name} gives a wrong answer: {error}") from None
+
+
 @cache
 def find_model(group: str, name: str) -> EntryPoint:
     """Return the entry point with this case-insensitive name. Raises RequestError if none is installed."""
@@ -156,7 +184,7 @@ class _RunningModel:
 
 
 class LocalModels:
-    """The local models of one process. Each subprocess starts on first use."""
+    """The local models of a server or of a cluster's process. Each subprocess starts on first use."""
 
     def __init__(self, runtime: Runtime, policy: ProviderPolicy | None = None, events: Events = QUIET) -> None:
         self._runtime = runtime
@@ -193,28 +221,17 @@ class LocalModels:
         if reply.differs_from_graph and model not in self._misread:
             self._misread.append(model)
 
-    async def call(
-        self,
-        group: str,
-        name: str,
-        task: Task,
-        read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]],
-        revision: str = "",
-        encoding: Encoding | None = None,
-        plugin_revision: str = "",
-    ) -> npt.NDArray[Any]:
-        """Run the model and return `read` applied to its output, a float32 or int8 array with a row per text.
+    async def run(self, model: ModelChoice, task: Task) -> npt.NDArray[Any]:
+        """Return the model's output, a float32 or int8 array with a row per text.
 
-        `read` raises ValueError for invalid output. Raises RequestError if the model is unknown, unusable or not
-        allowed, and CompanionError or FunctionUnavailableError if it fails.
+        Raises RequestError if the model is unknown, unusable or not allowed, and CompanionError or
+        FunctionUnavailableError if it fails.
         """
-        key, is_plugin = await self._resolve(_ModelKey(group, name, revision, encoding or Encoding()))
-        try:
+        key, is_plugin = await self._resolve(_ModelKey(model.group, model.name, model.revision, model.encoding))
+        with blame_model(key.name):
             if is_plugin:
-                return read(await self._call_plugin(key, task, plugin_revision))
-            return read(_to_array(await self._call_encoder(key, task), task))
-        except ValueError as error:
-            raise FunctionUnavailableError(f"local model {key.name} gives a wrong answer: {error}") from None
+                return await self._call_plugin(key, task, model.plugin_revision)
+            return _to_array(await self._call_encoder(key, task), task)
 
     async def inspect(self, name: str, revision: str, encoding: Encoding) -> ArrayReply | None:
         """Fetch an embedding model, and return its revision and how a new function runs it.
@@ -347,9 +364,7 @@ class LocalModels:
 async def _request(process: RpcSubprocess, key: _ModelKey, task: Task) -> ArrayReply:
     reply = msgspec.msgpack.decode(await process.call(msgspec.msgpack.encode(task)), type=ArrayReply)
     if reply.is_too_long:
-        refusal = ProviderRefusedError(f"local model [{key.name}]: {reply.refusal}")
-        refusal.http_status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
-        raise refusal
+        raise TextRefusedError(f"local model [{key.name}]: {reply.refusal}")
     if reply.refusal:
         raise RequestError(f"local model [{key.name}] cannot be used: {reply.refusal}")
     return reply

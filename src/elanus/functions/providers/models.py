@@ -10,7 +10,6 @@ import hashlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from http import HTTPStatus
 from typing import Final
 
 import msgspec
@@ -28,7 +27,7 @@ from elanus.functions.encoders.config import GRAPH_POOLING, POOLING_MODES, Encod
 from elanus.functions.parameters import Parameters, lowercase_keys
 from elanus.functions.providers import embedding, rerank
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.functions.providers.batches import may_concern_text, plan_batches, split_on_refusal
+from elanus.functions.providers.batches import TextRefusedError, may_concern_text, plan_batches, split_on_refusal
 from elanus.functions.providers.endpoint import ProviderConfig
 from elanus.functions.providers.local import (
     BATCH,
@@ -36,7 +35,10 @@ from elanus.functions.providers.local import (
     RERANKERS,
     TEXTS_PER_CORE,
     LocalModels,
+    ModelChoice,
+    ModelHost,
     Task,
+    blame_model,
     may_be_encoder,
 )
 from elanus.functions.providers.query_cache import QueryEmbeddingCache
@@ -137,7 +139,7 @@ class Embedder:
                     if len(batch) == 1 and len(texts) > 1 and may_concern_text(refusal):
                         row = pc.index(texts, words[part.start]).as_py()
                         item = "query" if are_queries else "row"
-                        raise _refuse_text(f"{refusal.message} (for the text of {item} {row})") from None
+                        raise TextRefusedError(f"{refusal.message} (for the text of {item} {row})") from None
                     raise
                 finished.keep(key, found, "")
             vectors[part] = found
@@ -172,7 +174,7 @@ class Embedder:
                     raise
                 message = error.message
             await self._call_once([PROBE_TEXT])
-        raise _refuse_text(message)
+        raise TextRefusedError(message)
 
     async def embed_queries(self, texts: pa.Array) -> Vectors:
         """Embed query texts through the cache, so that a cached text always gets the same vector."""
@@ -185,13 +187,6 @@ class Embedder:
                 known[word] = vector
                 cached.keep((self.identity, word), vector, word)
         return np.stack([known[word] for word in words])
-
-
-def _refuse_text(message: str) -> ProviderRefusedError:
-    """Return a refusal after which `split_on_refusal` halves the batch, or skips its only text."""
-    refusal = ProviderRefusedError(message)
-    refusal.http_status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
-    return refusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +219,10 @@ class RerankModel:
 
 
 class Models:
-    """The factory of a process's models. `within_s` and `calls_max` are passed to `ProviderCalls`."""
+    """The factory of a process's models. `within_s` and `calls_max` are passed to `ProviderCalls`.
+
+    `local` runs the local models; by default, subprocesses of this process do.
+    """
 
     def __init__(
         self,
@@ -233,11 +231,12 @@ class Models:
         within_s: float = 30.0,
         calls_max: int = 8,
         events: Events = QUIET,
+        local: ModelHost | None = None,
     ) -> None:
         self._clock = runtime.clock
         self._allowance = allowance or ProviderPolicy()
         self._calls = ProviderCalls(runtime, within_s, calls_max)
-        self.local = LocalModels(runtime, self._allowance, events)
+        self.local = local or LocalModels(runtime, self._allowance, events)
         self.is_paused = False
         """Whether embedding fails as unavailable, so that background work costs nothing while no user is there."""
         # One request gets half of the call slots, so that a large insert does not block searches.
@@ -289,12 +288,14 @@ class Models:
         name, revision = Parameters(params).text("model_name"), Parameters(params).text(REVISION)
         plugin_revision = Parameters(params).text(PLUGIN_REVISION)
         encoding = read_encoding(params) if pooling.is_recorded(params) else Encoding()
+        model = ModelChoice(EMBEDDINGS, name, revision, encoding, plugin_revision)
 
         async def call(texts: list[str], are_queries: bool) -> Vectors:
             prompt = lowercase_keys(params).get(SEARCH_PROMPT if are_queries else INGESTION_PROMPT)
             task = Task(texts, are_queries=are_queries, prompt=prompt, dimension=field.dimension)
-            read = partial(validate_vectors, field=field)
-            return await self.local.call(EMBEDDINGS, name, task, read, revision, encoding, plugin_revision)
+            vectors = await self.local.run(model, task)
+            with blame_model(name):
+                return validate_vectors(vectors, field)
 
         return call
 
@@ -318,7 +319,9 @@ class Models:
         name, revision = Parameters(params).text("model_name"), Parameters(params).text(REVISION)
 
         async def call(query: str, texts: list[str]) -> Scores:
-            return await self.local.call(RERANKERS, name, Task(texts, query), validate_scores, revision)
+            scores = await self.local.run(ModelChoice(RERANKERS, name, revision), Task(texts, query))
+            with blame_model(name):
+                return validate_scores(scores)
 
         return call
 

@@ -4,6 +4,8 @@ A worker memory-maps the files and holds the growing rows of the shards that its
 by itself. It gets WAL records and metadata through this protocol, and forwards writes. The primary also serves
 `Coordinator` and `Streaming`. A worker serves `WorkerMetrics`, `ProxyCache`, and, to receive the primary's commands,
 `Streaming` and `Query`.
+
+What belongs to the whole server exists only in the primary: the token buckets of rate limits, and the local models.
 """
 
 from __future__ import annotations
@@ -13,6 +15,8 @@ from typing import Protocol
 import msgspec
 import numpy as np
 
+from elanus.functions.encoders.config import Encoding
+from elanus.functions.providers.local import ArrayReply, ModelChoice, Task
 from elanus.meta.store import Item
 from elanus.model.channel import Position
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
@@ -34,6 +38,19 @@ class WorkerMetrics(Protocol):
     async def metrics(self) -> bytes:
         """Return the metrics in Prometheus text format."""
         ...
+
+
+class PrimaryModels(Protocol):
+    """The primary's `LocalModels`, as a worker's `ModelHost`. A call lasts if the model has to be downloaded."""
+
+    @call(Effect.NOTHING, lasts=True)
+    async def run(self, model: ModelChoice, task: Task) -> np.ndarray: ...
+
+    @call(Effect.NOTHING, lasts=True)
+    async def inspect(self, name: str, revision: str, encoding: Encoding) -> ArrayReply | None: ...
+
+    @call(Effect.NOTHING, lasts=True)
+    async def read_plugin_revision(self, name: str) -> str: ...
 
 
 class Primary(Protocol):

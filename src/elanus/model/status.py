@@ -121,6 +121,8 @@ class MemoryUse(StatusValue, frozen=True, kw_only=True):
     limit_bytes: int = 0
     used_bytes: int = 0
     consumers: dict[str, int] = {}
+    model_bytes: int = 0
+    """What the processes of local models hold. It is not part of the use, and causes no refusal."""
 
 
 class DiskUse(StatusValue, frozen=True, kw_only=True):

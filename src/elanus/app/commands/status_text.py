@@ -70,9 +70,13 @@ def collections_and_jobs(report: StatusReport) -> str:
 
 def memory_table(nodes: Sequence[NodeSummary]) -> str:
     """Format each node's memory by consumer. Read workers are left out, because the primary's `other` includes them."""
-    shown = [one for one in nodes if one.memory.consumers and "read worker" not in one.roles]
-    names = list(dict.fromkeys(name for one in shown for name, held in one.memory.consumers.items() if held))
-    rows = ((str(one.id), *(size(one.memory.consumers.get(name, 0)) for name in names)) for one in shown)
+    sizes_by_node = {
+        node.id: {**node.memory.consumers, "models (outside the limit)": node.memory.model_bytes}
+        for node in nodes
+        if node.memory.consumers and "read worker" not in node.roles
+    }
+    names = list(dict.fromkeys(name for sizes in sizes_by_node.values() for name, held in sizes.items() if held))
+    rows = ((str(node_id), *(size(sizes.get(name, 0)) for name in names)) for node_id, sizes in sizes_by_node.items())
     return table(("memory of node", *names), rows)
 
 

@@ -34,6 +34,9 @@ PIPE_BYTES: Final = 4096
 """The size of an atomic pipe write or read."""
 HANDLED: Final = tuple(one for one in signal.Signals if one.name in ("SIGTERM", "SIGINT", "SIGCHLD"))
 """By name, so that the module also imports where there is no SIGCHLD."""
+SHARING_INTERVAL_S_MIN: Final = 1.0
+SHARING_CPU_SHARE_MAX: Final = 0.005
+"""The share of a core with which the parent measures the memory that the processes share."""
 
 
 @dataclass(slots=True)
@@ -74,6 +77,7 @@ class ProcessPool:
         self._ends_with_input = ends_with_input
         self._processes: list[SupervisedProcess] = []
         self._table = ProcessTable()
+        self._sharing_due_s = 0.0
         self._reading, self._writing = os.pipe()
         os.set_blocking(self._reading, False)
         self._stopped_s = 0.0
@@ -101,7 +105,7 @@ class ProcessPool:
         received = [woken, self._reading, *([sys.stdin.fileno()] if self._ends_with_input else [])]
         while self._are_there() or not self._stopped_s:
             self._start_due()
-            self._table.publish([process.pid for process in self._processes])
+            self._update_table()
             ready, _, _ = select.select(received, [], [], self._until_due_s())
             if woken in ready:
                 os.read(woken, PIPE_BYTES)
@@ -117,6 +121,15 @@ class ProcessPool:
     def _are_there(self) -> bool:
         return any(process.pid for process in self._processes)
 
+    def _update_table(self) -> None:
+        earlier_pids = self._table.pids()
+        self._table.publish([process.pid for process in self._processes])
+        if not self._stopped_s and (self._table.pids() != earlier_pids or time.monotonic() >= self._sharing_due_s):
+            began_cpu_s = time.thread_time()
+            self._table.measure_sharing()
+            pause_s = (time.thread_time() - began_cpu_s) / SHARING_CPU_SHARE_MAX
+            self._sharing_due_s = time.monotonic() + max(pause_s, SHARING_INTERVAL_S_MIN)
+
     # --- starting ---------------------------------------------------------------------------------------------------
     def _start_due(self) -> None:
         now_s = time.monotonic()
@@ -130,7 +143,7 @@ class ProcessPool:
 
     def _until_due_s(self) -> float | None:
         due_s = [process.due_s for process in self._processes if not process.pid]
-        return max(0.0, min(due_s) - time.monotonic()) if due_s and not self._stopped_s else None
+        return None if self._stopped_s else max(0.0, min([self._sharing_due_s, *due_s]) - time.monotonic())
 
     def _fork(self, begin: Callable[[], NoReturn]) -> int:
         parent_pid, tie = os.getpid(), end_with_parent(signal.SIGKILL)

@@ -204,6 +204,13 @@ class System(ABC):
     def anonymous_bytes(self, pid: int) -> int:
         """Return the memory of a process that no file backs; 0 if it has ended or the system does not report it."""
 
+    def shared_anonymous_bytes(self, pid: int) -> int:
+        """Return how much of `anonymous_bytes` falls to other processes if each page is divided among its users.
+
+        Slow for a large process. Returns 0 if the system does not report it.
+        """
+        return 0
+
     def total_anonymous_bytes(self) -> int:
         """Return the `anonymous_bytes` of all processes of the machine; 0 if the system does not report it."""
         return 0

@@ -12,10 +12,11 @@ import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
-from elanus.base.platform.cgroups import read_counter
+from elanus.base.platform.cgroups import read_counter, read_words
 from elanus.base.platform.interpreter import python_command
 from elanus.base.platform.posix import Posix, last_error, libc
 
@@ -113,6 +114,12 @@ class Linux(Posix):
     def anonymous_bytes(self, pid: int) -> int:
         resident, file_backed = _memory_bytes(pid)
         return resident - file_backed
+
+    def shared_anonymous_bytes(self, pid: int) -> int:
+        sizes_kib = dict(pairwise(read_words(Path(f"/proc/{pid}/smaps_rollup"))))
+        if "Pss_Anon:" not in sizes_kib:  # The process has ended, or Linux is older than 5.3.
+            return 0
+        return 1024 * (int(sizes_kib["Anonymous:"]) - int(sizes_kib["Pss_Anon:"]))
 
     def total_anonymous_bytes(self) -> int:
         return 1024 * read_counter(Path("/proc/meminfo"), "AnonPages:")

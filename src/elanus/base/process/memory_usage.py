@@ -1,7 +1,7 @@
 """Measures the anonymous memory (`RssAnon`) of a server: of this process, or of all processes in its pool.
 
 File-backed pages are not counted, because the OS can reclaim them. Pages that forked processes still share are counted
-once per process, which errs on the safe side.
+once. Finding them walks the page tables, so the pool's parent does that now and then, and publishes a correction.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ class ProcessTable:
 
     def __init__(self) -> None:
         self._pids = memoryview(mmap.mmap(-1, 4 * POOL_PROCESSES_MAX)).cast("i")
+        self._overcount = memoryview(mmap.mmap(-1, 8)).cast("q")
 
     def publish(self, pids: Sequence[int]) -> None:
         """Record the process in each slot; 0 for a slot whose process is not running."""
@@ -38,6 +39,18 @@ class ProcessTable:
     def pids(self) -> set[int]:
         """Return the ids of the running processes."""
         return set(self._pids.tolist()) - {0}
+
+    @property
+    def overcount_bytes(self) -> int:
+        """By how much the sum of the processes' `anonymous_bytes` exceeds what they and the parent hold."""
+        return self._overcount[0]
+
+    def measure_sharing(self) -> None:
+        """Update `overcount_bytes`. Only the parent calls this."""
+        parent_bytes = anonymous_bytes(os.getpid())
+        # A process shares more than it has inherited only for a moment, while it starts a subprocess.
+        shared_bytes = sum(min(SYSTEM.shared_anonymous_bytes(pid), parent_bytes) for pid in {*self.pids(), os.getpid()})
+        self._overcount[0] = max(0, shared_bytes - parent_bytes)
 
 
 def anonymous_bytes(pid: int) -> int:
@@ -51,8 +64,10 @@ COUNTED_CHILDREN: set[int] = set()
 
 def server_memory_bytes() -> int:
     """Return the anonymous memory of this process, its counted children and the others in its pool."""
-    others = set() if ProcessTable.joined is None else ProcessTable.joined.pids()
-    return sum(map(anonymous_bytes, others | COUNTED_CHILDREN | {os.getpid()}))
+    pids, pool = COUNTED_CHILDREN | {os.getpid()}, ProcessTable.joined
+    if pool is None:
+        return sum(map(anonymous_bytes, pids))
+    return max(0, sum(map(anonymous_bytes, pids | pool.pids())) - pool.overcount_bytes)
 
 
 class HeapGrowth:

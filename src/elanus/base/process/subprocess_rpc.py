@@ -101,6 +101,11 @@ class RpcSubprocess:
             self._job = self._runtime.tasks.spawn(self._supervise(), name=self._name)
         return unwrap_response(self._name, await request.response)
 
+    def measure_memory(self) -> int:
+        """Return the subprocess's anonymous memory in bytes; 0 unless it runs."""
+        process = self._process
+        return 0 if process is None or process.returncode is not None else SYSTEM.anonymous_bytes(process.pid)
+
     async def close(self) -> None:
         """Kill the subprocess, if it runs, and wait until it has exited."""
         if self._job is not None:

@@ -198,6 +198,11 @@ class LocalModels:
         self._misread: deque[tuple[str, str, str]] = deque(maxlen=MISREAD_MODELS_MAX)
         self._checked: set[tuple[str, str]] = set()
 
+    def measure_memory(self) -> int:
+        """Return the anonymous memory of the models' processes, in bytes."""
+        encoders = [process for model in self._encoders.values() for process in (model.queries, model.ingestion)]
+        return sum(process.measure_memory() for process in (*encoders, *self._plugins.values()))
+
     def list_misread(self) -> tuple[tuple[str, str, str], ...]:
         """Return the name, revision and pooling of each model whose export is known to pool in another way."""
         return tuple(self._misread)

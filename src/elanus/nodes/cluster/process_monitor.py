@@ -61,7 +61,12 @@ class ProcessMonitor:
     async def process_report(self) -> ProcessReport:
         report, budget = self.describe(), self._memory
         consumers = budget.consumers()
-        memory = MemoryUse(limit_bytes=budget.limit_bytes, used_bytes=sum(consumers.values()), consumers=consumers)
+        memory = MemoryUse(
+            limit_bytes=budget.limit_bytes,
+            used_bytes=sum(consumers.values()),
+            consumers=consumers,
+            model_bytes=0 if self.local_models is None else self.local_models.measure_memory(),
+        )
         return replace(
             report,
             node=replace(report.node, memory=memory, log_level=self.log_level),

@@ -12,7 +12,7 @@ import { sum } from "./format.js";
  * @property {string} address
  * @property {number} upS
  * @property {number} residentBytes
- * @property {{limitBytes: number, usedBytes: number, consumers: Record<string, number>}} memory
+ * @property {{limitBytes: number, usedBytes: number, modelBytes?: number, consumers: Record<string, number>}} memory
  * @property {{freeBytes: number, totalBytes: number} | null} disk
  * @property {number} segments
  * @property {number} segmentBytes

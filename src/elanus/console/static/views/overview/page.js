@@ -114,16 +114,17 @@ function charts() {
 }
 
 /** @param {Status} status */
-function memory({ nodes }) {
+function memory(status) {
+  // The primary's budget includes its read workers.
+  const nodes = status.nodes.filter((node) => !node.roles.includes("read worker"));
   const names = [...new Set(nodes.flatMap((node) => Object.keys(node.memory.consumers)))];
   /** @type {[string, number][]} */
   const parts = names.map((name) => [sentenceCase(name), sum(nodes.map((node) => node.memory.consumers[name] ?? 0))]);
   const [used, limit] = [sum(parts.map(([, size]) => size)), sum(nodes.map((node) => node.memory.limitBytes))];
-  return card(
-    "Memory",
-    limit ? `${bytes(used)} of ${bytes(limit)}` : bytes(used),
-    padded(stackedBar(parts, bytes, limit)),
-  );
+  const modelBytes = sum(nodes.map((node) => node.memory.modelBytes ?? 0));
+  const budget = limit ? `${bytes(used)} of ${bytes(limit)}` : bytes(used);
+  const models = modelBytes ? `, and ${bytes(modelBytes)} in local models` : "";
+  return card("Memory", budget + models, padded(stackedBar(parts, bytes, limit)));
 }
 
 /** @param {Status} status */

@@ -31,12 +31,14 @@ QUICK := tests/test_architecture.py tests/base tests/expr tests/quotas tests/row
 CORE = $(shell grep '^tests/' tests/core.txt)
 # Each worker imports everything, so more would only add CPU time to so short a run.
 CORE_WORKERS_MAX := 8
+# The tests that reach their server only through clients and routes, which `make test-workers` repeats.
+SERVED := tests/clients
 # Which extended tests run; `make test-long` lifts the restriction.
 TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check check-console check-workflows test-console screenshots test test-rest properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest test-newest-python \
-	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench bench-docs sim sim-hunt clean
+	test-workers test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench bench-docs sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -95,7 +97,7 @@ test-rest: $(READY_TESTS) ## The other tests that need neither; part of `make ci
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: lint types check-console docs test-rest test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: the other short tests, extended tests, a cluster, brokers, the wheel
+ci: lint types check-console docs test-rest test-extended test-timed test-concurrent test-workers test-older-client test-versions test-integrations ## What CI runs after `make test`: the other short tests, extended tests, a cluster, brokers, the wheel
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, the short tests on the newest Python: hours
 	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
@@ -138,6 +140,9 @@ test-drills: test-extended
 test-beside: test-concurrent
 test-waiting: test-serial
 test-newest: test-older-client
+
+test-workers: $(READY_TESTS) ## Client-facing tests against servers with read workers, the default from four cores on; Linux only; part of `make ci`
+	@TEST_PROCESSES=4 $(PY) -m pytest $(WORKERS) -m "not extended" $(SERVED)
 
 test-older-client: $(READY_OLDER) ## Client-facing tests with pymilvus 2.6 in the server, in the client and in both; part of `make ci`
 	@ELANUS_OTHER_CLIENT=$(OLDER) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients

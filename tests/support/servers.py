@@ -8,16 +8,21 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+
+import psutil
 
 from elanus.app import embedded_link
 from tests.support import forked
 from tests.support.launcher import ELANUS, LocalCluster, kill, launch, serve_words, stop
 from tests.support.services import free_port
+from tests.support.waiting import wait_until
 
 ANNOUNCE_S_MAX = 60.0
 COMMAND_S_MAX = 120.0
+PROCESSES = int(os.environ.get("TEST_PROCESSES", "1"))
+"""The processes of a server whose test names no number. `make test-workers` raises it."""
 
 # Small sizes keep flushes, index builds and merges running continuously.
 BUSY = (
@@ -48,6 +53,9 @@ class LocalServer:
             # Port 0 may be that of an earlier server. While an old client waits to reconnect to it, gRPC fails the
             # calls of every new client of that address in this process.
             flags = (*flags, "--port", str(free_port()))
+        if "--processes" not in flags:
+            flags = (*flags, "--processes", str(PROCESSES))
+        self._process_count = int(flags[flags.index("--processes") + 1])
         words = serve_words(directory, *flags)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
         self.process: subprocess.Popen[str] | forked.Forked
@@ -59,14 +67,26 @@ class LocalServer:
         self.address = ""
 
     def wait_ready(self) -> LocalServer:
-        """Wait until the server has printed its address."""
+        """Wait until the server has printed its address, and all its read workers listen."""
         assert self.process.stdout is not None
         self.announcement = self.process.stdout.readline().strip()
         if " on " not in self.announcement:
             self.process.wait(ANNOUNCE_S_MAX)
             raise StartRefusedError(self.process.returncode, self.errors())
         self.address = self.announcement.partition(" on ")[2].split(",")[0]
+        if self._process_count > 1:
+            wait_until(lambda: len(self.list_listeners()) == self._process_count, self.errors)
         return self
+
+    def list_listeners(self) -> list[psutil.Process]:
+        """Return those of a server's several processes that accept clients."""
+        port, listeners = int(self.address.rpartition(":")[2]), []
+        for child in psutil.Process(self.process.pid).children():
+            with suppress(psutil.NoSuchProcess):
+                sockets = child.net_connections("tcp")
+                if any(bound.status == psutil.CONN_LISTEN and bound.laddr.port == port for bound in sockets):
+                    listeners.append(child)
+        return listeners
 
     @property
     def uri(self) -> str:
@@ -85,11 +105,22 @@ class LocalServer:
 
     def kill(self) -> None:
         """Send SIGKILL, if the process still runs, and wait for it to exit."""
+        has_children = self._process_count > 1 and self.is_alive
+        children = psutil.Process(self.process.pid).children() if has_children else []
         kill(self.process)
+        wait_until(lambda: all(map(has_exited, children)), "the processes to release the directory and the port")
 
     def stop(self) -> int:
         """Send a stop signal and return the exit code."""
         return stop(self.process)
+
+
+def has_exited(process: psutil.Process) -> bool:
+    """Return whether all threads of a process have ended. In a container, an orphan may never be reaped."""
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1
+    except psutil.NoSuchProcess:
+        return True
 
 
 def elanus(*words: str) -> subprocess.CompletedProcess[str]:

@@ -13,11 +13,14 @@ import pytest
 from tools.tiny_models import WIDTH, WORDS, write_bert, write_json, write_lookup, write_safetensors
 
 from elanus.functions.encoders import onnx_network
-from elanus.functions.encoders.config import UnusableModelError
+from elanus.functions.encoders.config import Encoding, UnusableModelError
 from elanus.functions.encoders.encoder import Encoder, group_by_length, load_encoder
 from elanus.functions.encoders.model_files import fetch_model
 from elanus.functions.providers import local
 from elanus.functions.providers.models import Embedder, Models
+from elanus.model.errors import ProviderRefusedError
+from elanus.nodes.protocols.codec import through_codec
+from elanus.nodes.read_workers.protocol import PrimaryModels
 from tests.functions.model_worlds import VECTOR, with_models
 from tests.support.services import pause_process
 
@@ -185,3 +188,23 @@ def test_least_recently_used_model_is_unloaded(tmp_path: Path, monkeypatch: pyte
     for name in "abc":
         write_bert(tmp_path / name)
     assert with_models(work)[0] == [1, 0, 1]
+
+
+@pytest.mark.slow
+def test_read_workers_long_text_fails_only_its_own_call(tmp_path: Path) -> None:
+    table = write_lookup(tmp_path)
+    architecture = {"model_type": "bert", "max_position_embeddings": 8192, "num_attention_heads": 16}
+    write_json(tmp_path / "config.json", architecture)
+
+    async def work(models: Models) -> None:
+        models.local._bytes_max = 12 * 16 * 100**2
+        models.local = through_codec(models.local, PrimaryModels)
+        assert (await models.local.inspect(str(tmp_path), "", Encoding())).encoding.tokens_max == 100
+        batches = [["owl", "owl " * 500], *([text] for text in TEXTS)]
+        calls = (embedder(models, tmp_path).embed(pa.array(texts)) for texts in batches)
+        refusal, *vectors = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(refusal, ProviderRefusedError) and "(for the text of row 1)" in refusal.message
+        expected = [token_rows(table, text).mean(axis=0) for text in TEXTS]
+        np.testing.assert_allclose(np.concatenate(vectors), expected, atol=1e-5)
+
+    with_models(work)

@@ -15,6 +15,7 @@ import pytest
 
 from elanus.base.errors import ElanusError
 from elanus.base.process.subprocess_rpc import CompanionError
+from elanus.functions.providers.local import RERANKERS, Task
 from elanus.functions.providers.models import Models
 from elanus.model.errors import FunctionUnavailableError, RequestError
 from elanus.model.schema import FieldSchema
@@ -127,3 +128,11 @@ def test_unusable_models_are_rejected(name: str, kind: type[ElanusError], text: 
 
     with pytest.raises(kind, match=text):
         with_models(work)
+
+
+def test_released_call_reads_the_output() -> None:
+    async def work(models: Models) -> None:
+        for call in (models.local.call, models.local.ask):
+            assert await call(RERANKERS, "overlap", Task(["ab", "c"], "abc"), np.sum) == 3
+
+    with_models(work)

@@ -29,13 +29,17 @@ class ProviderRefusedError(RequestError):
 class BadParameterError(ElanusError):
     """An invalid parameter.
 
-    The message is `text`, ': invalid parameter', any expected and actual values, and `advice`.
+    The message is `text`, ': invalid parameter', any expected and actual values, and `advice`. A copy, or
+    one from another process, has only the message.
     """
 
     code = 1100
     action = Action.FIX_REQUEST
+    reason = ""
+    advice = ""
 
     def __init__(self, text: str, *, expected: object = None, actual: object = None, advice: str = "") -> None:
+        self.reason, self.advice = text, advice
         tail = ("" if expected is None and actual is None else f"[expected={expected}][actual={actual}]") + advice
         super().__init__(f"{text}: invalid parameter{tail}" if text else f"invalid parameter{tail}")
 

@@ -141,15 +141,15 @@ def validate_added_field(
     check_text_fields(msgspec.structs.replace(schema, fields=(*schema.fields, field)))
     try:
         return stored_default(field, zone)
-    except (BadParameterError, RequestError) as error:
-        reason, advice = error.message, ""
-        if isinstance(error, BadParameterError):
-            reason, _, advice = reason.rpartition(": invalid parameter")
-        # Milvus prints the error's Go form here.
-        raise BadParameterError(
-            f"invalid default value of field, name: {field.name}, err: %!w(*errors.errorString=&{{{reason}}})",
-            advice=advice,
-        ) from None
+    except BadParameterError as error:
+        raise _refuse_default(field, error.reason, error.advice) from None
+    except RequestError as error:
+        raise _refuse_default(field, error.message) from None
+
+
+def _refuse_default(field: FieldSchema, reason: str, advice: str = "") -> BadParameterError:
+    go_error = f"%!w(*errors.errorString=&{{{reason}}})"  # Milvus prints this form.
+    return BadParameterError(f"invalid default value of field, name: {field.name}, err: {go_error}", advice=advice)
 
 
 def _check_counts(schema: CollectionSchema, limits: SchemaLimits) -> None:

@@ -75,6 +75,19 @@ _DEADLINE_SLACK_S: Final = 0.1
 """A client starts its timer first, so its cancellation can arrive this much before the deadline that it sent."""
 
 
+class _Entry(msgspec.Struct, frozen=True, kw_only=True):
+    """A way into the dispatcher. `shields_writes`: its transport lets a mutating call run to its end."""
+
+    decodes_request: bool
+    encodes_outcome: bool
+    shields_writes: bool
+
+
+_BYTES: Final = _Entry(decodes_request=True, encodes_outcome=True, shields_writes=True)
+_STATEMENT: Final = _Entry(decodes_request=False, encodes_outcome=True, shields_writes=True)
+_VALUES: Final = _Entry(decodes_request=False, encodes_outcome=False, shields_writes=False)
+
+
 class _Progress(msgspec.Struct):
     """How far a call has got, for its report."""
 
@@ -212,15 +225,15 @@ class RpcDispatcher:
         Raises only CancelledError, ReadRefusedError, and CallerError if the caller is not authenticated or authorized.
         The server must let a mutating call run to its end.
         """
-        return self._run(caller, CALLS[name], None, data)
+        return self._run(_BYTES, caller, CALLS[name], None, data)
 
     def handle_decoded(self, caller: Caller, call: Call, request: Any) -> Coroutine[Any, Any, bytes | None]:
         """Like `handle_bytes`, for a request that is already decoded."""
-        return self._run(caller, call, request, b"")
+        return self._run(_STATEMENT, caller, call, request)
 
     def handle_call(self, caller: Caller, call: Call, request: Any) -> Coroutine[Any, Any, Any]:
         """Like `handle`, for a call that need not be in the table."""
-        return self._run(caller, call, request, None)
+        return self._run(_VALUES, caller, call, request)
 
     def defer_read(
         self, name: str, caller: Caller, size_bytes: int, resume: Callable[[ReadOutcome], None]
@@ -238,7 +251,7 @@ class RpcDispatcher:
 
     def _start_deferred(self, read: DeferredRead) -> ReadHandler:
         self._queue.release(read.ticket)
-        return partial(self._run, read.caller, CALLS[read.name], None, deferred=read)
+        return partial(self._run, _BYTES, read.caller, CALLS[read.name], None, deferred=read)
 
     def _refuse_deferred(self, read: DeferredRead) -> bytes | ReadRefusedError:
         self._end_deferred(read, OverloadedError.code)
@@ -252,9 +265,15 @@ class RpcDispatcher:
         self._record_end(read.name, read.caller, user, read.ticket, _Progress(None), code, read.received_s)
 
     async def _run(
-        self, caller: Caller, call: Call, request: Any, data: bytes | None, deferred: DeferredRead | None = None
+        self,
+        entry: _Entry,
+        caller: Caller,
+        call: Call,
+        request: Any,
+        data: bytes = b"",
+        deferred: DeferredRead | None = None,
     ) -> Any:
-        """Authenticate, queue, time and count a call. With `data`, encode the outcome, and decode a missing request."""
+        """Authenticate, queue, time and count a call. Its request is in `data` if the entry decodes it."""
         name = call.name
         user, ticket, code = "", None, ABANDONED_CODE  # Only a cancellation leaves this code.
         progress = _Progress(request)
@@ -262,22 +281,22 @@ class RpcDispatcher:
         try:
             if self.gate is not None:
                 user = await self.identify(caller, name)
-            arguments = caller, call, user, data, progress
+            arguments = entry, caller, call, user, data, progress
             if deferred is not None:
                 ticket = deferred.ticket
                 assert deferred.charge is not None
                 response = await self._queue.run_charged(ticket, deferred.charge, self._serve, *arguments)
             else:
                 if name not in UNQUEUED_CALLS:
-                    ticket = _create_ticket(user, caller, len(data or b""), is_write=call.mutates)
+                    ticket = _create_ticket(user, caller, len(data), is_write=call.mutates)
                 serving = self._serve_in_turn(ticket, *arguments)
-                is_shielded = data is None and call.mutates  # With `data`, the transport shields a write.
+                is_shielded = call.mutates and not entry.shields_writes
                 response = await (self.run_shielded(name, serving) if is_shielded else serving)
             code = 0
             return response
         except Exception as error:
             code = _code_of(error)
-            if data is None or isinstance(error, CallerError):
+            if not entry.encodes_outcome or isinstance(error, CallerError):
                 raise
             if isinstance(error, OverloadedError) and _needs_grpc_refusal(caller, call):
                 raise ReadRefusedError(error.message) from error
@@ -314,10 +333,12 @@ class RpcDispatcher:
             queue_s = 0.0 if ticket is None else ticket.waited_s
             observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording, queue_s))
 
-    async def _serve(self, caller: Caller, call: Call, user: str, data: bytes | None, progress: _Progress) -> Any:
+    async def _serve(
+        self, entry: _Entry, caller: Caller, call: Call, user: str, data: bytes, progress: _Progress
+    ) -> Any:
         """Decode, run and encode a call whose turn has come."""
         name, observer, compute, request = call.name, self.observer, self._runtime.compute, progress.request
-        if data is not None and request is None:
+        if entry.decodes_request:
             is_small = _DECODED_BYTE_US * len(data) <= INLINE_US_MAX
             request = progress.request = (
                 call.decode(data, caller.database)
@@ -329,10 +350,9 @@ class RpcDispatcher:
         handling = self._run_handler(caller, call, request, user)
         if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
             handling, progress.recording = recording.run(handling), recording
-        if data is None:
-            progress.reply = await handling
-            return progress.reply
         reply = progress.reply = await handling
+        if not entry.encodes_outcome:
+            return reply
         is_small = BYTE_US * _column_bytes(reply) <= INLINE_US_MAX
         response = call.encode(request, reply) if is_small else await compute.run(call.encode, request, reply)
         if len(response) > RESPONSE_BYTES_MAX:

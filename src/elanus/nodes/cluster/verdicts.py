@@ -215,20 +215,45 @@ def _blame_links(reports: Reports, unfit_ids: Collection[int]) -> dict[int, Verd
     links = [link for link in reports.list_links() if judged_ids.issuperset(link.ends)]
     unfit: dict[int, Verdict] = {}
     while lasting := [link for link in links if link.result.is_lasting]:
-        ranks = []
-        for node_id in {node_id for link in lasting for node_id in link.ends}:
-            testimony = _list_testimony(reports, node_id, lasting, unfit.keys())
-            is_excused = all(result is not None and not result.passes for _, result in testimony)
-            units = {reports.records[link.other_end(node_id)].unit for link in links if node_id in link.ends}
-            ranks.append((is_excused, -len(units), _BLAME_ORDER.index(reports.records[node_id].role), node_id))
-        culprit_id = min(ranks)[-1]
-        testimony = _list_testimony(reports, culprit_id, lasting, unfit.keys())
-        is_proven = any(link.result.is_failing and result and result.passes for link, result in testimony)
-        if is_proven or culprit_id not in unfit_ids:
-            own_links = [link for link in links if culprit_id in link.ends]
-            unfit[culprit_id] = _describe_links(reports, culprit_id, own_links, "" if is_proven else NO_WITNESS)
-        links = [link for link in links if culprit_id not in link.ends]
+        suspect_ids = {node_id for link in lasting for node_id in link.ends}
+        suspects = [_examine(reports, node_id, links, unfit.keys()) for node_id in suspect_ids]
+        culprit = min(suspects, key=_rank_for_blame)
+        if culprit.is_proven or culprit.node_id not in unfit_ids:
+            kept_because = "" if culprit.is_proven else NO_WITNESS
+            unfit[culprit.node_id] = _describe_links(reports, culprit.node_id, culprit.links, kept_because)
+        links = [link for link in links if culprit.node_id not in link.ends]
     return unfit
+
+
+class _Suspect(NamedTuple):
+    """A node at one end of broken links."""
+
+    node_id: int
+    role: str
+    links: list[_Link]
+    unit_count: int
+    """The number of units at their other ends."""
+    is_excused: bool
+    """Every witness fails in its place too."""
+    is_proven: bool
+    """A witness passes where it fails."""
+
+
+def _examine(reports: Reports, node_id: int, links: Sequence[_Link], blamed_ids: Collection[int]) -> _Suspect:
+    own_links = [link for link in links if node_id in link.ends]
+    testimony = _list_testimony(reports, node_id, [link for link in links if link.result.is_lasting], blamed_ids)
+    return _Suspect(
+        node_id,
+        reports.records[node_id].role,
+        own_links,
+        unit_count=len({reports.records[link.other_end(node_id)].unit for link in own_links}),
+        is_excused=all(result is not None and not result.passes for _, result in testimony),
+        is_proven=any(link.result.is_failing and result and result.passes for link, result in testimony),
+    )
+
+
+def _rank_for_blame(suspect: _Suspect) -> tuple[bool, int, int, int]:
+    return suspect.is_excused, -suspect.unit_count, _BLAME_ORDER.index(suspect.role), suspect.node_id
 
 
 def _list_testimony(

@@ -114,15 +114,6 @@ def derive_hold_id(secret: str) -> str:
     return hashlib.sha256(secret.encode()).hexdigest()[:HOLD_ID_LENGTH]
 
 
-def history_ms(collection: Mapping[str, str], database: Mapping[str, str]) -> int:
-    """Return how long a collection's history is retained, given its properties and its database's; 0 if it is off.
-
-    An invalid value, which an earlier release may have stored, turns it off.
-    """
-    seconds = parse_int64(collection.get(HISTORY_PROPERTY, database.get(HISTORY_PROPERTY, "0"))) or 0
-    return 1000 * seconds if 0 < seconds <= HISTORY_S_MAX else 0
-
-
 def check_history(properties: Mapping[str, str]) -> None:
     """Raise BadParameterError if the property is invalid."""
     seconds = parse_int64(properties.get(HISTORY_PROPERTY, "0"))

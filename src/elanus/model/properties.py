@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Flag, auto
 from typing import Any, Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -398,8 +398,20 @@ def normalize_denials(properties: Mapping[str, str]) -> dict[str, str]:
     return {key: "true" if key in denial_keys and text in ("1", "t", "T") else text for key, text in properties.items()}
 
 
+def read_property(properties: Mapping[str, str], key: str) -> Any:
+    """Return the value in effect of a declared property."""
+    return PROPERTIES[key].read(properties)
+
+
+def history_ms(collection: Mapping[str, str], database: Mapping[str, str]) -> int:
+    """Return how long a collection's history is retained, given its properties and its database's; 0 if it is off."""
+    seconds: int = read_property(collection if HISTORY_PROPERTY in collection else database, HISTORY_PROPERTY)
+    return 1000 * seconds
+
+
 def is_enabled(properties: Mapping[str, str], key: str, *, default: bool | None = None) -> bool:
     """Return a boolean property. A missing or invalid one has `default`, or else the declared default."""
-    if default is None:
-        default = key in PROPERTIES and bool(PROPERTIES[key].default)
-    return {"true": True, "false": False}.get(properties.get(key, "").lower(), default)
+    declared = PROPERTIES.get(key) or _switch(key, "")
+    if default is not None:
+        declared = replace(declared, default=default)
+    return declared.read(properties) is True

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -27,14 +27,6 @@ def parse_target(value: object) -> float:
     if not 0 < target <= 1:
         raise BadParameterError(f"invalid {TARGET_RECALL} value: {value}, expected: a number above 0 and at most 1")
     return target
-
-
-def collection_target(properties: Mapping[str, str]) -> float | None:
-    """Return a collection's target, if it has a valid one. Earlier releases stored any value."""
-    try:
-        return parse_target(properties[TARGET_RECALL]) if TARGET_RECALL in properties else None
-    except BadParameterError:
-        return None
 
 
 class RecallSums(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ import msgspec
 import numpy as np
 
 from elanus.model.columns import Column, Mask
+from elanus.model.properties import read_property
 from elanus.model.schema import TTL_FIELD_PROPERTY, TTL_PROPERTY, CollectionSchema
 from elanus.model.timestamp import compose
 
@@ -36,7 +37,8 @@ def unexpired_mask(column: Column, now_us: int) -> Mask:
 
 def ttl_ms(properties: Mapping[str, str]) -> int:
     """Return the collection's TTL in milliseconds, or 0 if it has none."""
-    return max(int(properties.get(TTL_PROPERTY, "0") or "0"), 0) * 1000
+    seconds: int = read_property(properties, TTL_PROPERTY)
+    return 1000 * seconds
 
 
 def has_ttl(properties: Mapping[str, str]) -> bool:

@@ -13,7 +13,6 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from elanus.model.errors import BadParameterError
 from elanus.model.properties import (
     DELETE_RATE_PROPERTY,
     IMPORT_RATE_PROPERTY,
@@ -21,7 +20,7 @@ from elanus.model.properties import (
     QUERY_RATE_PROPERTY,
     SEARCH_RATE_PROPERTY,
     UPSERT_RATE_PROPERTY,
-    parse_limit,
+    read_property,
 )
 
 
@@ -110,15 +109,7 @@ def parse_rates(quota: str, text: str) -> LevelRates:
 
 def rate_of_property(quota: Quota, properties: Mapping[str, str]) -> float | None:
     """Return the collection's own rate for this class, or None. 0 allows nothing."""
-    return limit_of(properties, _PROPERTIES.get(quota, ""))
-
-
-def limit_of(properties: Mapping[str, str], key: str) -> float | None:
-    """Return a property's numeric limit, or None. As in Milvus, a negative or non-numeric value means no limit."""
-    try:
-        return parse_limit(key, properties[key]) if key in properties else None
-    except BadParameterError:
-        return None
+    return read_property(properties, _PROPERTIES[quota]) if quota in _PROPERTIES else None
 
 
 def _number(text: str) -> float | None:

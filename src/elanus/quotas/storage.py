@@ -11,8 +11,13 @@ from typing import Final, TypeAlias
 import msgspec
 
 from elanus.base.limits import MIB
-from elanus.model.properties import COLLECTION_QUOTA_PROPERTY, DATABASE_QUOTA_PROPERTY, PARTITION_QUOTA_PROPERTY
-from elanus.quotas.rates import QuotaLevel, limit_of
+from elanus.model.properties import (
+    COLLECTION_QUOTA_PROPERTY,
+    DATABASE_QUOTA_PROPERTY,
+    PARTITION_QUOTA_PROPERTY,
+    read_property,
+)
+from elanus.quotas.rates import QuotaLevel
 
 StorageQuotas: TypeAlias = Mapping[QuotaLevel, float]
 """The quota at each level that has one."""
@@ -34,8 +39,8 @@ class StoredSize(msgspec.Struct, frozen=True):
 
 def quotas_of(settings: StorageQuotas, database: Mapping[str, str], collection: Mapping[str, str]) -> StorageQuotas:
     """Return the quotas that apply to a collection, given the settings and its database's and own properties."""
-    configured = {QuotaLevel.DATABASE: limit_of(database, DATABASE_QUOTA_PROPERTY)}
-    configured.update((level, limit_of(collection, key)) for level, key in _COLLECTION_PROPERTIES.items())
+    configured = {QuotaLevel.DATABASE: read_property(database, DATABASE_QUOTA_PROPERTY)}
+    configured.update((level, read_property(collection, key)) for level, key in _COLLECTION_PROPERTIES.items())
     return {**settings, **{level: quota for level, quota in configured.items() if quota is not None}}
 
 

@@ -43,7 +43,7 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import Item, Snapshot
 from elanus.model.channel import pchannel_name, pchannel_of
-from elanus.model.history import history_ms
+from elanus.model.properties import history_ms
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
 from elanus.nodes.cluster.membership import Peers

@@ -36,7 +36,7 @@ from elanus.meta.records import Collection, Database, ReaderLeaseRecord, collect
 from elanus.meta.store import Compare, MetaStore
 from elanus.model.channel import Position
 from elanus.model.health import Condition
-from elanus.model.history import history_ms
+from elanus.model.properties import history_ms
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, Manifest, SegmentEntry, common_fingerprints
 from elanus.model.timestamp import compose

@@ -26,6 +26,7 @@ from elanus.model.properties import (
     ROW_SECURITY_PROPERTIES,
     UNIQUE_KEYS_PROPERTY,
     is_enabled,
+    read_property,
 )
 from elanus.model.protections import check_spelling
 from elanus.model.requests import (
@@ -49,7 +50,6 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.schema_limits import HIGHEST_LIMITS
-from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ENFORCES_ROW_POLICIES
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
@@ -135,7 +135,8 @@ class CollectionDdl(Service):
                 return
             check_spelling(request.properties.keys())
             count = leader.catalog.collection_count(database.database_id) + 1
-            if count > (limit := int(database.properties.get(MAX_COLLECTIONS, count))):
+            limit = read_property(database.properties, MAX_COLLECTIONS)
+            if limit is not None and count > limit:
                 raise CollectionLimitError(limit, prefix=f"raise the database property {MAX_COLLECTIONS} to allow more")
             leader.counts.check_collections(count)
             await leader.prepare_history(request.properties)
@@ -239,7 +240,7 @@ class CollectionDdl(Service):
                 await self._alter_field(record, request)
                 return
             if DYNAMIC_FIELD_PROPERTY in request.properties:
-                requested = request.properties[DYNAMIC_FIELD_PROPERTY].lower() == "true"
+                requested = is_enabled(request.properties, DYNAMIC_FIELD_PROPERTY)
                 if requested != record.schema.enable_dynamic_field:
                     change = with_dynamic_field if requested else without_dynamic_field
                     await self._alter_schema(record, change(record.schema))
@@ -259,7 +260,7 @@ class CollectionDdl(Service):
         if DESCRIPTION_PROPERTY in properties:
             description = properties.pop(DESCRIPTION_PROPERTY)
             changes["schema"] = msgspec.structs.replace(record.schema, description=description)
-        level = ConsistencyLevel.named(request.properties.get(CONSISTENCY_PROPERTY, ""))
+        level = read_property(request.properties, CONSISTENCY_PROPERTY)
         if level is not None:
             changes["consistency_level"] = level
         properties.pop(CONSISTENCY_PROPERTY, None)

@@ -40,12 +40,12 @@ from elanus.model.history import (
     HistoryRange,
     HistoryReply,
     check_clock,
-    history_ms,
     parse_time,
     timestamp_as_of,
     unavailable_time,
 )
 from elanus.model.jobs import JobDescription, JobKind, JobOwner
+from elanus.model.properties import history_ms
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import (

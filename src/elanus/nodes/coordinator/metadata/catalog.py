@@ -35,8 +35,7 @@ from elanus.meta.records import (
 from elanus.meta.store import Item, MetaStore
 from elanus.model.channel import pchannel_of
 from elanus.model.errors import AliasNotFoundError, CollectionNotFoundError, DatabaseNotFoundError
-from elanus.model.history import history_ms
-from elanus.model.properties import Level
+from elanus.model.properties import Level, history_ms
 from elanus.model.protections import list_ineffective
 from elanus.model.requests import CollectionRequest
 from elanus.model.resource_groups import DEFAULT_GROUP_CONFIG, DEFAULT_RESOURCE_GROUP, ResourceGroupConfig

@@ -8,13 +8,14 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from elanus.meta.records import Collection
+from elanus.model.properties import read_property
 from elanus.model.recall import (
+    TARGET_RECALL,
     IndexRecall,
     RecallEstimate,
     RecallPoint,
     RecallReport,
     RecallSums,
-    collection_target,
     current,
     merged_periods,
 )
@@ -36,7 +37,7 @@ def recall_report(
             field=index.field_name,
             field_id=index.field_id,
             index=index.index_type,
-            target=collection_target(collection.properties),
+            target=read_property(collection.properties, TARGET_RECALL),
             history=tuple(map(RecallPoint.of, periods)),
         )
         for collection in collections

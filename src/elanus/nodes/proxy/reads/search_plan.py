@@ -28,9 +28,10 @@ from elanus.index.registry import search_refusal, validate_auto_search, validate
 from elanus.model.columns import Column, as_stored
 from elanus.model.elements import vector_bytes
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.properties import read_property
 from elanus.model.read_shape import check_plan, shape_of
 from elanus.model.reads import Grouping, OrderKey, ShardRead, VectorQuery
-from elanus.model.recall import ENABLE_RECALL_CALCULATION, TARGET_RECALL, collection_target, parse_target
+from elanus.model.recall import ENABLE_RECALL_CALCULATION, TARGET_RECALL, parse_target
 from elanus.model.requests import SearchRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -268,7 +269,7 @@ def _target_recall(entry: CollectionEntry, engine: Mapping[str, Any], checked: M
     """Return the search's target, or else the collection's unless the search sets `ef` or its kin."""
     chosen = chosen_efforts(checked)
     if engine.get(TARGET_RECALL) is None:
-        return None if chosen else collection_target(entry.view.description.properties)
+        return None if chosen else read_property(entry.view.description.properties, TARGET_RECALL)
     if chosen:
         raise BadParameterError(f"{TARGET_RECALL} chooses {' and '.join(chosen)} itself: pass one or the other")
     return parse_target(engine[TARGET_RECALL])

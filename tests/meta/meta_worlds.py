@@ -11,10 +11,10 @@ from elanus.app.bucket.stores import take_over
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.meta.local import LocalMetaStore
-from elanus.meta.memory import open_memory
 from elanus.meta.sqlite import open_sqlite
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.conformance.meta import ManualClock
+from elanus.testing.fakes.memory_meta import open_memory
 from tests.support.waiting import WAIT_S_MAX
 
 

@@ -27,7 +27,6 @@ from elanus.meta.catalog import (
     write_catalog_checkpoint,
 )
 from elanus.meta.manifests import Manifests
-from elanus.meta.memory import open_memory
 from elanus.meta.records import (
     COLLECTIONS,
     INTENTS,
@@ -71,6 +70,7 @@ from elanus.model.segment import FileRef, Manifest
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.fakes import virtual_time
+from elanus.testing.fakes.memory_meta import open_memory
 
 
 def schema(version: int = 0) -> CollectionSchema:

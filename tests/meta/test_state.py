@@ -8,10 +8,10 @@ import pytest
 
 from elanus.base.limits import META_VALUE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.memory import open_memory
 from elanus.meta.state import HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, State
 from elanus.meta.store import CompactedError, Put
 from elanus.testing.fakes import virtual_time
+from elanus.testing.fakes.memory_meta import open_memory
 
 
 def change(state: State, key: str, value: bytes = b"") -> None:

@@ -8,8 +8,8 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.store import ObjectStore
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
+from elanus.testing.fakes.memory_log import MemoryLog
 from elanus.wal.local.log import FileLog
-from elanus.wal.memory import MemoryLog
 from elanus.wal.mq.client import Broker
 from elanus.wal.mq.log import BrokerLog
 from elanus.wal.object_store.log import ObjectLog

@@ -18,7 +18,6 @@ from elanus.base.errors import CorruptedError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch, fetch_all, fetch_channel
 from elanus.meta.local import LocalMetaStore
-from elanus.meta.memory import open_memory
 from elanus.meta.records import (
     CLUSTER,
     COLLECTIONS,
@@ -58,6 +57,7 @@ from elanus.model.types import ConsistencyLevel, DataType
 from elanus.model.wal_records import ChangeKind, ChangeRecord, DdlOperation, DdlRecord, ShardChange, WriteRecord
 from elanus.objects import paths
 from elanus.objects.memory import MemoryObjectStore
+from elanus.testing.fakes.memory_meta import open_memory
 from elanus.testing.fakes.virtual_time import run
 from elanus.wal.object_store.log import ObjectLog
 from elanus.wal.records import encode_record

@@ -12,7 +12,6 @@ from elanus.app.admin.store_migration import Stores, TransferError, transfer
 from elanus.app.server.cluster_id import MovedError, settle_log
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch, fetch_channel
-from elanus.meta.memory import open_memory
 from elanus.meta.records import (
     CLUSTER,
     CatalogRecord,
@@ -35,6 +34,7 @@ from elanus.objects.checksums import write_file
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import ObjectStore
 from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
+from elanus.testing.fakes.memory_meta import open_memory
 from elanus.testing.fakes.virtual_time import run
 from elanus.testing.harness.standalone import World, play
 from elanus.wal.local.log import FileLog

@@ -14,13 +14,13 @@ from elanus.app.bucket.stores import take_over
 from elanus.app.server.cluster_id import ForeignStoreError, check_not_standalone
 from elanus.base.errors import CorruptedError, ElanusError, ReplacedError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.memory import open_memory
 from elanus.meta.records import ELECTION, NewerFormatError, owner_key
 from elanus.meta.store import MetaStore
 from elanus.objects import paths
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import Content
 from elanus.testing.conformance.meta import keys, put
+from elanus.testing.fakes.memory_meta import open_memory
 from elanus.testing.fakes.virtual_time import run
 
 

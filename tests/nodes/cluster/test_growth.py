@@ -11,13 +11,13 @@ import pytest
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import assign
 from elanus.meta.catalog import run as run_transaction
-from elanus.meta.memory import open_memory
 from elanus.model.channel import pchannel_name
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.balance import write_load
 from elanus.nodes.coordinator.balance.channel_count import ChannelCountError, resolve_channel_count
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.testing.client import Client, rows
+from elanus.testing.fakes.memory_meta import open_memory
 from elanus.testing.fakes.virtual_time import run
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.invariants import check_all

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from elanus.base.limits import TIMESTAMP_WINDOW_MS
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import elected
-from elanus.meta.memory import open_memory
 from elanus.meta.store import Put
 from elanus.model.timestamp import compose, physical_ms
 from elanus.nodes.coordinator.allocators import TimestampOracle
 from elanus.nodes.protocols.contracts import Coordinator, Range
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
+from elanus.testing.fakes.memory_meta import open_memory
 from elanus.testing.fakes.virtual_time import VirtualClock, run
 
 WINDOW_MS = 5

@@ -37,11 +37,11 @@ from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.fakes.disk import ForgettingDisk
+from elanus.testing.fakes.memory_log import MemoryLog
 from elanus.testing.fakes.network import Network
 from elanus.testing.fakes.virtual_time import InlineCompute, SeededRandom, VirtualClock, VirtualLoop
 from elanus.testing.harness.options import StoreOptions
 from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog, RecordingObjects
-from elanus.wal.memory import MemoryLog
 
 LASTS_S_MAX: Final = 900.0
 CALM_S: Final = 3.0

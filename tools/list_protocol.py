@@ -36,7 +36,7 @@ def listing() -> Listing:
     roots: dict[str, Any] = {}
     structs: dict[str, Any] = {}
     for protocol in PROTOCOLS:
-        for name, function in inspect.getmembers(getattr(contracts, protocol), inspect.iscoroutinefunction):
+        for name, function in inspect.getmembers_static(getattr(contracts, protocol), inspect.iscoroutinefunction):
             hints, call = typing.get_type_hints(function), f"{protocol}.{name}"
             roots[f"result of {call}"] = _describe(hints.pop("return"), structs)
             parameters = inspect.signature(function).parameters

@@ -10,12 +10,6 @@ from pymilvus import DataType, MilvusClient, MilvusException
 from pymilvus.grpc_gen import common_pb2, milvus_pb2
 
 from elanus.exchange.client import MilvusServer
-from elanus.model.errors import RequestError
-from elanus.model.schema import FieldSchema
-from elanus.model.types import DataType as FieldType
-from elanus.nodes.cluster.protocol_version import KEEPS_COMBINING_MARKS
-from elanus.testing.client import Client
-from elanus.testing.harness.standalone import World, play
 from tests.support.servers import LocalServer
 
 TOKEN = "root:Milvus"
@@ -106,19 +100,3 @@ def test_sorted_and_bitmap_indexes_on_paths(root: MilvusClient) -> None:
     )
     with pytest.raises(MilvusException, match=r"nq \[0\] is invalid"):
         MilvusServer(root).call("Search", search.SerializeToString())
-
-
-def test_what_an_older_node_would_not_know_waits_for_the_upgrade() -> None:
-    async def scenario(world: World) -> None:
-        protocol = world.process.leader.context.protocol
-        world.process.proxy.create_collection.__self__._protocol = protocol  # as in a cluster
-        analyzer = {"max_length": "9", "enable_analyzer": "true", "analyzer_params": '{"type": "unicode"}'}
-        words = Client(world, "words")
-        words.fields = (*words.fields, FieldSchema(0, "marked", FieldType.VARCHAR, type_params=analyzer))
-        protocol.active = KEEPS_COMBINING_MARKS - 1
-        with pytest.raises(RequestError, match="needs protocol version 4"):
-            await words.create()
-        protocol.active = KEEPS_COMBINING_MARKS
-        await words.create()
-
-    play(scenario)

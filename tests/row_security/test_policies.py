@@ -17,7 +17,6 @@ from elanus.meta.store import validate
 from elanus.model.errors import NotPermittedError
 from elanus.model.requests import AlterPropertiesRequest, QueryRequest
 from elanus.model.row_policies import RowAccessDeniedError, RowAction, RowPolicy, RowSecurityLimitError
-from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES
 from elanus.testing.client import Client
 from elanus.testing.harness.standalone import World, play
 from elanus.wire.auth.authorize import AccessGate
@@ -157,19 +156,9 @@ def test_restored_tags_fit_the_limits_of_a_transaction() -> None:
 
 def test_no_earlier_release_can_serve_a_protected_collection() -> None:
     async def scenario(world: World) -> None:
-        server, protocol = Server(world), world.process.leader.context.protocol
-        protocol.active = ENFORCES_ROW_POLICIES - 1
+        server = Server(world)
         await server.create(shards=1)
-        for change in (
-            server.protect(),
-            server.create("new", properties={"rls.enabled": True}),
-            server.add_policy("own"),
-            server.set_tags("ada", level=1),
-        ):
-            with pytest.raises(RefusedError, match="needs protocol version 2"):
-                await change
         (before,) = await world.meta.range(COLLECTIONS)
-        protocol.active = ENFORCES_ROW_POLICIES
         await server.protect()
         (after,) = await world.meta.range(COLLECTIONS)
         protected = CollectionBackupManifest(database="d", collection=decode(Collection, after.value, ""), manifests=())

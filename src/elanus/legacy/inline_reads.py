@@ -17,6 +17,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import Filter
+from elanus.legacy.declined_reads import DECLINED
 from elanus.legacy.plain_search import is_plain_search
 from elanus.model.channel import pchannel_of
 from elanus.model.columns import STRING, Column
@@ -24,7 +25,7 @@ from elanus.model.history import AS_OF_PARAMETER
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.requests import QueryRequest, SearchRequest
 from elanus.model.types import DataType
-from elanus.nodes.protocols.reads import DECLINED, SegmentRead
+from elanus.nodes.protocols.reads import SegmentRead
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.filters import checked_filter

@@ -1,4 +1,4 @@
-"""The messages of the prepared reads of release 0.2.0. Nodes no longer send them, and reply with `DECLINED`."""
+"""The messages of the prepared reads of release 0.2.0. Nodes neither send nor accept them."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ from msgspec.structs import replace
 from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.legacy.bound_reads import Location, fetch_columns, merge_locations, rows_by_segment
+from elanus.legacy.declined_reads import DECLINED
 from elanus.model.columns import STRING, Column
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import decode, decode_as, encode, encode_as
-from elanus.nodes.protocols.reads import DECLINED, SegmentRead
+from elanus.nodes.protocols.reads import SegmentRead
 
 R = TypeVar("R", ShardRead, SegmentRead)
 

@@ -16,8 +16,6 @@ from elanus.text.analyzer import ANALYZERS_MAX, Analyzer, make_analyzer
 from elanus.text.errors import AnalyzerError
 from elanus.text.files import with_files
 from elanus.text.multi_analyzer import MultiAnalyzer, make_multi_analyzer
-from elanus.text.options import components
-from elanus.text.parameters import decode_parameters
 
 
 def _is_on(field: FieldSchema, name: str) -> bool:
@@ -58,15 +56,6 @@ def multi_analyzer_of(field: FieldSchema) -> MultiAnalyzer | None:
 @lru_cache(maxsize=ANALYZERS_MAX)
 def _multi_analyzer(parameters: str, files: str) -> MultiAnalyzer:
     return make_multi_analyzer(with_files(parameters, files, is_multi=True))
-
-
-def uses_unicode_analyzer(field: FieldSchema) -> bool:
-    """Return whether the field's parameters, which must be valid JSON, name the analyzer `unicode` at any depth."""
-    if not is_analyzed(field):
-        return False
-    is_multi = "multi_analyzer_params" in field.type_params
-    parameters = decode_parameters(field.type_params.get("multi_analyzer_params" if is_multi else "analyzer_params"))
-    return any(component.kind == "analyzer unicode" for component in components(parameters, is_multi=is_multi))
 
 
 def analyzer_selector_field(field: FieldSchema) -> str:

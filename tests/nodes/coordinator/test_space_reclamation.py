@@ -5,13 +5,13 @@ from collections.abc import Awaitable, Callable
 import numpy as np
 import pytest
 
+from elanus.legacy.delete_files import MERGED_FILES_MIN, merge_delete_files, plan_delete_merge
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.types import DataType
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs import garbage_collector
-from elanus.nodes.coordinator.jobs.delete_files import MERGED_FILES_MIN
 from elanus.nodes.coordinator.jobs.garbage_collector import SUPERSEDED_S
 from elanus.testing.client import ID, Client, Row, rows
 from elanus.testing.fakes.disk import ForgettingDisk
@@ -161,6 +161,9 @@ def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files(protocol_
         for key in range(delete_count):
             await client.delete_ids([key])
             await client.flush()
+            if protocol_version < RESOLVES_DELETES and (inputs := plan_delete_merge(shard.manifest, 1 << 63)):
+                leader = world.process.leader
+                await merge_delete_files(leader.context, leader.guard, shard.manifest, inputs)
         await world.sleep(2 * SUPERSEDED_S)
         assert [entry.data_files for entry in shard.manifest.segments] == files
         assert len(shard.manifest.deletes) <= 4

@@ -18,7 +18,6 @@ from elanus.functions.providers.models import PROBE_TEXT
 from elanus.model.requests import AddFieldRequest, ChangeFunctionRequest, IndexReply, IndexRequest
 from elanus.model.schema import FieldSchema, FunctionSchema
 from elanus.model.types import DataType, FunctionType, IndexStatus
-from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.jobs import backfills
 from elanus.objects import paths
 from elanus.testing.client import Client
@@ -76,13 +75,10 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
 class Parts:
     """Creates roles that may call the provider, and keeps the latest."""
 
-    def __init__(self, protocol: int = 2) -> None:
-        self._protocol = ClusterProtocol(active=protocol)
-
     def __call__(self, context: ProcessContext) -> Roles:
         models = msgspec.structs.replace(context.settings.models, addresses=ORIGIN)
         settings = msgspec.structs.replace(context.settings, models=models)
-        self.roles = Roles(replace(context, settings=settings, protocol=self._protocol))
+        self.roles = Roles(replace(context, settings=settings))
         return self.roles
 
 
@@ -133,8 +129,8 @@ async def filled(world: World, texts: dict[int, str], **more: Any) -> Notes:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("seed", "protocol"), [(0, 2), (1, 2), (2, 1)])
-def test_no_pending_rows_means_that_every_row_is_found(provider: Provider, seed: int, protocol: int) -> None:
+@pytest.mark.parametrize("seed", [0, 1])
+def test_no_pending_rows_means_that_every_row_is_found(provider: Provider, seed: int) -> None:
     async def scenario(world: World) -> None:
         rng, texts = np.random.default_rng(seed), notes(range(120))
         client = await filled(world, texts, shard_count=1 + seed)
@@ -158,12 +154,12 @@ def test_no_pending_rows_means_that_every_row_is_found(provider: Provider, seed:
             assert (await client.found("old")).keys() == texts.keys()
             await world.sleep(0.1)
         assert await client.found() == vectors(texts)
-        assert len(set(progress)) > 2 or protocol == 1
+        assert len(set(progress)) > 2
         await world.settle(60)
         assert await client.warnings() == {}
         assert not [key for key in await world.process.objects.list(paths.COLLECTIONS_PREFIX) if "/staged/" in key]
 
-    run(scenario, Options(codec=seed == 1, compacts=seed != 1), parts=Parts(protocol))
+    run(scenario, Options(codec=seed == 1, compacts=seed != 1), parts=Parts())
 
 
 def test_growing_rows_are_backfilled_after_a_crash(provider: Provider) -> None:

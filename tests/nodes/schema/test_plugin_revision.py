@@ -1,20 +1,17 @@
-"""A function records its plug-in's revision only once every proxy keeps it."""
+"""A function records its plug-in's revision only when it is new."""
 
 from __future__ import annotations
 
-from functools import partialmethod
 from unittest.mock import AsyncMock
 
 import pytest
 
-from elanus.app.server.roles import Roles
 from elanus.functions.providers.local import LocalModels
 from elanus.functions.revisions import PLUGIN_REVISION
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.requests import CollectionRequest, CreateCollectionRequest
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType, FunctionType
-from elanus.nodes.cluster.protocol_version import RECORDS_PLUGIN_REVISION, ClusterProtocol
 from elanus.testing.client import ID
 from elanus.testing.harness.standalone import World, play
 
@@ -41,15 +38,14 @@ async def create(world: World, name: str) -> str | None:
     return description.schema.functions[0].params.get(PLUGIN_REVISION)
 
 
-def test_a_function_from_a_rolling_upgrade_stays_without_a_revision(monkeypatch: pytest.MonkeyPatch) -> None:
-    protocol = ClusterProtocol(active=RECORDS_PLUGIN_REVISION - 1)
-    monkeypatch.setattr(Roles, "proxy", partialmethod(Roles.proxy, protocol=protocol))  # a cluster's proxy
-    monkeypatch.setattr(LocalModels, "read_plugin_revision", AsyncMock(return_value="1"))
+def test_a_function_without_a_revision_gains_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    read_revision = AsyncMock(return_value="")
+    monkeypatch.setattr(LocalModels, "read_plugin_revision", read_revision)
     monkeypatch.setattr(SchemaFunctions, "try_out", AsyncMock())
 
     async def scenario(world: World) -> None:
         assert await create(world, "older") is None
-        protocol.active = RECORDS_PLUGIN_REVISION
+        read_revision.return_value = "1"
         assert await create(world, "older") is None
         assert await create(world, "newer") == "1"
 

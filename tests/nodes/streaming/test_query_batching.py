@@ -102,7 +102,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, str]]:
     found, run = Counter[tuple[str, str]](), MemoryTransport._run
 
     async def counted(self: MemoryTransport, there: MemoryTransport, method: Any, work: Any) -> Any:
-        if method.name in ("search", "query", "read_shards", "read_segments", "read_prepared"):
+        if method.name in ("search", "query", "read_shards", "read_segments"):
             found[there.name, method.name] += 1
         return await run(self, there, method, work)
 

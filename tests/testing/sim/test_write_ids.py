@@ -7,10 +7,9 @@ from typing import Any
 
 import pytest
 
-from elanus.base.errors import OutcomeUnknownError, ReplyLostError
+from elanus.base.errors import ReplyLostError
 from elanus.meta.records import ReplayFrom, decode, replay_key
 from elanus.model.channel import pchannel_of
-from elanus.nodes.proxy.write_ids import WriteIdSource
 from elanus.nodes.streaming.applied_writes import AppliedWrites
 from elanus.nodes.streaming.channel import Channel
 from elanus.testing.client import Client, rows
@@ -99,21 +98,6 @@ def test_write_to_a_paused_owner_succeeds_at_its_successor() -> None:
         cluster.resume(paused)
         await cluster.sleep(2)
         assert await client.count() == 2
-
-    simulate(scenario)
-
-
-@pytest.mark.extended
-def test_nothing_is_resent_before_the_protocol_version_allows_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("elanus.nodes.proxy.write_ids.WRITE_IDS", 99)
-    monkeypatch.delattr(WriteIdSource, "issue")
-
-    async def scenario(cluster: VirtualCluster) -> None:
-        client = await loaded(cluster)
-        await client.insert(rows([1]))
-        cluster.pause(owner(cluster))
-        with pytest.raises(OutcomeUnknownError):
-            await client.insert(rows([2]))
 
     simulate(scenario)
 

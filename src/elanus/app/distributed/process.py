@@ -41,7 +41,7 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
-from elanus.nodes.cluster.protocol_version import MERGES_WAL_OBJECTS, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.store import ObjectStore
@@ -148,7 +148,7 @@ class Node:
             host.runtime,
             cluster.wal,
             objects,
-            may_merge=lambda: protocol.active >= MERGES_WAL_OBJECTS,
+            may_merge=lambda: True,
             events=host.events,
         )
         context = ProcessContext(

@@ -47,34 +47,12 @@ CONFIRMING_FOLLOWERS: Final = 2
 """From this version, no follower of a WAL in an object store shows a Strong read what the owner has not applied."""
 COMPACT_RECORDS: Final = 2
 """From this version, a write of a few rows is logged in the format of `wal.compact_records`."""
-WRITE_IDS: Final = 2
-"""From this version, every owner remembers write ids, so a proxy resends a write whose outcome is unknown."""
-STAGES_OUTPUTS: Final = 2
-"""From this version, a backfill stores its embeddings before it rewrites a segment."""
-ENFORCES_ROW_POLICIES: Final = 2
-"""From this version, a collection can have row-level security."""
-LOADS_CUSTOM_MODELS: Final = 3
-"""From this version, every node loads local models from the hub or a directory, and applies their prompts."""
 ROW_ADDRESSED_COLUMNS: Final = 3
 """From this version, wide strings, JSON and full-text indexes are written in segment format 4."""
 COMPACT_ARRAYS: Final = 4
 """From this version, a write of a few rows is logged in the compact format even if it has arrays."""
-KEEPS_COMBINING_MARKS: Final = 4
-"""From this version, every node knows the analyzer `unicode`."""
-RECORDS_POOLING: Final = 4
-"""From this version, every node obeys the pooling and the length that a function records for its local model."""
 DRAWS_SHORT_KEYS: Final = 5
 """From this version, every coordinator has the counter of short automatic keys, and every proxy obeys its floor."""
-EXTENDS_TEXT_LENGTH: Final = 5
-"""From this version, every node obeys a function's `max_tokens` that exceeds its local model's own length."""
-RECORDS_PLUGIN_REVISION: Final = 5
-"""From this version, every proxy keeps a function's `plugin_revision` when the function is sent again without it."""
-KEEPS_SUPPLIED_VALUES: Final = 5
-"""From this version, every proxy obeys a write's options to keep its automatic keys and function outputs."""
-LISTS_LAKES: Final = 5
-"""From this version, an import reads Parquet without an extension, and may keep its listing in the object store."""
-MERGES_WAL_OBJECTS: Final = 5
-"""From this version, the owner of a WAL in an object store merges its small objects, in format version 6."""
 COLUMN_GRAPHS: Final = 6
 """From this version, a graph holds only links and codes for every dense type and with nulls, in format version 7."""
 COMPUTES_ON_PATHS: Final = 6

@@ -493,9 +493,9 @@ class RoleCall(NamedTuple):
 
 @cache
 def methods(protocol: type) -> dict[str, RoleCall]:
-    """Return the codecs of a protocol's methods, by name."""
+    """Return the codecs of a protocol's methods, by name. An alias of a former method is none."""
     found = {}
-    for name, function in inspect.getmembers(protocol, inspect.iscoroutinefunction):
+    for name, function in inspect.getmembers_static(protocol, inspect.iscoroutinefunction):
         hints = typing.get_type_hints(function)
         result = _pair(hints.pop("return"))
         pairs = {parameter: _pair(kind) for parameter, kind in hints.items()}

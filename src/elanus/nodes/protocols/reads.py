@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 import msgspec
 
@@ -18,8 +18,6 @@ from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.nodes.protocols.call_traits import Effect, call
 
 ReadOutcome: TypeAlias = Hits | QueryResult | ElanusError
-
-DECLINED: Final = b""
 
 
 class ShardReads(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,11 +88,6 @@ class ShardReading(Protocol):
         """Search (if there is a `vector`) or query each shard. Answers are in shard order."""
         ...
 
-    @call(Effect.NOTHING, is_raw=True)
-    async def read_prepared(self, data: bytes) -> bytes:
-        """Return `DECLINED`. Only nodes of release 0.2.0 call this, and they then send the whole read."""
-        ...
-
 
 class SegmentReading(Protocol):
     """A query node's calls for reading segments."""
@@ -106,11 +99,6 @@ class SegmentReading(Protocol):
     @call(Effect.NOTHING, spills=True, is_queued=True)
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         """Like `ShardReading.read_shards`, for sealed segments."""
-        ...
-
-    @call(Effect.NOTHING, is_raw=True)
-    async def read_prepared(self, data: bytes) -> bytes:
-        """Like `ShardReading.read_prepared`."""
         ...
 
 

@@ -42,7 +42,7 @@ class RowAccessSource(Protocol):
 
     @reads
     async def check_row_security(self) -> None:
-        """Raise RequestError unless every node enforces row policies. An earlier release does not offer the call."""
+        """Succeed. A proxy of release 0.5.0 calls this before it turns row-level security on."""
         ...
 
     @reads

@@ -99,7 +99,7 @@ class Proxy(Frontend, ProxyCache):
             retry_timeout_s,
             runtime.tasks,
             is_remote,
-            write_ids=None if protocol is None else WriteIdSource(runtime, protocol),
+            write_ids=None if protocol is None else WriteIdSource(runtime),
             row_security=self.row_security,
             protocol=protocol,
         )
@@ -108,7 +108,7 @@ class Proxy(Frontend, ProxyCache):
         self.file_resources = FileResources(runtime, services.events, objects)
         self.monitoring = MonitoringCalls(runtime, coordinator, cache, monitor)
         self.monitoring.process.recall = self.recall.measurements
-        self._bind_calls(coordinator, routes, reader, services, protocol)
+        self._bind_calls(coordinator, routes, reader, services)
 
     def _bind_calls(
         self,
@@ -116,7 +116,6 @@ class Proxy(Frontend, ProxyCache):
         routes: ShardRouter,
         reader: Reader,
         services: Services,
-        protocol: ClusterProtocol | None,
     ) -> None:
         """Create the services that define the calls of `Frontend`, and bind each call to its service."""
         runtime, cache = self.runtime, self._cache
@@ -129,7 +128,7 @@ class Proxy(Frontend, ProxyCache):
             self.file_resources,
             self._admission,
             DatabaseDdl(coordinator),
-            CollectionDdl(coordinator, cache, services, flusher, self.file_resources, protocol),
+            CollectionDdl(coordinator, cache, services, flusher, self.file_resources),
             PartitionDdl(coordinator, cache),
             IndexDdl(coordinator, cache),
             AccessCalls(runtime, coordinator),

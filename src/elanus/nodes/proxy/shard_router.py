@@ -121,10 +121,6 @@ class ShardRouter:
         """That of the cluster; None if the streaming nodes are in this process."""
         self._replicas = ReplicaChooser(clock, tasks, nodes, is_remote)
 
-    def supports(self, version: int) -> bool:
-        """Return whether every node knows what this protocol version has added."""
-        return self.protocol is None or self.protocol.active >= version
-
     def node(self, shard: ShardRoute) -> Streaming:
         """Return the shard's owner. Raises ChannelNotAvailableError if it has none."""
         node = self._nodes.get(shard.node_id)
@@ -270,7 +266,7 @@ class ShardRouter:
         """Send one record to its shard's owner, and return the reply or the error. Resends it as rule 2 allows."""
         try:
             shard = route_of(entry, write)
-            if self._write_ids is not None and self._write_ids.is_enabled:
+            if self._write_ids is not None:
                 with suppress(WriteIdExpiredError), self._write_ids.issue(shard.pchannel) as write_id:
                     return await self._send_with_id(request, entry, msgspec.structs.replace(write, write_id=write_id))
                 # The first attempt was too old, so this proxy's clock is far behind. Nothing was done.

@@ -8,24 +8,17 @@ from contextlib import contextmanager
 
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.write_ids import WriteId
-from elanus.nodes.cluster.protocol_version import WRITE_IDS, ClusterProtocol
 
 
 class WriteIdSource:
     """The session of one proxy process."""
 
-    def __init__(self, runtime: Runtime, protocol: ClusterProtocol) -> None:
+    def __init__(self, runtime: Runtime) -> None:
         self._clock = runtime.clock
-        self._protocol = protocol
         self._session = runtime.random.token()
         self._last = 0
         self._unsettled: defaultdict[str, dict[int, None]] = defaultdict(dict)
         """By pchannel, the numbers in use, in ascending order."""
-
-    @property
-    def is_enabled(self) -> bool:
-        """Whether every possible owner remembers write ids."""
-        return self._protocol.active >= WRITE_IDS
 
     @contextmanager
     def issue(self, pchannel: str) -> Iterator[WriteId]:

@@ -40,7 +40,7 @@ from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.local_segments import LocalSegments
-from elanus.nodes.protocols.reads import DECLINED, ReadOutcome, SegmentReads, run_reads_singly
+from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_reads_singly
 from elanus.nodes.query.index_files import IndexFiles
 from elanus.nodes.query.interim_indexes import InterimIndexes
 from elanus.nodes.query.loaded_segments import LoadedSegments
@@ -283,9 +283,6 @@ class QueryNode(LocalSegments):
 
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         return await run_reads_singly(self, reads)
-
-    async def read_prepared(self, data: bytes) -> bytes:
-        return DECLINED
 
     # --- status -----------------------------------------------------------------------------------------------------
     def _loading_collections(self) -> tuple[int, ...]:

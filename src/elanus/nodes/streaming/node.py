@@ -42,7 +42,7 @@ from elanus.nodes.protocols.contracts import (
 )
 from elanus.nodes.protocols.monitoring import WalUsage
 from elanus.nodes.protocols.profiling import shard_read, with_profile
-from elanus.nodes.protocols.reads import DECLINED, ReadOutcome, ShardReads, gather_outcomes, outcome_of
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, gather_outcomes, outcome_of
 from elanus.nodes.protocols.target_changes import apply_target_change
 from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.nodes.streaming.channel import RETAINED_DDL_RECORDS_MAX, Channel
@@ -315,9 +315,6 @@ class StreamingNode:
             except ElanusError as error:
                 started.append(error)
         return tuple(await finish_all(started, lambda pending: outcome_of(finish(pending))))
-
-    async def read_prepared(self, data: bytes) -> bytes:
-        return DECLINED
 
     async def _read(self, read: ShardRead, budget: LoopBudget, caller: QueryNodeCaller) -> ReadResult:
         if read.profiled:

@@ -34,7 +34,6 @@ from elanus.meta.store import WatchBatch
 from elanus.model.channel import Position, pchannel_name, pchannel_of
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.nodes.cluster.protocol_version import (
-    MERGES_WAL_OBJECTS,
     NEWEST_VERSION,
     ClusterProtocol,
     IncompatibleReleaseError,
@@ -128,7 +127,7 @@ class Cluster:
         events = Events(runtime.clock.now_ms, level=Level.INFO, sink=self._noting(host))
         newest = NEWEST_VERSION + self._releases[host.name]
         protocol = ClusterProtocol(newest - 1, newest)
-        in_bucket = ObjectLog(runtime, objects, may_merge=lambda: protocol.active >= MERGES_WAL_OBJECTS, events=events)
+        in_bucket = ObjectLog(runtime, objects, may_merge=lambda: True, events=events)
         log = RecordingLog(self.broker.log(host, runtime) if self.log_on_broker else in_bucket, self.log_history)
         wal = "kafka://simulated" if self.log_on_broker else "store://"
         settings = msgspec.structs.replace(

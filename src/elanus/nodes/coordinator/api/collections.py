@@ -50,7 +50,7 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.schema_limits import HIGHEST_LIMITS
-from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ENFORCES_ROW_POLICIES
+from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
@@ -118,9 +118,7 @@ class CollectionDdl(Service):
     async def create_collection(self, request: CreateCollectionRequest) -> None:
         async with self.ddl.exclusive():
             leader, name = self.leader, request.schema.name
-            request = msgspec.structs.replace(
-                request, schema=with_protection(leader, request.schema, request.properties)
-            )
+            request = msgspec.structs.replace(request, schema=with_protection(request.schema, request.properties))
             database = leader.catalog.database(request.database).record
             if (database.database_id, name) in leader.catalog.aliases:
                 raise AliasNameConflictError(
@@ -230,8 +228,7 @@ class CollectionDdl(Service):
     @uninterrupted
     async def alter_collection(self, request: AlterPropertiesRequest) -> None:
         is_about_rows = request.changes_any(ROW_SECURITY_PROPERTIES)
-        is_propagated = is_about_rows and self.leader.context.protocol.active >= ENFORCES_ROW_POLICIES
-        async with self._row_policies.changing(request) if is_propagated else self.ddl.exclusive():
+        async with self._row_policies.changing(request) if is_about_rows else self.ddl.exclusive():
             record = self.leader.catalog.collection(request).record
             if request.index_name:
                 await self._indexing.alter_index(record, request)
@@ -267,7 +264,7 @@ class CollectionDdl(Service):
         new = msgspec.structs.replace(record, properties=properties, **changes)
         check_size(new)  # before anything else is changed
         await self.leader.prepare_history(request.properties)
-        schema = with_protection(self.leader, new.schema, properties)
+        schema = with_protection(new.schema, properties)
         if schema.is_protected != record.schema.is_protected:
             await self._alter_schema(record, schema, properties=with_row_security_of(record.properties, properties))
             changes.pop("schema", None)

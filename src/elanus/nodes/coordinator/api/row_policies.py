@@ -34,7 +34,7 @@ from elanus.model.row_policies import (
 from elanus.model.schema import CollectionSchema
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
-from elanus.nodes.coordinator.enforcement.row_security import principal_tags_of, require_row_security
+from elanus.nodes.coordinator.enforcement.row_security import principal_tags_of
 from elanus.nodes.coordinator.leader import Leader
 
 
@@ -64,7 +64,7 @@ class RowPolicies(Service):
 
     # --- for proxies ------------------------------------------------------------------------------------------------
     async def check_row_security(self) -> None:
-        require_row_security(self.leader)
+        """Do nothing: every supported release enforces row policies."""
 
     @confirmed
     async def renew_row_lease(self, node_id: int, known_version: int) -> int:
@@ -125,7 +125,6 @@ class RowPolicies(Service):
     @uninterrupted
     async def put_row_policy(self, request: PutRowPolicyRequest) -> None:
         check_policy(request)
-        require_row_security(self.leader)
         async with self.changing(request) as record:
             policy = RowPolicy(
                 name=request.name,
@@ -141,7 +140,6 @@ class RowPolicies(Service):
     @uninterrupted
     async def drop_row_policy(self, request: RowPolicyRequest) -> None:
         check_name("policy_name", request.name)
-        require_row_security(self.leader)
         async with self.changing(request) as record:
             await self._store(record, tuple(one for one in record.row_policies if one.name != request.name))
 
@@ -164,7 +162,6 @@ class RowPolicies(Service):
     async def _change_tags(self, request: PrincipalRequest, change: Callable[[Tags], Tags]) -> None:
         name = request.principal
         check_name("principal_name", name)
-        require_row_security(self.leader)
         async with self.changing(request, name) as record:
             collection_id = record.collection_id
             stored = await fetch(self.leader.context.meta, PrincipalTags, principal_key(collection_id, name))
@@ -179,12 +176,10 @@ class RowPolicies(Service):
                 await self.leader.confirm()
 
 
-def with_protection(leader: Leader, schema: CollectionSchema, properties: dict[str, str]) -> CollectionSchema:
+def with_protection(schema: CollectionSchema, properties: dict[str, str]) -> CollectionSchema:
     """Return the schema for a collection with these properties. Raises RequestError if they cannot be honoured."""
     is_protected = is_enabled(properties, ROW_SECURITY_PROPERTY)
-    if is_protected:
-        require_row_security(leader)
-    elif is_enabled(properties, ROW_SECURITY_FORCED_PROPERTY):
+    if not is_protected and is_enabled(properties, ROW_SECURITY_FORCED_PROPERTY):
         raise BadParameterError(f"{ROW_SECURITY_FORCED_PROPERTY}=true requires {ROW_SECURITY_PROPERTY}=true")
     return msgspec.structs.replace(schema, is_protected=is_protected)
 

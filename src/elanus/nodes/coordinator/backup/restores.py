@@ -27,7 +27,6 @@ from elanus.model.segment import FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.backup.store_settings import fitted_replicas, without_denials
-from elanus.nodes.coordinator.enforcement.row_security import require_row_security
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
 from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft, RestoreRequest
@@ -172,8 +171,6 @@ def _complete(
     )
     if not is_drafted:
         raise BadParameterError(f"{collection.name} does not match what was reserved when this restore began")
-    if collection.has_row_security or one.principals:
-        require_row_security(leader)
     # An export may have been edited, and the intent must be able to complete.
     for name, tags in one.principals.items():
         check_name("principal_name", name)

@@ -1,4 +1,4 @@
-"""What DDL, imports and backups need of row-level security: the version gate, stored tags and an import's condition."""
+"""What DDL, imports and backups need of row-level security: stored tags and an import's condition."""
 
 from __future__ import annotations
 
@@ -9,13 +9,7 @@ from elanus.model.errors import NotPermittedError
 from elanus.model.imports import ImportRequest
 from elanus.model.properties import ROW_SECURITY_FORCED_PROPERTY, is_enabled
 from elanus.model.row_policies import RowAccessDeniedError, RowAction, Tags
-from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES
 from elanus.nodes.coordinator.leader import Leader
-
-
-def require_row_security(leader: Leader) -> None:
-    """Raise RequestError while a node of an earlier release, which would ignore policies, may join the cluster."""
-    leader.context.protocol.require(ENFORCES_ROW_POLICIES, "row-level security")
 
 
 async def principal_tags_of(leader: Leader, collection_id: int, principal: str) -> Tags:

@@ -23,7 +23,6 @@ from elanus.meta.records import Collection
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry, StagedOutputs
 from elanus.model.types import FunctionType
-from elanus.nodes.cluster.protocol_version import STAGES_OUTPUTS
 from elanus.nodes.coordinator.jobs.background_tasks import (
     RETRY_S,
     BackfillFailure,
@@ -112,7 +111,7 @@ class Backfills:
         for entry in manifest.segments:
             if entry.segment_id in busy or not any(map(entry.lacks_output, outputs)):
                 continue
-            field = _unstaged_field(schema, entry) if self._tasks.context.protocol.active >= STAGES_OUTPUTS else None
+            field = _unstaged_field(schema, entry)
             if field is None:
                 self._merges.rewrite_for_backfill(collection, manifest.vchannel, entry)
                 rewritten.add(entry.segment_id)

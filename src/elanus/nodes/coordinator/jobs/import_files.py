@@ -17,7 +17,6 @@ from elanus.base.limits import KIB, MIB
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import Groups, is_prefix
 from elanus.model.schema import CollectionSchema
-from elanus.nodes.cluster.protocol_version import LISTS_LAKES
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.objects import paths
 from elanus.objects.import_sources import ImportSources
@@ -96,12 +95,10 @@ def decode_listing(encoded: bytes) -> Listing:
 async def store_listing(context: CoordinatorContext, listing: Listing) -> bytes:
     """Return what the job's record holds: the encoded listing, or the key under which it is spilled.
 
-    Raises ImportFailedError if it is too large, and RequestError if a node of the previous release could not read it.
+    Raises ImportFailedError if it is too large.
     """
-    runtime, protocol = context.runtime, context.protocol
-    if name := next((file.name for files in listing for file in files if find_kind(file.name) is None), None):
-        protocol.require(LISTS_LAKES, f"the import of {name}, which lacks the extension .parquet,")
-    encoded = encode_listing(listing, SPILLED_BYTES_MAX if protocol.active >= LISTS_LAKES else LISTING_BYTES_MAX)
+    runtime = context.runtime
+    encoded = encode_listing(listing, SPILLED_BYTES_MAX)
     if len(encoded) <= LISTING_BYTES_MAX:
         return encoded
     key = paths.spill(runtime.clock.now_ms() + SPILLED_DAYS * 24 * 3600 * 1000, runtime.random.token())

@@ -25,7 +25,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.requests import CompactionState, CompactRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
-from elanus.model.timestamp import compose, physical_ms
+from elanus.model.timestamp import physical_ms
 from elanus.model.ttl import expiry_of_rows, is_same_ttl, ttl_ms
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
@@ -49,7 +49,6 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     row_expiry_of,
     without_segments,
 )
-from elanus.nodes.coordinator.jobs.delete_files import merge_delete_files, plan_delete_merge
 from elanus.nodes.coordinator.jobs.delete_resolution import DeleteResolver
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
 from elanus.nodes.coordinator.jobs.ingestion import expects_more_rows
@@ -244,8 +243,6 @@ class BackgroundScheduler:
         if manifest.is_being_replaced:  # A rewrite would make that commit start again.
             return False
         await self._drop_files(collection, manifest)
-        if not self._tasks.resolves_deletes:
-            await self._merge_delete_files(collection, manifest)
         changed = settled.unsettled(collection, manifest)
         policy = self.merges.policy(collection, manifest)
         self._await_erasure(collection, changed)  # first, so that no segment becomes due unnoticed in between
@@ -255,6 +252,8 @@ class BackgroundScheduler:
         self._await_reclaimable(collection, idle, policy)
         if self._tasks.resolves_deletes:
             self._tasks.check_in(collection.collection_id, self._resolver.start_due(collection, manifest))
+        elif manifest.deletes:
+            self._tasks.check_in(collection.collection_id, UPGRADE_CHECK_S)
         replaced |= await self.backfills.start_due(collection, manifest, replaced)
         self._tasks.check_in(collection.collection_id, self.backfills.pause_s(collection))
         builds_wait = await self.builds.start_due(collection, without_segments(changed, replaced), self.merges.split)
@@ -274,14 +273,6 @@ class BackgroundScheduler:
             return False  # The channel has no owner, so it receives no writes.
         now_ms = self._runtime.clock.now_ms()
         return expects_more_rows(state.manifest, status, now_ms, self._tasks.limits.index_rows_min)
-
-    async def _merge_delete_files(self, collection: Collection, manifest: Manifest) -> None:
-        """Keep the delete files few until they can be resolved."""
-        files = plan_delete_merge(manifest, compose(self._tasks.purge_ms(collection)))
-        if files and not self._tasks.of(collection.collection_id):  # A running merge may still have to read them.
-            await merge_delete_files(self._context, self._tasks.guard, manifest, files)
-        if manifest.deletes:
-            self._tasks.check_in(collection.collection_id, UPGRADE_CHECK_S)
 
     async def _drop_files(self, collection: Collection, manifest: Manifest) -> None:
         """Remove the files of dropped indexes and fields from the manifest, so they are unloaded and collected."""

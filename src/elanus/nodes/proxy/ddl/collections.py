@@ -19,7 +19,6 @@ from elanus.model.errors import (
 )
 from elanus.model.properties import (
     DEFAULT_TIMEZONE,
-    ROW_SECURITY_PROPERTIES,
     SKIP_FUNCTION_CHECK_PROPERTY,
     TIMEZONE_PROPERTY,
     UNIQUE_KEYS_PROPERTY,
@@ -35,16 +34,8 @@ from elanus.model.requests import (
     FlushRequest,
     RenameCollectionRequest,
 )
-from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
-from elanus.nodes.cluster.protocol_version import (
-    EXTENDS_TEXT_LENGTH,
-    KEEPS_COMBINING_MARKS,
-    LOADS_CUSTOM_MODELS,
-    RECORDS_PLUGIN_REVISION,
-    RECORDS_POOLING,
-    ClusterProtocol,
-)
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
@@ -67,7 +58,6 @@ from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.quotas.rates import Quota
 from elanus.rows.schema import validate_added_field
 from elanus.rows.time_and_geometry import with_shown_defaults
-from elanus.text.fields import uses_unicode_analyzer
 
 
 class CollectionDdl:
@@ -80,9 +70,7 @@ class CollectionDdl:
         services: Services,
         flusher: Flusher,
         files: FileResources,
-        protocol: ClusterProtocol | None = None,
     ) -> None:
-        self._protocol = protocol
         self._files = files
         self._coordinator = coordinator
         self._cache = cache
@@ -94,24 +82,11 @@ class CollectionDdl:
         if is_denied(Quota.COLLECTION, denials(properties)):
             raise DeniedError
         zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
-        fields = tuple([await self._resolve_field(field) for field in request.schema.fields])
+        fields = tuple([await self._files.resolved_field(field) for field in request.schema.fields])
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
         checked = await self._pin_models(checked_creation(request, zone, self._services.limits))
         await self._try_functions(checked.schema, checked.properties)
-        await self._check_row_security(checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
-
-    async def _resolve_field(self, field: FieldSchema) -> FieldSchema:
-        """Return a new field with its analyzers' files. Raises RequestError if some node could not build them."""
-        field = await self._files.resolved_field(field)
-        if self._protocol is not None and uses_unicode_analyzer(field):
-            self._protocol.require(KEEPS_COMBINING_MARKS, "the analyzer unicode")
-        return field
-
-    async def _check_row_security(self, properties: Mapping[str, str]) -> None:
-        """Ask before turning it on, because a coordinator of an earlier release would just store the property."""
-        if any(is_enabled(properties, key) for key in ROW_SECURITY_PROPERTIES):
-            await self._coordinator.check_row_security()
 
     async def _pin_models(self, request: CreateCollectionRequest) -> CreateCollectionRequest:
         schema = request.schema
@@ -131,18 +106,11 @@ class CollectionDdl:
         self, function: FunctionSchema, properties: Mapping[str, str], existing: Sequence[FunctionSchema] = ()
     ) -> FunctionSchema:
         if may_use_plugin(function):
-            is_upgraded = self._protocol is None or self._protocol.active >= RECORDS_PLUGIN_REVISION
-            may_record = is_upgraded and not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY)
+            may_record = not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY)
             function = await pin_plugin_revision(function, existing, self._services.models, may_record=may_record)
         if not uses_custom_model(function):
             return function
-        if self._protocol is not None:
-            self._protocol.require(LOADS_CUSTOM_MODELS, "a local model from the hub or a directory, or with a prompt")
-        may_record = self._protocol is None or self._protocol.active >= RECORDS_POOLING
-        may_extend = self._protocol is None or self._protocol.active >= EXTENDS_TEXT_LENGTH
-        return await pin_revision(
-            function, existing, self._services.models, may_record=may_record, may_extend=may_extend
-        )
+        return await pin_revision(function, existing, self._services.models)
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):
@@ -185,7 +153,6 @@ class CollectionDdl:
         check_change(request, entry)
         if not request.field and not request.index_name:
             check_isolation_change(entry, request.properties, request.delete_keys)
-            await self._check_row_security(request.properties)
             is_new = is_enabled(request.properties, UNIQUE_KEYS_PROPERTY) and not entry.has_unique_keys
             if is_new and await self._flusher.row_count(request):
                 raise BadParameterError(
@@ -198,7 +165,7 @@ class CollectionDdl:
         check_collection(request)
         entry = await self._cache.get(request)
         field = validate_added_field(
-            entry.schema, await self._resolve_field(request.field), entry.timezone, entry.limits
+            entry.schema, await self._files.resolved_field(request.field), entry.timezone, entry.limits
         )
         await self._coordinator.add_field(resolve_database(msgspec.structs.replace(request, field=field)))
 
@@ -221,7 +188,9 @@ class CollectionDdl:
         entry = await self._cache.fetch(request)
         properties = entry.view.description.properties
         if isinstance(request.change, AddIndexedField):
-            change = msgspec.structs.replace(request.change, field=await self._resolve_field(request.change.field))
+            change = msgspec.structs.replace(
+                request.change, field=await self._files.resolved_field(request.change.field)
+            )
             request = msgspec.structs.replace(request, change=change)
         if isinstance(request.change, AddFunctionField):
             function = await self._pin_model(request.change.function, properties)

@@ -9,16 +9,12 @@ from __future__ import annotations
 from elanus.model.errors import BadParameterError, NotPermittedError
 from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.requests import InsertRequest
-from elanus.nodes.cluster.protocol_version import KEEPS_SUPPLIED_VALUES
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.rules import RowRules
 
 
-def relax_rules(routes: ShardRouter, entry: CollectionEntry, request: InsertRequest) -> RowRules:
+def relax_rules(entry: CollectionEntry, request: InsertRequest) -> RowRules:
     """Return the rules for a request with one of the options. Raises NotPermittedError or BadParameterError."""
-    if not routes.supports(KEEPS_SUPPLIED_VALUES):  # Or the next batch could reach a proxy that ignores the option.
-        raise BadParameterError("a write can keep automatic keys and embeddings only once every node is upgraded")
     if request.is_partial:
         raise BadParameterError("a write that keeps automatic keys or embeddings must have whole rows")
     description = entry.view.description

@@ -77,7 +77,7 @@ class Upserter:
         changes = validate_updates(entry, request) if request.updates else {}
         rules: RowRules = entry
         if request.keeps_keys or request.keeps_outputs:
-            rules = relax_rules(self._routes, entry, request)
+            rules = relax_rules(entry, request)
             if not request.row_count:
                 return MutationReply(keys=None)
         sent = await run_or_offload(self._reader.compute, checking_us(request), _validate, rules, request)

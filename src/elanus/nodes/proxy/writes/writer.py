@@ -72,7 +72,7 @@ class Writer:
         partition_id = partition_to_write(entry, request.partition)
         rules: RowRules = entry
         if request.keeps_keys or request.keeps_outputs:
-            rules = relax_rules(self._routes, entry, request)
+            rules = relax_rules(entry, request)
             if not request.row_count:
                 return MutationReply(keys=None)
         columns = await run_or_offload(self._runtime.compute, checking_us(request), _whole_columns, rules, request)

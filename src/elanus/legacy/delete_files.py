@@ -1,6 +1,6 @@
 """Merges a shard's small delete files into one, so that a trickle of deletes does not force segments to be rewritten.
 
-Only a cluster whose protocol version does not allow deletion vectors yet does this (`delete_resolution`).
+Elanus resolves them into deletion vectors instead.
 
 Only files older than the retention period are merged: the merged file has the timestamp of its newest input, and must
 not postpone the purging of older deletes. A segment that has applied a part of the merged file applies that part again,

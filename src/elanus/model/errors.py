@@ -26,6 +26,12 @@ class ProviderRefusedError(RequestError):
     """The status of the provider's response."""
 
 
+class TextRefusedError(ProviderRefusedError):
+    """A model cannot take one of the texts, so the batch is halved, or its only text is skipped."""
+
+    http_status = 413
+
+
 class BadParameterError(ElanusError):
     """An invalid parameter.
 

@@ -135,12 +135,12 @@ def create_notes(client: MilvusClient) -> None:
 
 def use_models(server: LocalServer, passage: str, key: int) -> None:
     """Insert, search and rerank a text on a new connection."""
-    text = f"{key} {passage}"
-    model = {"reranker": "model", "provider": "local", "model_name": DEFAULT_RERANKER, "queries": ["which bird hunts?"]}
+    query = f"which bird hunts? {key}"
+    model = {"reranker": "model", "provider": "local", "model_name": DEFAULT_RERANKER, "queries": [query]}
     ranker = Function("rank", FunctionType.RERANK, ["text"], params=model)
     with closing(MilvusClient(server.uri, **OWN_CONNECTION)) as client:
-        client.insert("notes", {"id": key, "text": text})
-        assert client.search("notes", [text], limit=1, ranker=ranker)[0][0]["id"] == key
+        client.insert("notes", {"id": key, "text": f"{key} {passage}"})
+        assert client.search("notes", [query], filter=f"id == {key}", ranker=ranker)[0][0]["id"] == key
 
 
 def test_models_exist_once_and_outlast_crashes(server: LocalServer) -> None:

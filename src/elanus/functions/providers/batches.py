@@ -20,12 +20,6 @@ _MAY_BE_TOO_LARGE: Final = (400, 413, 422)
 """The statuses with which providers refuse an oversized request. Their messages have nothing in common."""
 
 
-class TextRefusedError(ProviderRefusedError):
-    """A model cannot take one of the texts, so the batch is halved, or its only text is skipped."""
-
-    http_status = 413
-
-
 def plan_batches(texts: pa.Array, texts_max: int, tokens_max: int) -> list[slice]:
     """Return consecutive batches. A text that exceeds `tokens_max` (0: no limit) gets a batch of its own."""
     offsets = np.concatenate(([0], np.cumsum(pc.binary_length(texts).to_numpy())))

@@ -42,8 +42,7 @@ from elanus.functions.encoders.names import (
     is_revision,
 )
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.functions.providers.batches import TextRefusedError
-from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError
+from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError, TextRefusedError
 from elanus.model.pooling import ASSUMED
 
 EMBEDDINGS: Final = "elanus.embeddings"

@@ -27,7 +27,7 @@ from elanus.functions.encoders.config import GRAPH_POOLING, POOLING_MODES, Encod
 from elanus.functions.parameters import Parameters, lowercase_keys
 from elanus.functions.providers import embedding, rerank
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.functions.providers.batches import TextRefusedError, may_concern_text, plan_batches, split_on_refusal
+from elanus.functions.providers.batches import may_concern_text, plan_batches, split_on_refusal
 from elanus.functions.providers.endpoint import ProviderConfig
 from elanus.functions.providers.local import (
     BATCH,
@@ -53,7 +53,7 @@ from elanus.functions.providers.responses import (
 from elanus.functions.providers.retries import ProviderCalls, ProviderFailedError, run_bounded
 from elanus.model import pooling
 from elanus.model.columns import NUMPY_DTYPES, Column
-from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError
+from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError, TextRefusedError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 

@@ -17,6 +17,7 @@ import msgspec
 import numpy as np
 
 from elanus.base.platform import SYSTEM
+from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.process.subprocess_rpc import serve_requests
 from elanus.base.runtime.thread_pools import thread_lock
 from elanus.functions.encoders.config import GRAPH_POOLING, Encoding, TextTooLongError, UnusableModelError
@@ -90,7 +91,9 @@ class ModelWorker:
         config, encoding = self._files.config, self._encoding
         if self._group == RERANKERS:  # No stored value depends on where its texts are cut.
             encoding = Encoding(tokens_max=self._default_tokens_max)
-        return load_encoder(replace(self._files, config=config.with_encoding(encoding)), self._bytes_max)
+        encoder = load_encoder(replace(self._files, config=config.with_encoding(encoding)), self._bytes_max)
+        release_memory()
+        return encoder
 
     @cached_property
     def _differs_from_graph(self) -> bool:
@@ -162,6 +165,8 @@ def main(
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")  # Standard error is the server's log.
     if int(niceness):
         SYSTEM.lower_process_priority(int(niceness))
+    if int(concurrency) > 1:
+        keep_heap_small()  # Otherwise each thread would keep the memory of its largest batch.
     worker = ModelWorker(group, name, revision, int(bytes_max), Encoding(modes, int(tokens_max)))
     serve_requests(worker.handle, int(concurrency))
 

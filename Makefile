@@ -32,7 +32,9 @@ CORE = $(shell grep '^tests/' tests/core.txt)
 # Each worker imports everything, so more would only add CPU time to so short a run.
 CORE_WORKERS_MAX := 8
 # The tests that reach their server only through clients and routes, which `make test-workers` repeats.
-SERVED := tests/clients
+SERVED := tests/client tests/clients tests/reads tests/lifecycle tests/wire/rest tests/vector_types \
+	tests/access/test_authorization_served.py tests/access/test_oidc.py tests/bad_input/test_requests.py \
+	tests/functions/test_models_served.py tests/quotas/test_server.py
 # Which extended tests run; `make test-long` lifts the restriction.
 TIER := extended and not soak
 

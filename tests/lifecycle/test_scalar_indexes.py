@@ -103,7 +103,8 @@ class Counted:
     """A server whose metrics show how each filter leaf was evaluated."""
 
     def __init__(self, directory: Path, *flags: str) -> None:
-        self.server = LocalServer(directory, *flags, "--metrics-port", "0").wait_ready()
+        # The metrics of read workers lag, so they cannot be attributed to one call.
+        self.server = LocalServer(directory, *flags, "--metrics-port", "0", "--processes", "1").wait_ready()
         port = re.search(r"metrics on port (\d+)", self.server.announcement)
         assert port is not None
         self._url = f"http://127.0.0.1:{port[1]}/metrics"

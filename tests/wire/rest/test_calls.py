@@ -77,8 +77,8 @@ def test_request_timeout(rest: RestClient) -> None:
     status, response = rest.send("POST", "/v2/vectordb/entities/insert", body, Request_Timeout="0.000001")
     assert (status, json.loads(response)) == (408, {"code": 10001, "message": "request timeout"})
     counted = {"outputFields": ["count(*)"], "consistencyLevel": "Strong"}
-    rest.data("entities/upsert", collectionName="slow", data={"id": 2, "vector": [1, 2]})
-    assert rest.data("entities/query", collectionName="slow", **counted) == [{"count(*)": 2}], "a write is carried out"
+    count = partial(rest.data, "entities/query", collectionName="slow", **counted)
+    wait_until(lambda: count() == [{"count(*)": 1}], "the write to be carried out")
 
 
 def test_imports(rest: RestClient) -> None:

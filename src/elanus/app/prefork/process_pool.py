@@ -36,7 +36,7 @@ HANDLED: Final = tuple(one for one in signal.Signals if one.name in ("SIGTERM", 
 """By name, so that the module also imports where there is no SIGCHLD."""
 SHARING_INTERVAL_S_MIN: Final = 1.0
 SHARING_CPU_SHARE_MAX: Final = 0.005
-"""The share of a core with which the parent measures the memory that the processes share."""
+"""The share of a core with which the parent measures the memory that its settled processes share."""
 
 
 @dataclass(slots=True)
@@ -128,7 +128,9 @@ class ProcessPool:
             began_cpu_s = time.thread_time()
             self._table.measure_sharing()
             pause_s = (time.thread_time() - began_cpu_s) / SHARING_CPU_SHARE_MAX
-            self._sharing_due_s = time.monotonic() + max(pause_s, SHARING_INTERVAL_S_MIN)
+            # A new process soon copies many of the pages that it shares at first.
+            youngest_age_s = time.monotonic() - max(process.started_s for process in self._processes)
+            self._sharing_due_s = time.monotonic() + max(min(pause_s, youngest_age_s), SHARING_INTERVAL_S_MIN)
 
     # --- starting ---------------------------------------------------------------------------------------------------
     def _start_due(self) -> None:

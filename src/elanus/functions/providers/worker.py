@@ -11,13 +11,14 @@ from dataclasses import replace
 from enum import Enum
 from functools import cached_property
 from inspect import getattr_static
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 import numpy as np
 
+from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
-from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
+from elanus.base.process.malloc_tuning import ARENAS, release_memory
 from elanus.base.process.subprocess_rpc import serve_requests
 from elanus.base.runtime.thread_pools import thread_lock
 from elanus.functions.encoders.config import GRAPH_POOLING, Encoding, TextTooLongError, UnusableModelError
@@ -25,6 +26,9 @@ from elanus.functions.encoders.encoder import Encoder, load_encoder
 from elanus.functions.encoders.model_files import ModelFiles, fetch_model
 from elanus.functions.providers.local import RERANKERS, ArrayReply, Task, find_model, resolve_name
 from elanus.model import pooling
+
+HEAP_BLOCK_BYTES_MAX: Final = 32 * MIB
+"""More than the attention scores of 512 tokens, which would otherwise be mapped afresh for each layer."""
 
 
 class ModelWorker:
@@ -166,7 +170,7 @@ def main(
     if int(niceness):
         SYSTEM.lower_process_priority(int(niceness))
     if int(concurrency) > 1:
-        keep_heap_small()  # Otherwise each thread would keep the memory of its largest batch.
+        SYSTEM.limit_heap(ARENAS, HEAP_BLOCK_BYTES_MAX)  # Or each thread would keep the memory of its largest batch.
     worker = ModelWorker(group, name, revision, int(bytes_max), Encoding(modes, int(tokens_max)))
     serve_requests(worker.handle, int(concurrency))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 from elanus.wire.rest.elanus_paths import ELANUS_PATHS
 from elanus.wire.rest.paths import PATHS
+from tests.support.servers import LocalServer
 from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
 
@@ -71,14 +73,16 @@ def test_unknown_paths_and_foreign_origins_are_rejected(rest: RestClient) -> Non
     assert rest.send("POST", "/v2/vectordb/collections/list", b"{}", Host="elsewhere.example")[0] == 403
 
 
-def test_request_timeout(rest: RestClient) -> None:
+def test_request_timeout(serve: Callable[..., LocalServer]) -> None:
+    """A read worker has to wait for the schema, so there the request would time out before its write starts."""
+    rest = RestClient(serve("--processes", "1").address)
     rest.data("collections/create", collectionName="slow", dimension=2)
     body = json.dumps({"collectionName": "slow", "data": [{"id": 1, "vector": [1, 2]}]}).encode()
     status, response = rest.send("POST", "/v2/vectordb/entities/insert", body, Request_Timeout="0.000001")
     assert (status, json.loads(response)) == (408, {"code": 10001, "message": "request timeout"})
     counted = {"outputFields": ["count(*)"], "consistencyLevel": "Strong"}
-    count = partial(rest.data, "entities/query", collectionName="slow", **counted)
-    wait_until(lambda: count() == [{"count(*)": 1}], "the write to be carried out")
+    rest.data("entities/upsert", collectionName="slow", data={"id": 2, "vector": [1, 2]})
+    assert rest.data("entities/query", collectionName="slow", **counted) == [{"count(*)": 2}], "a write is carried out"
 
 
 def test_imports(rest: RestClient) -> None:

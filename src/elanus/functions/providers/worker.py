@@ -29,6 +29,8 @@ from elanus.model import pooling
 
 HEAP_BLOCK_BYTES_MAX: Final = 32 * MIB
 """More than the attention scores of 512 tokens, which would otherwise be mapped afresh for each layer."""
+TRIMMED_CHARACTERS_MIN: Final = 1000
+"""After a task with this much text, freed memory goes back to the OS."""
 
 
 class ModelWorker:
@@ -139,6 +141,8 @@ class ModelWorker:
             values = encoder.embed(task.texts, are_queries=task.are_queries, prompt=task.prompt)
             if 0 < task.dimension == files.config.truncated_dimension:
                 values = values[:, : task.dimension]
+        if sum(map(len, task.texts)) >= TRIMMED_CHARACTERS_MIN:
+            release_memory()
         return _to_reply(
             values,
             engine=encoder.engine,

@@ -24,7 +24,7 @@ from elanus.nodes.protocols.contracts import Coordinator, Streaming
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.primary import ReadWorkers
-from elanus.nodes.read_workers.protocol import Primary
+from elanus.nodes.read_workers.protocol import Primary, PrimaryModels
 from elanus.objects.cache import CachedObjectStore
 from elanus.objects.store import ObjectStore
 from elanus.wal.worker_feed import FeedingLog
@@ -119,7 +119,6 @@ class HostedReadWorkers:
         self, worker_config: ReadWorkerConfig, host: Host, settings: Settings, context: ProcessContext, cluster_id: str
     ) -> None:
         log = FeedingLog(context.log)
-        self.context = replace(context, log=log)
         self._worker_config = worker_config
         self._settings = settings
         self._cluster_id = cluster_id
@@ -127,12 +126,14 @@ class HostedReadWorkers:
         self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
         manifests = Manifests(context.runtime, context.meta, context.objects)
         self.read_workers = ReadWorkers(context.runtime, context.events, manifests, log, self._transport)
+        self.context = replace(context, log=log, take_tokens=self.read_workers.take_tokens)
 
     async def open(self, roles: AllRoles) -> None:
         """Start accepting workers."""
         self.read_workers.start(roles.coordinator.leader.peers, controls_access=self._settings.access.enabled)
         offered: dict[type, object] = {
             Primary: self.read_workers,
+            PrimaryModels: roles.proxy.monitoring.process.local_models,
             Coordinator: roles.known_coordinator,
             Streaming: roles.streaming,
         }

@@ -25,6 +25,7 @@ from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events
 from elanus.functions.contract import Services
+from elanus.functions.providers.local import LocalModels, ModelHost
 from elanus.functions.providers.models import Models
 from elanus.meta.store import MetaStore
 from elanus.model.erasure import CLEANUP_SHARE
@@ -57,6 +58,7 @@ from elanus.objects.cache import CachedObjectStore
 from elanus.objects.export_locations import ExportLocations
 from elanus.objects.import_sources import ImportSources
 from elanus.objects.store import ObjectStore, PinningStore
+from elanus.quotas.limiter import TakeTokens
 from elanus.search.execute import SegmentExecutor
 from elanus.text.grpc_tokenizer import TokenizerAllowlist
 from elanus.wal.log import Log
@@ -93,6 +95,10 @@ class ProcessContext:
     """The estimated work that one read may do on the event loop."""
     checks_plans: bool = False
     """Whether each cached read plan is compared with a fresh one, as in tests and in the simulator."""
+    take_tokens: TakeTokens | None = None
+    """The primary's token buckets, in each process of a server with read workers."""
+    primary_models: ModelHost | None = None
+    """Runs the local models for a read worker."""
 
     @property
     def resources(self) -> NodeResources:
@@ -183,8 +189,10 @@ class Roles:
             allowance = settings.allowance(os.environ, is_shared=_is_shared(self.context.settings))
         except ValueError as error:
             raise SettingsError(f"a setting under models is invalid: {error}") from error
-        models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, self.context.events)
-        self.monitor.local_models = models.local
+        local = self.context.primary_models
+        if local is None:
+            local = self.monitor.local_models = LocalModels(runtime, allowance, self.context.events)
+        models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, local=local)
         return Services(runtime, models, self.context.events, self.context.settings.quotas.schema_limits())
 
     @cached_property
@@ -289,6 +297,7 @@ class Roles:
             protocol=protocol,
             checks_plans=context.checks_plans,
             keeps_stale_policy=protocol is not None and context.settings.access.keep_stale_policy,
+            take_tokens=context.take_tokens,
         )
 
     def start_policy_refresh(self, proxy: Proxy, node_id: int) -> None:

@@ -1,7 +1,8 @@
 """Local models, which run in subprocesses: built-in ones, those of the hub or a directory, and plug-ins.
 
 A model that Elanus runs itself (`functions.encoders`) has one process for queries and one of lower priority for
-ingestion, so that a search waits neither behind an insert's batches nor for a core. A plug-in has one process.
+ingestion, so that a search waits neither behind an insert's batches nor for a core. Each takes as many calls at once
+as there are cores. A plug-in need not be thread-safe, so it has one process that takes one call at a time.
 
 An entry point in the group `elanus.embeddings` is a callable that takes a list of texts and returns an array with one
 vector per text. If it has a method `embed_queries`, that is used for query texts. One in `elanus.rerankers` takes a
@@ -13,12 +14,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import cache
-from http import HTTPStatus
+from functools import cache, partial
 from importlib.metadata import EntryPoint, entry_points
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 import numpy as np
@@ -27,6 +28,7 @@ import numpy.typing as npt
 from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.platform.interpreter import module_command
 from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, CompanionError, RpcSubprocess
+from elanus.base.runtime.core_reservation import available_cores
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
@@ -40,7 +42,7 @@ from elanus.functions.encoders.names import (
     is_revision,
 )
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError
+from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError, TextRefusedError
 from elanus.model.pooling import ASSUMED
 
 EMBEDDINGS: Final = "elanus.embeddings"
@@ -105,6 +107,33 @@ class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
     model_tokens_max: int = 0
 
 
+class ModelChoice(msgspec.Struct, frozen=True):
+    """A local model as a function's parameters name it. `group` is `EMBEDDINGS` or `RERANKERS`."""
+
+    group: str
+    name: str
+    revision: str = ""
+    encoding: Encoding = Encoding()
+    plugin_revision: str = ""
+
+
+class ModelHost(Protocol):
+    """The `LocalModels` of this process, or in a read worker those of the primary."""
+
+    async def run(self, model: ModelChoice, task: Task) -> npt.NDArray[Any]: ...
+    async def inspect(self, name: str, revision: str, encoding: Encoding) -> ArrayReply | None: ...
+    async def read_plugin_revision(self, name: str) -> str: ...
+
+
+@contextmanager
+def blame_model(name: str) -> Iterator[None]:
+    """Raise FunctionUnavailableError in place of a ValueError about the model's output."""
+    try:
+        yield
+    except ValueError as error:
+        raise FunctionUnavailableError(f"local model {name} gives a wrong answer: {error}") from None
+
+
 @cache
 def find_model(group: str, name: str) -> EntryPoint:
     """Return the entry point with this case-insensitive name. Raises RequestError if none is installed."""
@@ -154,7 +183,7 @@ class _RunningModel:
 
 
 class LocalModels:
-    """The local models of one process. Each subprocess starts on first use."""
+    """The local models of a server or of a cluster's process. Each subprocess starts on first use."""
 
     def __init__(self, runtime: Runtime, policy: ProviderPolicy | None = None, events: Events = QUIET) -> None:
         self._runtime = runtime
@@ -167,6 +196,11 @@ class LocalModels:
         self._resolutions = asyncio.Semaphore(RESOLUTIONS_MAX)
         self._misread: deque[tuple[str, str, str]] = deque(maxlen=MISREAD_MODELS_MAX)
         self._checked: set[tuple[str, str]] = set()
+
+    def measure_memory(self) -> int:
+        """Return the anonymous memory of the models' processes, in bytes."""
+        encoders = [process for model in self._encoders.values() for process in (model.queries, model.ingestion)]
+        return sum(process.measure_memory() for process in (*encoders, *self._plugins.values()))
 
     def list_misread(self) -> tuple[tuple[str, str, str], ...]:
         """Return the name, revision and pooling of each model whose export is known to pool in another way."""
@@ -191,28 +225,17 @@ class LocalModels:
         if reply.differs_from_graph and model not in self._misread:
             self._misread.append(model)
 
-    async def call(
-        self,
-        group: str,
-        name: str,
-        task: Task,
-        read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]],
-        revision: str = "",
-        encoding: Encoding | None = None,
-        plugin_revision: str = "",
-    ) -> npt.NDArray[Any]:
-        """Run the model and return `read` applied to its output, a float32 or int8 array with a row per text.
+    async def run(self, model: ModelChoice, task: Task) -> npt.NDArray[Any]:
+        """Return the model's output, a float32 or int8 array with a row per text.
 
-        `read` raises ValueError for invalid output. Raises RequestError if the model is unknown, unusable or not
-        allowed, and CompanionError or FunctionUnavailableError if it fails.
+        Raises RequestError if the model is unknown, unusable or not allowed, and CompanionError or
+        FunctionUnavailableError if it fails.
         """
-        key, is_plugin = await self._resolve(_ModelKey(group, name, revision, encoding or Encoding()))
-        try:
+        key, is_plugin = await self._resolve(_ModelKey(model.group, model.name, model.revision, model.encoding))
+        with blame_model(key.name):
             if is_plugin:
-                return read(await self._call_plugin(key, task, plugin_revision))
-            return read(_to_array(await self._call_encoder(key, task), task))
-        except ValueError as error:
-            raise FunctionUnavailableError(f"local model {key.name} gives a wrong answer: {error}") from None
+                return await self._call_plugin(key, task, model.plugin_revision)
+            return _to_array(await self._call_encoder(key, task), task)
 
     async def inspect(self, name: str, revision: str, encoding: Encoding) -> ArrayReply | None:
         """Fetch an embedding model, and return its revision and how a new function runs it.
@@ -251,11 +274,19 @@ class LocalModels:
         return key._replace(name=name), False
 
     def _create_process(
-        self, key: _ModelKey, niceness: int = 0, response_s_max: float = RESPONSE_S_MAX
+        self, key: _ModelKey, niceness: int = 0, response_s_max: float = RESPONSE_S_MAX, concurrency: int = 1
     ) -> RpcSubprocess:
-        arguments = (key.group, key.name, key.revision, *map(str, (self._bytes_max, niceness, *key.encoding)))
+        arguments = (
+            key.group,
+            key.name,
+            key.revision,
+            *map(str, (self._bytes_max, niceness, *key.encoding, concurrency)),
+        )
         command = module_command("elanus.functions.providers.worker", *arguments)
-        return RpcSubprocess(self._runtime, f"local model {key.name}", command, response_s_max=response_s_max)
+        name = f"local model {key.name}"
+        return RpcSubprocess(
+            self._runtime, name, command, response_s_max=response_s_max, is_stateless=True, concurrency=concurrency
+        )
 
     async def read_plugin_revision(self, name: str) -> str:
         """Return the revision that an embedding plug-in declares; empty if it has none, or is no plug-in."""
@@ -293,7 +324,8 @@ class LocalModels:
         if model is None:
             if sum(other.calls_in_flight > 0 for other in self._encoders.values()) >= BUSY_MODELS_MAX:
                 raise OverloadedError(f"{BUSY_MODELS_MAX} local models are in use; retry later")
-            model = _RunningModel(self._create_process(key), self._create_process(key, INGESTION_NICENESS, START_S_MAX))
+            create = partial(self._create_process, key, concurrency=available_cores())
+            model = _RunningModel(create(), create(INGESTION_NICENESS, START_S_MAX))
         self._encoders[key] = model
         is_ingestion = key.group == EMBEDDINGS and not task.are_queries
         model.calls_in_flight += 1
@@ -336,9 +368,7 @@ class LocalModels:
 async def _request(process: RpcSubprocess, key: _ModelKey, task: Task) -> ArrayReply:
     reply = msgspec.msgpack.decode(await process.call(msgspec.msgpack.encode(task)), type=ArrayReply)
     if reply.is_too_long:
-        refusal = ProviderRefusedError(f"local model [{key.name}]: {reply.refusal}")
-        refusal.http_status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
-        raise refusal
+        raise TextRefusedError(f"local model [{key.name}]: {reply.refusal}")
     if reply.refusal:
         raise RequestError(f"local model [{key.name}] cannot be used: {reply.refusal}")
     return reply

@@ -54,6 +54,7 @@ from elanus.nodes.proxy.writes.row_edits import RowEditor
 from elanus.nodes.proxy.writes.upsert import Upserter
 from elanus.nodes.proxy.writes.writer import Writer
 from elanus.objects.store import ObjectStore
+from elanus.quotas.limiter import TakeTokens
 from elanus.quotas.rates import NO_LIMITS, QuotaLimits
 
 
@@ -80,6 +81,7 @@ class Proxy(Frontend, ProxyCache):
         protocol: ClusterProtocol | None = None,
         checks_plans: bool = False,
         keeps_stale_policy: bool = False,
+        take_tokens: TakeTokens | None = None,
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
@@ -88,7 +90,7 @@ class Proxy(Frontend, ProxyCache):
         self.access = PolicyCache(runtime.clock, coordinator, outlives_refresh=keeps_stale_policy)
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks, checks_plans=checks_plans)
-        self._admission = CallAdmission(runtime.clock, cache, limits)
+        self._admission = CallAdmission(runtime.clock, cache, limits, take_tokens)
         self.row_security = RowSecurity(runtime, coordinator)
         routes = ShardRouter(
             runtime.clock,
@@ -97,7 +99,7 @@ class Proxy(Frontend, ProxyCache):
             retry_timeout_s,
             runtime.tasks,
             is_remote,
-            write_ids=None if protocol is None else WriteIdSource(runtime, protocol),
+            write_ids=None if protocol is None else WriteIdSource(runtime),
             row_security=self.row_security,
             protocol=protocol,
         )
@@ -106,7 +108,7 @@ class Proxy(Frontend, ProxyCache):
         self.file_resources = FileResources(runtime, services.events, objects)
         self.monitoring = MonitoringCalls(runtime, coordinator, cache, monitor)
         self.monitoring.process.recall = self.recall.measurements
-        self._bind_calls(coordinator, routes, reader, services, protocol)
+        self._bind_calls(coordinator, routes, reader, services)
 
     def _bind_calls(
         self,
@@ -114,7 +116,6 @@ class Proxy(Frontend, ProxyCache):
         routes: ShardRouter,
         reader: Reader,
         services: Services,
-        protocol: ClusterProtocol | None,
     ) -> None:
         """Create the services that define the calls of `Frontend`, and bind each call to its service."""
         runtime, cache = self.runtime, self._cache
@@ -127,7 +128,7 @@ class Proxy(Frontend, ProxyCache):
             self.file_resources,
             self._admission,
             DatabaseDdl(coordinator),
-            CollectionDdl(coordinator, cache, services, flusher, self.file_resources, protocol),
+            CollectionDdl(coordinator, cache, services, flusher, self.file_resources),
             PartitionDdl(coordinator, cache),
             IndexDdl(coordinator, cache),
             AccessCalls(runtime, coordinator),

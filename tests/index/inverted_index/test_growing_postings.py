@@ -124,3 +124,14 @@ def test_capacity_holds_with_a_block_for_each_entry_and_is_never_exceeded() -> N
     assert (postings.count_without(dimensions, None) == 1).all()
     with pytest.raises(InvariantError, match="full"):
         postings.extended(row)
+
+
+@pytest.mark.slow
+def test_most_of_a_column_that_grew_to_a_million_entries_is_in_the_base() -> None:
+    """A search skips no appended posting, so with all of them appended it would take twice as long."""
+    column = pa.array([entries(np.arange(100, dtype=np.uint32), np.ones(100))] * 10_000, pa.large_binary())
+    head = None
+    for row_count in (10, len(column)):
+        head = build_growing_head(SparseVectors(column[:row_count]), Metric.IP, {}, head)
+    assert head is not None
+    assert head.appended.row_count < len(column) / 2

@@ -19,7 +19,7 @@ from elanus.model.types import Metric
 
 BASE_SIZE_MIN: Final = 1 << 18
 """A column's *size* is the number of its rows and entries."""
-CAPACITY_MIN: Final = 1 << 21
+CAPACITY_MIN: Final = 1 << 19
 CAPACITY_SHARE: Final = 0.25
 """The capacity of the append-only index is this share of the base's size, and at least `CAPACITY_MIN`."""
 INLINE_SIZE_MAX: Final = 20_000

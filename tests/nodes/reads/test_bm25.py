@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from elanus.base.process.memory_budget import MemoryBudget
+from elanus.base.process.memory_budget import BACKGROUND_SHARE, MemoryBudget
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.inverted_index import growing_head, sparse_interim
 from elanus.index.inverted_index.growing_postings import GrowingPostings
@@ -313,5 +313,18 @@ def test_long_tails_are_appended_after_a_write_and_short_ones_by_a_search(
         assert appended_counts == [100, *by_writes]
         check_reply(await client.ask("a b", "c"), texts, ["a b", "c"], 5)
         assert appended_counts == [100, *by_writes, *by_search]
+
+    run(scenario)
+
+
+def test_postings_are_built_while_only_background_tasks_wait_for_memory(appended_counts: list[int]) -> None:
+    async def scenario(world: World) -> None:
+        client, texts = TextClient(world), dict[int, str]()
+        await client.create_texts()
+        await step(world, client, texts, "insert", list(range(100)), 1)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(MemoryBudget, "free_space", lambda _budget, _size_bytes, share: share > BACKGROUND_SHARE)
+            check_reply(await client.ask("a b"), texts, ["a b"], 5)
+        assert appended_counts == [100]
 
     run(scenario)

@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 from msgspec.structs import replace
 
 from elanus.base.errors import OverloadedError, UnforeseenError
-from elanus.base.process.memory_budget import BACKGROUND_SHARE
+from elanus.base.process.memory_budget import REQUEST_SHARE
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.telemetry.events import Events
@@ -94,7 +94,7 @@ class InterimBuilds:
             return False
         if isinstance(vectors, SparseVectors):
             size_bytes = estimate_build_bytes(vectors, metric, heads.head(field_id))
-            if not self._runtime.memory.free_space(size_bytes, BACKGROUND_SHARE):
+            if not self._runtime.memory.free_space(size_bytes, REQUEST_SHARE):  # Scans need memory too.
                 return False
         return heads.begin(field_id, vectors, metric)
 

@@ -14,8 +14,9 @@ import pyarrow as pa
 import pytest
 
 from elanus.base.errors import ElanusError
-from elanus.base.process.subprocess_rpc import CompanionError
-from elanus.functions.providers.local import RERANKERS, Task
+from elanus.base.limits import MIB
+from elanus.base.process.subprocess_rpc import CompanionError, RpcSubprocess
+from elanus.functions.providers.local import RERANKERS, LocalModels, Task, _ModelKey
 from elanus.functions.providers.models import Models
 from elanus.model.errors import FunctionUnavailableError, RequestError
 from elanus.model.schema import FieldSchema
@@ -136,3 +137,25 @@ def test_released_call_reads_the_output() -> None:
             assert await call(RERANKERS, "overlap", Task(["ab", "c"], "abc"), np.sum) == 3
 
     with_models(work)
+
+
+@pytest.mark.parametrize(("read_workers", "budget_mib", "expected"), [(0, 4000, 1), (2, 4000, 3), (2, 800, 2)])
+def test_busy_plugin_gets_more_processes_within_the_budget(
+    monkeypatch: pytest.MonkeyPatch, read_workers: int, budget_mib: int, expected: int
+) -> None:
+    monkeypatch.setattr(RpcSubprocess, "measure_memory", lambda _: 100 * MIB)
+
+    async def work(models: Models) -> list[int]:
+        runtime = models.local._runtime
+        monkeypatch.setattr(runtime.memory, "limit_bytes", budget_mib * MIB)
+        local = LocalModels(runtime, count_read_workers=lambda: read_workers)
+        key = _ModelKey("elanus.embeddings", "Lengths", "")
+
+        async def count_processes() -> int:
+            # `run` would first wait for a thread, so its calls need not overlap.
+            outputs = await asyncio.gather(*(local._call_plugin(key, Task(["a"]), "") for _ in range(6)))
+            return len({vectors[0, 1] for vectors in outputs})
+
+        return [await count_processes(), await count_processes()]
+
+    assert with_models(work)[0] == [1, expected], "one process until its size is known"

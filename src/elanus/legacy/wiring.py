@@ -126,7 +126,12 @@ class HostedReadWorkers:
         self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
         manifests = Manifests(context.runtime, context.meta, context.objects)
         self.read_workers = ReadWorkers(context.runtime, context.events, manifests, log, self._transport)
-        self.context = replace(context, log=log, take_tokens=self.read_workers.take_tokens)
+        self.context = replace(
+            context,
+            log=log,
+            take_tokens=self.read_workers.take_tokens,
+            count_read_workers=self.read_workers.count_workers,
+        )
 
     async def open(self, roles: AllRoles) -> None:
         """Start accepting workers."""

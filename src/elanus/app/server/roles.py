@@ -99,6 +99,8 @@ class ProcessContext:
     """The primary's token buckets, in each process of a server with read workers."""
     primary_models: ModelHost | None = None
     """Runs the local models for a read worker."""
+    count_read_workers: Callable[[], int] = lambda: 0
+    """Returns for how many read workers this process runs the local models."""
 
     @property
     def resources(self) -> NodeResources:
@@ -191,7 +193,9 @@ class Roles:
             raise SettingsError(f"a setting under models is invalid: {error}") from error
         local = self.context.primary_models
         if local is None:
-            local = self.monitor.local_models = LocalModels(runtime, allowance, self.context.events)
+            local = self.monitor.local_models = LocalModels(
+                runtime, allowance, self.context.events, self.context.count_read_workers
+            )
         models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, local=local)
         return Services(runtime, models, self.context.events, self.context.settings.quotas.schema_limits())
 

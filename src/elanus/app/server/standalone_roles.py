@@ -37,7 +37,12 @@ class StandaloneRoles:
             context = factory.context
             log, manifests = FeedingLog(context.log), Manifests(context.runtime, context.meta, context.objects)
             self.read_workers = ReadWorkers(context.runtime, context.events, manifests, log, transport)
-            factory.context = replace(context, log=log, take_tokens=self.read_workers.take_tokens)
+            factory.context = replace(
+                context,
+                log=log,
+                take_tokens=self.read_workers.take_tokens,
+                count_read_workers=self.read_workers.count_workers,
+            )
             factory.streaming_kind = PrimaryStreamingNode
             boundary = self.read_workers.boundary
         self.roles = factory.build_all(NODE_ID, query_count, boundary)

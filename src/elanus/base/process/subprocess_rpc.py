@@ -101,6 +101,10 @@ class RpcSubprocess:
             self._job = self._runtime.tasks.spawn(self._supervise(), name=self._name)
         return unwrap_response(self._name, await request.response)
 
+    def count_pending(self) -> int:
+        """Return the number of requests that are queued or in flight."""
+        return len(self._waiting) + len(self._in_flight)
+
     def measure_memory(self) -> int:
         """Return the subprocess's anonymous memory in bytes; 0 unless it runs."""
         process = self._process

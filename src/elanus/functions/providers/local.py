@@ -2,7 +2,8 @@
 
 A model that Elanus runs itself (`functions.encoders`) has one process for queries and one of lower priority for
 ingestion, so that a search waits neither behind an insert's batches nor for a core. Each takes as many calls at once
-as there are cores. A plug-in need not be thread-safe, so it has one process that takes one call at a time.
+as there are cores. A plug-in need not be thread-safe, so its process takes one call at a time. Under concurrent calls,
+it gets up to one more process for each read worker, as far as memory allows.
 
 An entry point in the group `elanus.embeddings` is a callable that takes a list of texts and returns an array with one
 vector per text. If it has a method `embed_queries`, that is used for query texts. One in `elanus.rerankers` takes a
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache, partial
@@ -61,7 +62,7 @@ RESOLUTIONS_MAX: Final = 2
 WEIGHTS_SHARE: Final = 0.25
 """The share of the memory budget that models' files may have. Each of a model's two processes holds a copy.
 
-The attention over one text may have as much.
+The attention over one text may have as much. A plug-in gets another process only if all plug-ins then fit in as much.
 """
 MISREAD_MODELS_MAX: Final = 256
 BUILTIN_MODELS: Final[Mapping[tuple[str, str], str]] = {
@@ -182,15 +183,30 @@ class _RunningModel:
     size_bytes: int = 0
 
 
+@dataclass(slots=True)
+class _RunningPlugin:
+    """A plug-in's processes. `process_bytes` is the most memory that one has held after a call; 0 before the first."""
+
+    processes: list[RpcSubprocess]
+    process_bytes: int = 0
+
+
 class LocalModels:
     """The local models of a server or of a cluster's process. Each subprocess starts on first use."""
 
-    def __init__(self, runtime: Runtime, policy: ProviderPolicy | None = None, events: Events = QUIET) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        policy: ProviderPolicy | None = None,
+        events: Events = QUIET,
+        count_read_workers: Callable[[], int] = lambda: 0,
+    ) -> None:
         self._runtime = runtime
         self._policy = policy or ProviderPolicy()
         self._events = events
+        self._count_read_workers = count_read_workers
         self._bytes_max = int(WEIGHTS_SHARE * runtime.memory.limit_bytes)
-        self._plugins: dict[_ModelKey, RpcSubprocess] = {}
+        self._plugins: dict[_ModelKey, _RunningPlugin] = {}
         self._encoders: dict[_ModelKey, _RunningModel] = {}
         """Least recently used first."""
         self._resolutions = asyncio.Semaphore(RESOLUTIONS_MAX)
@@ -200,7 +216,8 @@ class LocalModels:
     def measure_memory(self) -> int:
         """Return the anonymous memory of the models' processes, in bytes."""
         encoders = [process for model in self._encoders.values() for process in (model.queries, model.ingestion)]
-        return sum(process.measure_memory() for process in (*encoders, *self._plugins.values()))
+        plugins = [process for plugin in self._plugins.values() for process in plugin.processes]
+        return sum(process.measure_memory() for process in (*encoders, *plugins))
 
     def list_misread(self) -> tuple[tuple[str, str, str], ...]:
         """Return the name, revision and pooling of each model whose export is known to pool in another way."""
@@ -301,15 +318,28 @@ class LocalModels:
             return ""
 
     def _plugin_process(self, key: _ModelKey) -> RpcSubprocess:
+        """Return the plug-in's least busy process, which may be a new one."""
         if key not in self._plugins:
-            self._plugins[key] = self._create_process(key)
-        return self._plugins[key]
+            self._plugins[key] = _RunningPlugin([self._create_process(key)])
+        plugin = self._plugins[key]
+        if all(process.count_pending() for process in plugin.processes) and self._may_add_process(plugin):
+            plugin.processes.append(self._create_process(key))
+        return min(plugin.processes, key=RpcSubprocess.count_pending)
+
+    def _may_add_process(self, plugin: _RunningPlugin) -> bool:
+        if not plugin.process_bytes or len(plugin.processes) > self._count_read_workers():
+            return False
+        used_bytes = sum(len(other.processes) * other.process_bytes for other in self._plugins.values())
+        return not self._bytes_max or used_bytes + plugin.process_bytes <= self._bytes_max
 
     async def _call_plugin(self, key: _ModelKey, task: Task, revision: str) -> npt.NDArray[Any]:
         arrays = []
         for start in range(0, len(task.texts), BATCH):  # A plug-in that is named like a hub model gets larger tasks.
             part = msgspec.structs.replace(task, texts=task.texts[start : start + BATCH])
-            reply = await _request(self._plugin_process(key), key, part)
+            process = self._plugin_process(key)
+            reply = await _request(process, key, part)
+            plugin = self._plugins[key]
+            plugin.process_bytes = max(plugin.process_bytes, process.measure_memory())
             if revision and reply.revision not in ("", revision):
                 raise RequestError(
                     f"local model [{key.name}] cannot be used: its revision is {reply.revision}, and the function's is "

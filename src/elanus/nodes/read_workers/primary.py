@@ -144,6 +144,10 @@ class ReadWorkers:
             self._runtime, "metrics of mirrors", self._collect_metrics, LoopSchedule(WORKER_CALL_S), self._events
         ).start()
 
+    def count_workers(self) -> int:
+        """Return the number of workers that have joined and still run."""
+        return len(self._read_workers)
+
     # --- intercepted coordinator commands ---------------------------------------------------------------------------
     def boundary(self, role: object, protocol: type[T]) -> T:
         """Wrap one of the primary's roles so that the coordinator's commands are recorded. See `roles.RoleBoundary`."""

@@ -26,6 +26,7 @@ def handle(message):
     match message.strip():
         case b"wait": released.wait()
         case b"release": released.set()
+        case b"hang": threading.Event().wait()
         case b"exit": os._exit(1)
         case b"panic": raise BaseException("panic")
         case b"pid": return b"%d" % os.getpid()
@@ -102,3 +103,18 @@ def test_exit_between_requests_is_reported_if_it_loses_state(is_stateless: bool)
         assert await process.call(b"next") == b"next"
 
     play(scenario, is_stateless=is_stateless)
+
+
+def test_small_requests_overtake_a_large_one_without_starving_it() -> None:
+    async def scenario(process: RpcSubprocess) -> None:
+        large = b"large".ljust(OVERLAP_BYTES_MAX + 1)
+        calls = [asyncio.ensure_future(process.call(message)) for message in (b"wait", large, b"hang", b"release")]
+        assert await calls[0] == b"wait"
+        assert await calls[3] == b"release"
+        calls.append(asyncio.ensure_future(process.call(b"late")))
+        await asyncio.sleep(0)
+        assert [request.message for request in process._waiting] == [large, b"late"]
+        for call in calls:
+            call.cancel()
+
+    play(scenario, is_stateless=True, concurrency=3)

@@ -4,8 +4,8 @@ This module implements both ends. They communicate over the subprocess's stdin a
 end of its input, so it never outlives its parent. A frame is a `FRAME_HEADER` followed by the payload. The first byte
 of a response indicates success or error.
 
-Requests start in order, and by default one at a time. If the subprocess fails with several in flight, each is repeated
-alone, so that only the one at fault fails.
+By default, requests run in order and one at a time. If several may run, small ones overtake those that are too large
+to start. If the subprocess fails with several in flight, each is repeated alone, so that only the one at fault fails.
 """
 
 from __future__ import annotations
@@ -48,11 +48,12 @@ class CompanionError(ElanusError):
     action = Action.RETRY
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Request:
     message: bytes
     response: asyncio.Future[bytes]
     runs_alone: bool = False
+    has_overtaken: bool = False
 
 
 class RpcSubprocess:
@@ -171,19 +172,26 @@ class RpcSubprocess:
         assert self._process is not None
         pipe = self._process.stdin
         assert pipe is not None
-        while (request := self._peek_waiting()) and self._may_send(request):
+        while request := self._choose_next():
+            request.has_overtaken = request is not self._waiting[0]
+            self._waiting.remove(request)
             self._sent_count += 1
-            self._in_flight[self._sent_count] = self._waiting.popleft()
+            self._in_flight[self._sent_count] = request
             if not pipe.is_closing():  # Otherwise the subprocess has exited, which the reader will notice.
                 pipe.write(FRAME_HEADER.pack(len(request.message), self._sent_count) + request.message)
 
-    def _may_send(self, request: _Request) -> bool:
-        if not self._in_flight:
-            return True
+    def _choose_next(self) -> _Request | None:
+        """Return the first waiting request that may be sent now."""
+        first = self._peek_waiting()
+        if first is None or not self._in_flight:
+            return first
         oldest, *younger = self._in_flight.values()
         if oldest.runs_alone or len(self._in_flight) >= self._concurrency:
-            return False
-        return sum(len(other.message) for other in (*younger, request)) <= OVERLAP_BYTES_MAX
+            return None
+        free_bytes = OVERLAP_BYTES_MAX - sum(len(other.message) for other in younger)
+        # Overtaking stops once the earlier requests have ended, or small ones could starve a large one.
+        candidates = (first,) if oldest.has_overtaken else self._waiting
+        return next((one for one in candidates if len(one.message) <= free_bytes and not one.response.done()), None)
 
     async def _receive_through_oldest(self, responses: asyncio.StreamReader) -> None:
         oldest_number = next(iter(self._in_flight))

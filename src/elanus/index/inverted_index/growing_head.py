@@ -24,7 +24,7 @@ CAPACITY_SHARE: Final = 0.25
 """The capacity of the append-only index is this share of the base's size, and at least `CAPACITY_MIN`."""
 INLINE_SIZE_MAX: Final = 20_000
 """The event loop may append this much."""
-BUILD_ENTRY_BYTES: Final = 48
+BUILD_ENTRY_BYTES: Final = 32
 """The peak memory of a base's build."""
 
 

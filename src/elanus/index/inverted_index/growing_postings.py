@@ -72,6 +72,8 @@ def _append(lists: BlockLists, block_count: int, entries: Entries, first_row: in
 class GrowingPostings(InvertedIndex[QueryTerms]):
     """The postings of consecutive rows. Searches are exact, whatever their parameters allow."""
 
+    _sorts_hits = True
+
     def __init__(self, metric: Metric, row_count: int, storage: _Storage) -> None:
         size_bytes = storage.block_count * BLOCK * POSTING.itemsize
         super().__init__(Trailer("INTERIM", metric, row_count, PADDING, {}), size_bytes, LIST_COUNT)
@@ -111,8 +113,8 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
     def count_without(self, dimensions: Dimensions, hidden: RowMask | None) -> Rows:
         return count_postings.soon(self._storage.lists, self.row_count, dimensions, view_passing(hidden))
 
-    def estimate_pass_us(self, dimensions: Dimensions) -> float:
-        """Estimate the microseconds of one pass over the lists of these dimensions."""
+    def estimate_scoring_us(self, dimensions: Dimensions) -> float:
+        """Estimate the microseconds of scoring the lists of these dimensions."""
         sizes = self._storage.lists.sizes.data
         posting_count = sum([sizes[dimension % LIST_COUNT] for dimension in dimensions.tolist()])
         compiled_us = (POSTING_NS * posting_count + ROW_NS * self.row_count) / 1000
@@ -126,7 +128,7 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
         return QueryTerms(dimensions, weights)
 
     def lists_cost_us(self, lists: QueryTerms, mask: RowMask | None) -> float:
-        return self.estimate_pass_us(lists.dimensions)
+        return self.estimate_scoring_us(lists.dimensions)
 
     def best(
         self, lists: QueryTerms, k: int, mask: RowMask | None, scoring: SparseScoringParams

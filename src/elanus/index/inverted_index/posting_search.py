@@ -29,7 +29,6 @@ PLAIN_FACTOR: Final = 8
 _UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
 _ALL_PASS: Final = np.empty(0, np.uint8)
 _ALL_PASS.flags.writeable = False
-_RANGE: Final = (("radius", -np.inf), ("range_filter", np.inf))
 
 
 class SparseScoringParams(NamedTuple):
@@ -51,15 +50,14 @@ class SparseScoringParams(NamedTuple):
     @classmethod
     def of(cls, params: SearchParams, metric: Metric) -> SparseScoringParams:
         """Parse validated search parameters."""
-        floor, ceiling = (float(np.float32(read_number(params, name, end))) for name, end in _RANGE)
         return cls(
             saturation=Saturation.of(params) if metric is Metric.BM25 else _UNSATURATED,
             shape=(params.get(K1), params.get(B)),
             mean_length=read_number(params, MEAN_LENGTH, 1.0),
             dropped_share=read_number(params, "drop_ratio_search", 0.0),
             ratio=min(1.0, read_number(params, "dim_max_score_ratio", 1.0)),
-            floor=floor,
-            ceiling=ceiling,
+            floor=_read_bound(params, "radius", -np.inf),
+            ceiling=_read_bound(params, "range_filter", np.inf),
         )
 
 
@@ -78,6 +76,9 @@ class VisibleCounts(NamedTuple):
 
 class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
     """Posting lists by dimension. `L` is a query's lists. `visible` is a cache that `term_statistics` owns."""
+
+    _sorts_hits = False
+    """Whether `best` returns the best row first."""
 
     def __init__(self, trailer: Trailer, size_bytes: int, term_count: int) -> None:
         self.index_type = trailer.index_type
@@ -145,7 +146,13 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
 
     def _rank(self, scores: Floats, rows: Rows, k: int) -> BestRows:
         """Sort and pad the result of `best`."""
-        return best_of(scores, rows, k, self.metric)
+        if not self._sorts_hits:
+            return best_of(scores, rows, k, self.metric)
+        if len(rows) == k:
+            return BestRows(scores[None], rows[None])
+        padded = empty_best_rows(1, k, self.metric)
+        padded.scores[0, : len(rows)], padded.rows[0, : len(rows)] = scores, rows
+        return padded
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Return the exact top k. `queries` are packed as described in `columns.sparse`."""
@@ -177,6 +184,11 @@ def read_number(params: SearchParams, name: str, default: float) -> float:
     value = params.get(name, default)
     check(isinstance(value, float), f"{name} was not validated")
     return float(value)  # type: ignore[arg-type]
+
+
+def _read_bound(params: SearchParams, name: str, default: float) -> float:
+    """Return one end of the range, rounded like a score."""
+    return float(np.float32(read_number(params, name, default))) if name in params else default
 
 
 def view_passing(mask: RowMask | None) -> np.ndarray:

@@ -21,6 +21,8 @@ from elanus.model.reads import TermStatistics
 ROW_US: Final = 0.0005
 HIDDEN_ROW_US: Final = 0.005
 """Cost of comparing one row's visibility with the cached mask, and of looking up a query's terms in a hidden row."""
+COUNTING_SHARE: Final = 0.3
+"""Counting growing postings costs this share of scoring them."""
 CACHED_TERMS_MIN: Final = 256
 ROWS_PER_CACHED_TERM: Final = 16
 """An index caches the frequencies of `CACHED_TERMS_MIN` terms, and of one more for this many rows."""
@@ -37,7 +39,7 @@ def statistics_cost_us(
     if not isinstance(index, InvertedIndex):
         return texts.cost_us(np.empty(1))
     mask_us = 0.0 if mask is None else ROW_US * index.row_count + HIDDEN_ROW_US * (index.row_count - mask.count)
-    return mask_us + (index.estimate_pass_us(terms) if isinstance(index, GrowingPostings) else 0.0)
+    return mask_us + (COUNTING_SHARE * index.estimate_scoring_us(terms) if isinstance(index, GrowingPostings) else 0.0)
 
 
 def term_statistics(
@@ -54,7 +56,11 @@ def term_statistics(
             sum(part.token_count for part in parts),
             np.sum([part.holder_counts for part in parts], axis=0),
         )
-    return _by_postings(index, terms, mask) if isinstance(index, InvertedIndex) else _by_scan(texts, terms, mask)
+    if not isinstance(index, InvertedIndex):
+        return _by_scan(texts, terms, mask)
+    if mask is None and not isinstance(index, GrowingPostings):  # A file stores these counts.
+        return TermStatistics(index.row_count, index.token_count, index.holders(terms)[1])
+    return _by_postings(index, terms, mask)
 
 
 def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> TermStatistics:

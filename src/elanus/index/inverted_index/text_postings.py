@@ -28,7 +28,7 @@ from elanus.index.compiled.text_postings import (
     mark_phrase,
     unpack_lists,
 )
-from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows, SearchParams
+from elanus.index.contract import Bools, Floats, RowMask, Rows, SearchParams
 from elanus.index.file import read_trailer
 from elanus.index.inverted_index.posting_search import (
     CALL_US,
@@ -95,6 +95,8 @@ class WeightedEntries(NamedTuple):
 
 class TextPostings(InvertedIndex[WeightedEntries]):
     """Implements `contract.VectorIndex` and `scalars.contract.ScalarIndex`. Threads may share it."""
+
+    _sorts_hits = True
 
     def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
         trailer = read_trailer(data)
@@ -202,9 +204,6 @@ class TextPostings(InvertedIndex[WeightedEntries]):
 
     def _prepare(self, queries: Sequence[WeightedEntries]) -> None:
         self._verify_for_scoring([number for lists in queries for number in lists.numbers])
-
-    def _rank(self, scores: Floats, rows: Rows, k: int) -> BestRows:
-        return BestRows(scores[None], rows[None]) if len(rows) == k else super()._rank(scores, rows, k)
 
     def best(
         self, lists: WeightedEntries, k: int, mask: RowMask | None, scoring: SparseScoringParams

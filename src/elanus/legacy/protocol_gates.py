@@ -21,6 +21,11 @@ from elanus.text.fields import is_analyzed
 from elanus.text.options import components
 from elanus.text.parameters import decode_parameters
 
+WRITE_IDS = STAGES_OUTPUTS = ENFORCES_ROW_POLICIES = 2
+LOADS_CUSTOM_MODELS = 3
+KEEPS_COMBINING_MARKS = RECORDS_POOLING = 4
+EXTENDS_TEXT_LENGTH = RECORDS_PLUGIN_REVISION = KEEPS_SUPPLIED_VALUES = LISTS_LAKES = MERGES_WAL_OBJECTS = 5
+
 is_enabled = property(lambda _: True)
 
 

@@ -143,8 +143,8 @@ test-beside: test-concurrent
 test-waiting: test-serial
 test-newest: test-older-client
 
-test-workers: $(READY_TESTS) ## Client-facing tests against servers with read workers, the default from four cores on; Linux only; part of `make ci`
-	@TEST_PROCESSES=4 $(PY) -m pytest $(WORKERS) -m "not extended" $(SERVED)
+test-workers: $(READY_TESTS) ## Client-facing tests through a read worker, which a server has from four cores on; Linux only; part of `make ci`
+	@TEST_READ_WORKER=1 $(PY) -m pytest $(WORKERS) -m "not extended" $(SERVED)
 
 test-older-client: $(READY_OLDER) ## Client-facing tests with pymilvus 2.6 in the server, in the client and in both; part of `make ci`
 	@ELANUS_OTHER_CLIENT=$(OLDER) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients

@@ -25,7 +25,7 @@ def test_large_limits_are_exact_and_bounded_by_the_memory_budget(
 ) -> None:
     vectors = np.random.default_rng(0).normal(size=(row_count, 8)).astype(np.float32)
     distances = ((vectors - vectors[0]) ** 2).sum(axis=1)
-    with closing(MilvusClient(serve("--memory", "240M").uri)) as client:
+    with closing(MilvusClient(serve("--memory", "240M", "--processes", "1").uri)) as client:  # as by default
         schema = client.create_schema()
         schema.add_field("id", DataType.INT64, is_primary=True).add_field("vector", DataType.FLOAT_VECTOR, dim=8)
         client.create_collection("c", schema=schema, num_shards=2, consistency_level="Strong", properties=LARGE)

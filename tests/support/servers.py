@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
+import socket
+import struct
 import subprocess
 import tempfile
 import threading
@@ -21,8 +24,9 @@ from tests.support.waiting import wait_until
 
 ANNOUNCE_S_MAX = 60.0
 COMMAND_S_MAX = 120.0
-PROCESSES = int(os.environ.get("TEST_PROCESSES", "1"))
-"""The processes of a server whose test names no number. `make test-workers` raises it."""
+USES_READ_WORKER = bool(os.environ.get("TEST_READ_WORKER"))
+"""Whether a read worker takes all calls of a server whose test names no `--processes`, as in `make test-workers`."""
+SO_ATTACH_REUSEPORT_CBPF, BPF_RETURN = 51, 6
 
 # Small sizes keep flushes, index builds and merges running continuously.
 BUSY = (
@@ -53,8 +57,9 @@ class LocalServer:
             # Port 0 may be that of an earlier server. While an old client waits to reconnect to it, gRPC fails the
             # calls of every new client of that address in this process.
             flags = (*flags, "--port", str(free_port()))
+        self._uses_read_worker = USES_READ_WORKER and "--processes" not in flags
         if "--processes" not in flags:
-            flags = (*flags, "--processes", str(PROCESSES))
+            flags = (*flags, "--processes", "2" if self._uses_read_worker else "1")
         self._process_count = int(flags[flags.index("--processes") + 1])
         words = serve_words(directory, *flags)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
@@ -76,6 +81,8 @@ class LocalServer:
         self.address = self.announcement.partition(" on ")[2].split(",")[0]
         if self._process_count > 1:
             wait_until(lambda: len(self.list_listeners()) == self._process_count, self.errors)
+        if self._uses_read_worker:
+            steer_connections(self.address, 1)
         return self
 
     def list_listeners(self) -> list[psutil.Process]:
@@ -113,6 +120,15 @@ class LocalServer:
     def stop(self) -> int:
         """Send a stop signal and return the exit code."""
         return stop(self.process)
+
+
+def steer_connections(address: str, position: int) -> None:
+    """Give a shared port's new connections to one listener, counted from the oldest, and not to a random one."""
+    host, _, port = address.rpartition(":")
+    instruction = ctypes.create_string_buffer(struct.pack("HBBI", BPF_RETURN, 0, 0, position))
+    program = struct.pack("HP", 1, ctypes.addressof(instruction))
+    with socket.create_server((host, int(port)), reuse_port=True) as member:  # The program stays with the others.
+        member.setsockopt(socket.SOL_SOCKET, SO_ATTACH_REUSEPORT_CBPF, program)
 
 
 def has_exited(process: psutil.Process) -> bool:

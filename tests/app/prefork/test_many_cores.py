@@ -9,7 +9,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from elanus.quotas.limiter import BURST_S
 from elanus.wire.rest.dispatch import LIMITED
 from tests.access.served import call
 from tests.app.prefork.test_launch import OWN_CONNECTION
+from tests.support import servers
 from tests.support.packages import python_path
 from tests.support.servers import LocalServer, elanus, has_exited
 from tests.support.waiting import wait_until
@@ -164,3 +165,16 @@ def test_models_exist_once_and_outlast_crashes(server: LocalServer) -> None:
     for key in range(CONNECTIONS, CONNECTIONS + PROCESSES):
         use_models(server, "owls", key)
     assert set(list_models(server)) & set(models) == set(models[1:])
+
+
+def test_the_tests_can_steer_all_connections_to_a_read_worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(servers, "USES_READ_WORKER", True)
+    with ExitStack() as stack:
+        steered = LocalServer(tmp_path / "data")
+        stack.callback(steered.kill)
+        worker = max(steered.wait_ready().list_listeners(), key=psutil.Process.create_time)
+        for _ in range(10):
+            client = stack.enter_context(closing(MilvusClient(steered.uri, **OWN_CONNECTION)))
+            (node,) = client.describe_resource_group("__default_resource_group").nodes
+            assert node.address == steered.address
+        assert sum(bound.status == psutil.CONN_ESTABLISHED for bound in worker.net_connections("tcp")) >= 10

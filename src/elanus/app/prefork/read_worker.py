@@ -95,8 +95,11 @@ class ReadWorker:
         self._owner = owner
         self._slot = slot
         self._node_id = 0
-        self._host = Host(settings, identify=lambda: ProcessIdentity("standalone", self._node_id, ("read worker",)))
+        self._host = Host(settings, identify=self._identify)
         self.address = ""
+
+    def _identify(self) -> ProcessIdentity:
+        return ProcessIdentity("standalone", self._node_id, ("read worker",), client_address=self.address)
 
     @classmethod
     async def start(cls, owner: PrimaryAddress, slot: int, settings: Settings) -> ReadWorker:

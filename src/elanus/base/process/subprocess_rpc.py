@@ -191,7 +191,8 @@ class RpcSubprocess:
         free_bytes = OVERLAP_BYTES_MAX - sum(len(other.message) for other in younger)
         # Overtaking stops once the earlier requests have ended, or small ones could starve a large one.
         candidates = (first,) if oldest.has_overtaken else self._waiting
-        return next((one for one in candidates if len(one.message) <= free_bytes and not one.response.done()), None)
+        awaited = (request for request in candidates if not request.response.done())
+        return next((request for request in awaited if len(request.message) <= free_bytes), None)
 
     async def _receive_through_oldest(self, responses: asyncio.StreamReader) -> None:
         oldest_number = next(iter(self._in_flight))

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 import numpy as np
 
 from elanus.base.runtime.core_reservation import available_cores
-from elanus.base.runtime.shared_cores import SharedCores, SizedStep
+from elanus.base.runtime.step_pool import SizedStep, StepPool
 from elanus.functions.encoders.bert import BertNetwork, Floats, read_safetensors
 from elanus.functions.encoders.config import GRAPH_POOLING, ModelConfig, TextTooLongError, UnusableModelError
 from elanus.functions.encoders.model_files import ModelFiles, fetch_model
@@ -67,7 +67,7 @@ class Encoder:
         self._tokenizer = tokenizer
         self._network = network
         self._dense_weights = dense_weights
-        self._cores = SharedCores(available_cores(), attention_max)
+        self._pool = StepPool(available_cores(), attention_max)
         self.engine = network.engine
 
     def embed(self, texts: Sequence[str], *, are_queries: bool = False, prompt: str | None = None) -> Floats:
@@ -139,7 +139,7 @@ class Encoder:
             rows.update(zip(positions, compute(batch), strict=True))
 
         batches = group_by_length(lengths)
-        self._cores.run([SizedStep(partial(run_batch, batch), lengths[batch[0]] ** 2) for batch in batches])
+        self._pool.run([SizedStep(partial(run_batch, batch), lengths[batch[0]] ** 2) for batch in batches])
         return np.stack([rows[position] for position in range(len(inputs))])
 
 

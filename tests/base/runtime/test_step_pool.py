@@ -9,19 +9,19 @@ from functools import partial
 import numpy as np
 import pytest
 
-from elanus.base.runtime.shared_cores import SharedCores, SizedStep
+from elanus.base.runtime.step_pool import SizedStep, StepPool
 from elanus.base.runtime.thread_pools import gather_in_threads, run_in_threads
 from tests.support.waiting import WAIT_S_MAX
 
 
 @pytest.mark.parametrize("step_counts", [(4,), (1, 1, 1, 1), (3, 1)])
 def test_calls_use_all_cores(step_counts: tuple[int, ...]) -> None:
-    cores, step = SharedCores(4, 100), SizedStep(threading.Barrier(4, timeout=WAIT_S_MAX).wait, 25)
+    cores, step = StepPool(4, 100), SizedStep(threading.Barrier(4, timeout=WAIT_S_MAX).wait, 25)
     run_in_threads([partial(cores.run, [step] * count) for count in step_counts])
 
 
 def test_limits_hold_across_calls_and_an_error_stays_in_its_call() -> None:
-    cores, running, snapshots = SharedCores(3, 100), [], []
+    cores, running, snapshots = StepPool(3, 100), [], []
 
     def step(size: int) -> None:
         running.append(size)

@@ -20,7 +20,7 @@ class SizedStep(NamedTuple):
     size: int
 
 
-class SharedCores:
+class StepPool:
     """Runs at most `cores` steps at once, whose sizes sum to at most `size_max`. A larger step runs alone."""
 
     def __init__(self, cores: int, size_max: int) -> None:

@@ -26,6 +26,7 @@ from tests.bad_input.bad_world import (
     upsert_request,
     vector_column,
 )
+from tests.support.servers import USES_READ_WORKER
 
 pytestmark = pytest.mark.slow
 
@@ -426,6 +427,7 @@ def test_index_of_loaded_field_cannot_be_dropped(world: World) -> None:
     refused(world, "DropIndex", request, 1100, "vector index cannot be dropped on loaded collection")
 
 
+@pytest.mark.skipif(USES_READ_WORKER, reason="only a shard's owner knows the time; a follower makes a Strong read")
 def test_guarantee_timestamp_far_ahead_is_rejected(world: World) -> None:
     request = query_request("pk > 1", guarantee_timestamp=2**63, consistency_level=4)
     request.use_default_consistency = False

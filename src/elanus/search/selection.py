@@ -49,7 +49,7 @@ CACHED_US_MIN: Final = 15.0
 CACHED_BYTE_US: Final = 0.01
 """A result that costs less, plus this for each of its bytes, is cached only once its filter has come again."""
 INLINE_PREDICATES_MAX: Final = 128
-"""The lookups of a longer filter are planned in a step, and it builds no access paths."""
+"""The lookups and the scan of a longer filter are planned in a step, and it builds no access paths."""
 _PLANNED_PREDICATE_US: Final = 25.0
 _TTL_ROW_US: Final = 0.005
 
@@ -127,12 +127,15 @@ class Selection(msgspec.Struct):
                 if listing is None and not is_probed:
                     listing = yield from self.extend_paths(root, reader, scope, budget)
             if listing is None:
-                return (yield from self._scan(reader, filter_, prefix, budget, lookups))
+                return (
+                    yield from self._scan(reader, filter_, prefix, budget, lookups, predicate_count=len(predicates))
+                )
             cost_us = SEGMENT_US + COMPARISON_US * LISTED_COST * listing.row_estimate
             if listing.tested:
                 cost_us = SEGMENT_US + COMPARISON_US * listing.estimate_cost(partial(estimate_decoding, reader, root))
             if listing.tested and cost_us > text_scans.STEP_US and listing.row_estimate * LISTED_SHARE > row_count:
-                return (yield from self._scan(reader, filter_, None, budget, lookups))  # It can take short steps.
+                # A scan can take short steps.
+                return (yield from self._scan(reader, filter_, None, budget, lookups, predicate_count=len(predicates)))
             call = listing.run
         rows: Rows = call() if budget.covers(cost_us) else (yield cost_us, call)
         return RowMask.of_rows(rows, row_count), cost_us
@@ -160,6 +163,8 @@ class Selection(msgspec.Struct):
         prefix: RowMask | None,
         budget: LoopBudget,
         lookups: PlannedLookups,
+        *,
+        predicate_count: int,
     ) -> Steps[tuple[RowMask, float]]:
         """Evaluate the filter on all rows after the prefix."""
         assert isinstance(reader, SealedSegment | GrowingReader)
@@ -167,9 +172,12 @@ class Selection(msgspec.Struct):
         if prefix is not None:
             assert isinstance(reader, GrowingReader)
             scan = UncachedMask(reader, "", GrowingTail(reader, prefix.row_count), prefix.row_count)
-        cost_us = SEGMENT_US + scan.cost_us(filter_)
+        if predicate_count > INLINE_PREDICATES_MAX:
+            cost_us, step_count = yield _PLANNED_PREDICATE_US * predicate_count, partial(_plan_scan, scan, filter_)
+        else:
+            cost_us, step_count = _plan_scan(scan, filter_)
         mask: RowMask
-        if cost_us > text_scans.STEP_US and (step_count := count_scan_steps(scan, filter_, cost_us)) > 1:
+        if step_count > 1:
             mask = RowMask.of((yield from scan_in_steps(scan, filter_, step_count)))
         elif budget.covers(cost_us):
             mask = scan.compute(filter_)
@@ -248,6 +256,12 @@ def _list_predicates(root: Tree) -> list[Tree]:
         else:
             predicates.append(tree)
     return predicates
+
+
+def _plan_scan(scan: UncachedMask, filter_: Filter) -> tuple[float, int]:
+    """Return the cost of the scan, and the number of its steps."""
+    cost_us = SEGMENT_US + scan.cost_us(filter_)
+    return cost_us, count_scan_steps(scan, filter_, cost_us)
 
 
 def _plan_all(root: Tree, predicates: list[Tree], scope: Scope, few_rows: int) -> Listing | None:

@@ -231,7 +231,7 @@ def test_segments_share_their_trips_and_only_the_step_that_missed_repeats(monkey
     nodes = Nodes()
     filtered = []
     scan = Selection._scan
-    monkeypatch.setattr(Selection, "_scan", lambda *args: filtered.append(1) or scan(*args))
+    monkeypatch.setattr(Selection, "_scan", lambda *args, **kwargs: filtered.append(1) or scan(*args, **kwargs))
 
     async def scenario() -> None:
         cost = await nodes.compare("id in [1020000, 2020002, 3020000, 3040000]", VECTOR, PRICE, TITLE, BODY)

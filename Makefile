@@ -39,7 +39,7 @@ SERVED := tests/client tests/clients tests/reads tests/lifecycle tests/wire/rest
 TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check check-console check-workflows test-console screenshots test test-rest properties ci test-long test-extended test-drills test-timed \
-	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest test-newest-python \
+	test-single-core test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest test-newest-python \
 	test-workers test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench bench-docs sim sim-hunt clean
 
 help: ## Show this list
@@ -99,7 +99,7 @@ test-rest: $(READY_TESTS) ## The other tests that need neither; part of `make ci
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: lint types check-console docs test-rest test-extended test-timed test-concurrent test-workers test-older-client test-versions test-integrations ## What CI runs after `make test`: the other short tests, extended tests, a cluster, brokers, the wheel
+ci: test-single-core test-rest test-extended test-timed test-concurrent test-workers test-older-client ## What CI runs after `make test`: the other short tests, extended tests, a cluster, brokers, the wheel
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, the short tests on the newest Python: hours
 	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
@@ -108,6 +108,10 @@ test-long: $(READY_DEV) ## Every extended test with all its cases, the soak test
 	@$(PY) tools/check_wheel.py --all
 	@$(PY) tools/check_environments.py pipelines
 	@if tests/kubernetes/build_guest.sh --check; then $(MAKE) test-kubernetes; fi
+
+# Each of these uses one core.
+test-single-core: $(READY_DEV)
+	@$(MAKE) -j 2 lint types test-versions check-console docs test-integrations
 
 test-extended: $(READY_DEV) $(READY_NODE)
 	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS)

@@ -103,6 +103,7 @@ def test_idle_rounds_capture_nothing_and_miss_no_change(monkeypatch: pytest.Monk
 
 
 @pytest.mark.extended
+@pytest.mark.soak
 def test_an_hour_without_the_location_costs_the_primary_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("elanus.testing.harness.standalone.LASTS_S_MAX", 3 * 3600)
 

@@ -47,6 +47,7 @@ asyncio.run(main())
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_embedded", [False, True])
 def test_no_wrapper_runs_in_a_search_get_or_insert(serve, tmp_path, monkeypatch, is_embedded):
     (tmp_path / "sitecustomize.py").write_text(PROBE)

@@ -259,6 +259,7 @@ async def compare(uri: str, seed: int, call_count: int, *, is_async: bool, monke
         await client.close()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("seed", "call_count", "is_async"),
     [

@@ -694,6 +694,7 @@ def test_an_embedded_store_beside_its_program(
         assert "401" in late.errors.pop()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_offline", [False, True])
 def test_demo_command_ends_in_the_console(
     open_tab: OpenTab, is_offline: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

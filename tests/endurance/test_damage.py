@@ -165,6 +165,8 @@ KINDS = {
     "identity": r"^objects/cluster\.object$",
     "reserve": r"^reserve/",
 }
+NUMEROUS_KINDS = ("manifest", "scalars", "vectors", "deletes")
+"""The store has many files of each, of which CI damages one."""
 
 
 def kind_of(name: str) -> str:
@@ -256,7 +258,9 @@ def test_zeroed_end_of_a_cleanly_closed_wal_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.extended
 @pytest.mark.long
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=pytest.mark.soak if kind in NUMEROUS_KINDS else ()) for kind in KINDS]
+)
 def test_every_file_in_several_ways(store: Store, tmp_path: Path, kind: str) -> None:
     dice = random.Random(SEED)
     names = [name for name in files(store) if kind_of(name) == kind]

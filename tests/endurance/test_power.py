@@ -12,6 +12,7 @@ The catalog (SQLite on the real disk in production) is modelled as durable at ea
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import random
@@ -63,15 +64,16 @@ class Cutter:
 
 
 class BranchingCutter(Cutter):
-    """A disk hook that cuts the power at every point, each in its own branch."""
+    """A disk hook that cuts the power at every `stride`-th point, each in its own branch."""
 
-    def __init__(self, branches: Branches) -> None:
+    def __init__(self, branches: Branches, stride: int) -> None:
         super().__init__()
         self.points: list[Point] = []
         self._branches = branches
+        self._turns = itertools.cycle(range(stride))
 
     def __call__(self, point: Point) -> None:
-        if point.path != VirtualBackend.folder and point.verb in VERBS:
+        if point.path != VirtualBackend.folder and point.verb in VERBS and next(self._turns) == 0:
             self.points.append(point)
             if self._branches.begin():
                 self.cut()
@@ -222,11 +224,11 @@ async def play_all(cutter: BranchingCutter, branches: Branches) -> None:
     branches.end(json.dumps(play.done).encode())
 
 
-def main() -> None:
+def main(stride: int = 1) -> None:
     """Run in virtual time and print the cuts and their outcomes."""
     one_thread()
     branches = Branches()
-    cutter = BranchingCutter(branches)
+    cutter = BranchingCutter(branches, stride)
 
     async def bounded() -> None:
         async with asyncio.timeout(LASTS_S_MAX):
@@ -253,15 +255,16 @@ def kind_of(point: Point) -> str:
 
 @pytest.mark.extended
 @pytest.mark.long
-def test_power_cut_at_every_point() -> None:
+@pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.soak)])
+def test_a_power_cut_loses_no_acknowledged_write(stride: int) -> None:
     """Runs in a single-threaded subprocess, which can fork."""
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     done = subprocess.run(
-        [sys.executable, "-m", __name__], env=environment, stdout=subprocess.PIPE, text=True, check=True
+        [sys.executable, "-m", __name__, str(stride)], env=environment, stdout=subprocess.PIPE, text=True, check=True
     )
     print(done.stdout)
     assert done.stdout.startswith("power drill: ")
 
 
 if __name__ == "__main__":
-    main()
+    main(*map(int, sys.argv[1:]))

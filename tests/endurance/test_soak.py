@@ -82,7 +82,8 @@ def _grown_on_a_bucket(days: int, patch: pytest.MonkeyPatch) -> Mapping[str, obj
     return grown(soak_on_a_bucket(days))
 
 
-@pytest.mark.parametrize("days", [20, pytest.param(120, marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("days", [20, 120])
 def test_requests_of_a_start_and_of_an_idle_hour_level_off(days: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _grown_on_a_bucket(days, monkeypatch) == {}
 

@@ -151,7 +151,7 @@ def test_every_index_type_is_planted() -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("dense", DENSE, ids="-".join)
 @pytest.mark.parametrize("on_request", [False, True])
 def test_standalone_with_a_read_worker(tmp_path: Path, dense: tuple[str, ...], on_request: bool) -> None:

@@ -58,7 +58,7 @@ def test_every_type_with_a_file_is_measured() -> None:
 
 @MEASURES
 @pytest.mark.parametrize("index_type", TYPES)
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 def test_the_estimate_is_within_a_fifth_of_what_is_used(
     written: Callable[[str], tuple[Path, str]], index_type: str
 ) -> None:

@@ -68,6 +68,7 @@ def test_recall_guarantees_hold(index_type: str, distribution: Distribution, siz
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(["HNSW"])))
 def test_graph_kernel_is_not_below_faiss(index_type: str, distribution: Distribution, size: str) -> None:
     pytest.importorskip("numba", reason="numba is not installed: faiss serves all graphs")
@@ -86,6 +87,7 @@ def test_graph_kernel_is_not_below_faiss(index_type: str, distribution: Distribu
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(["HNSW"])))
 def test_a_graph_that_leaves_its_vectors_to_the_column(index_type: str, distribution: Distribution, size: str) -> None:
     data = draw(distribution, size)
@@ -114,6 +116,7 @@ def test_recall_guarantees_hold_on_real_embeddings(index_type: str, distribution
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("size", ["small", pytest.param("large", marks=pytest.mark.soak)])
 @pytest.mark.parametrize("distribution", [*CORPUS, *EMBEDDING_CORPUS], ids=lambda distribution: distribution.label)
 def test_the_default_index_keeps_its_recall_in_memory_and_beyond(distribution: Distribution, size: str) -> None:

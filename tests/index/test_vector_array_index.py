@@ -64,6 +64,7 @@ def share(found: BestRows, truth: BestRows) -> float:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("index_type", TYPES)
 def test_rows_are_found_with_exact_scores(index_type: str, metric: Metric) -> None:

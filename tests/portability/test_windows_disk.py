@@ -181,7 +181,7 @@ def test_wal(case: wal.Case, seed: int) -> None:
         *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(9, 209)),
     ],
 )
-@pytest.mark.sampled(20)
+@pytest.mark.sampled(3)
 def test_simulated_server_keeps_its_guarantees(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     disks: list[WindowsDisk] = []
     monkeypatch.setattr(

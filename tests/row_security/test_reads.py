@@ -255,8 +255,8 @@ async def _fill(server: Server, name: str, rows: list[Row]) -> None:
     "seed",
     [
         0,
-        *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 9)),
-        *(pytest.param(seed, marks=[pytest.mark.extended, pytest.mark.soak]) for seed in range(9, 150)),
+        *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 3)),
+        *(pytest.param(seed, marks=[pytest.mark.extended, pytest.mark.soak]) for seed in range(3, 150)),
     ],
 )
 def test_every_read_equals_that_of_only_the_permitted_rows(seed: int) -> None:

@@ -171,6 +171,7 @@ def test_reads_agree_with_a_list_of_rows(seed: int) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.soak
 def test_more_seeds() -> None:
     for seed in range(len(SEEDS), 40):
         check_seed(seed)

@@ -98,6 +98,7 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_limit_keeps_the_first_rows_of_the_unlimited_query(seed: int) -> None:
     rng = np.random.default_rng(seed)

@@ -143,6 +143,7 @@ def test_crash_at_every_point(ending: str, crash_seed: int) -> None:
 SINGLES: tuple[Append, ...] = ((4,), (1,), (7,), (2, 6), (5,), (9,), (3,), (8,))
 
 
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("crash_seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 6))])
 @pytest.mark.parametrize("ending", ["cut", "kill", "fault"])
 def test_crash_at_every_point_of_appends_on_the_loop_and_over_filler(

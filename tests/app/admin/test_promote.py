@@ -59,6 +59,7 @@ def stored(client: MilvusClient) -> dict[int, str]:
 EXPECTED = {number: f"w{number}" for number in range(ROWS) if number % 10}
 
 
+@pytest.mark.sampled(1)
 def test_promote_and_demote_keep_all_rows(
     etcd: Service, store_url: str, tmp_path: Path, serve: Callable[..., LocalServer]
 ) -> None:

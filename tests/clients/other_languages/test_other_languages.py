@@ -19,6 +19,8 @@ from tests.support.servers import LocalServer
 
 HERE = Path(__file__).parent
 FETCH_S_MAX = 600
+BUILD_S_MAX = 800
+"""With an empty cache, Go compiles about 700 packages beside the other tests."""
 RUN_S_MAX = 120
 CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:2.8:build-classpath"
 
@@ -44,7 +46,7 @@ def go(directory: Path, program: str) -> list[str]:
     needed("go")
     fetch(directory, "go", "mod", "download")
     subprocess.run(
-        ["go", "build", "-o", "program", f"./{program.lower()}"], cwd=directory, check=True, timeout=FETCH_S_MAX
+        ["go", "build", "-o", "program", f"./{program.lower()}"], cwd=directory, check=True, timeout=BUILD_S_MAX
     )
     return [str(directory / "program")]
 

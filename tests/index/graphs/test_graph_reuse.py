@@ -82,7 +82,7 @@ def recall(built: BaseIndex, queries: Floats, metric: Metric, ef: int = 48) -> f
     ("metric", "offset", "rewrites"),
     [
         (Metric.COSINE, 0, 4),
-        pytest.param(Metric.L2, 0, 20, marks=pytest.mark.extended),
+        pytest.param(Metric.L2, 0, 20, marks=[pytest.mark.extended, pytest.mark.soak]),
         pytest.param(Metric.IP, 0, 4, marks=pytest.mark.extended),
         pytest.param(Metric.IP, 3, 8, marks=pytest.mark.extended),
     ],
@@ -101,6 +101,7 @@ def test_rewrites_keep_the_recall(metric: Metric, offset: float, rewrites: int, 
         assert recall(built, queries, metric) >= recall(build(vectors, None, metric), queries, metric) - 0.01
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("index_type", "params"),
     [

@@ -53,6 +53,7 @@ def load(name: str) -> tuple[VectorIndex, Data]:
     return registry.load(file), data
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", DISTRIBUTIONS)
 def test_default_searches_reach_the_recall_without_scanning(name: str) -> None:
     index, data = load(name)

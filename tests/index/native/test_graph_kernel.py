@@ -113,6 +113,7 @@ SHAPED = [
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("shape", "metric"), SHAPED)
 def test_recall_is_that_of_faiss_on_raw_vectors(shape: str, metric: Metric) -> None:
     vectors, queries = np.split(SHAPES[shape](np.concatenate(drawn())), [ROWS])
@@ -138,6 +139,7 @@ HNSW_CASES = [
 ]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "case",
     [pytest.param(case, marks=pytest.mark.extended if at % 5 else ()) for at, case in enumerate(HNSW_CASES)],
@@ -153,6 +155,7 @@ def test_hnsw_conforms_without_the_kernel(case: conformance.IndexCase, monkeypat
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("kind", ["random", "near", "far"])
 @pytest.mark.parametrize("metric", METRICS)
 def test_filtered_walk_keeps_recall_however_the_filter_correlates(

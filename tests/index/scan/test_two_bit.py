@@ -84,6 +84,7 @@ def test_candidates_are_valid_and_unique_for_any_vectors(
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_best_are_among_the_candidates(metric: Metric, kind: str) -> None:

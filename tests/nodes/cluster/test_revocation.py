@@ -129,6 +129,7 @@ TROUBLES = (calm, cut_off, left_alone, unlisted, another_leads, unheard, done_ag
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("trouble", TROUBLES, ids=lambda one: one.__name__)
 def test_revoked_privilege_is_never_honoured(trouble: Trouble) -> None:
     play_cluster(lambda world: revoke(world, trouble), OPTIONS, seed=7)

@@ -110,6 +110,7 @@ async def _alias(client: Client) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("change", [_create, _drop, _create_partition, _drop_partition, _alias])
 def test_ddl_is_atomic_under_crash_at_any_step(change: Callable[[Client], Awaitable[None]]) -> None:
     """Crashes after a growing number of event loop steps, from the first until long after the reply."""

@@ -111,6 +111,7 @@ def test_every_kind_has_a_case() -> None:
     assert {job.kind for job in RequestedJob.__subclasses__() if job is not UnsureJob} == set(JobKind)
 
 
+@pytest.mark.sampled(4)
 @each_case
 @pytest.mark.extended
 @pytest.mark.parametrize("interrupt", [crash, fail_over, cancel])

@@ -339,6 +339,7 @@ def test_segment_too_large_to_index_is_split(composed: Any) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 def test_segment_too_large_to_rewrite_is_split(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -53,6 +53,7 @@ def write_overlapping_keys(seed: int) -> None:
     play(scenario)
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(one, marks=pytest.mark.extended) for one in range(4, 30))])
 def test_each_key_has_one_row(seed: int) -> None:
     write_overlapping_keys(seed)

@@ -254,6 +254,7 @@ def test_filter_on_a_narrow_column_takes_one_request_for_each_segment() -> None:
     nodes.play(scenario)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("format_max", "has_text_keys", "cache_bytes"),
     [

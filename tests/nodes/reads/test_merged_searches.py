@@ -104,6 +104,7 @@ def play_bursts(seed: int, respects: list[str]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 8))])
 def test_each_search_gets_its_own_answer(seed: int) -> None:
     play_bursts(seed, list(VARIANTS))

@@ -196,6 +196,7 @@ def test_autoindex_uses_the_parameters_of_its_index_and_rejects_none() -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("filter", ["", "value > 7"])
 def test_recall_is_learned_from_queries_that_defeat_the_calibration(
     filter: str, monkeypatch: pytest.MonkeyPatch

@@ -148,6 +148,7 @@ def test_add_field_killed_at_every_step(first: int) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_truncate_killed_at_every_step(first: int) -> None:
     """Either all rows remain or none, and later writes persist."""

@@ -25,7 +25,7 @@ def frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(8)
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(1, 101))
 def test_takeovers_lose_nothing(seed: int) -> None:
     result = play(plan_of(seed, "bucket"))

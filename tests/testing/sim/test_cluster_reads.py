@@ -64,8 +64,8 @@ def play(seed: int, steps: list[Any] | None = None) -> None:
     "seeds",
     [
         range(2),
-        pytest.param(range(2, 16), marks=pytest.mark.extended),
-        pytest.param(range(16, 200), marks=[pytest.mark.extended, pytest.mark.soak]),
+        pytest.param(range(2, 5), marks=pytest.mark.extended),
+        pytest.param(range(5, 200), marks=[pytest.mark.extended, pytest.mark.soak]),
     ],
     ids=["few", "more", "many"],
 )

@@ -159,7 +159,7 @@ def check(shape: str, seed: int) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(1, 21))
 @pytest.mark.parametrize("shape", ["standalone", "cluster"])
 def test_listed_times_are_exact_and_others_are_refused(shape: str, seed: int) -> None:

@@ -131,6 +131,7 @@ SEEDS_MAX = 60
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     _, target, name, replacement = SWITCHED_OFF[rule]

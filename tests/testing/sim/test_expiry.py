@@ -181,6 +181,7 @@ SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*SWITCHED_OFF[rule])

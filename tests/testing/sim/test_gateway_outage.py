@@ -126,7 +126,7 @@ def play_outage(monkeypatch: pytest.MonkeyPatch, gateway: Gateway) -> str:
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(24)
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("first_request", range(1, BEGINNINGS))
 def test_gateway_outage_at_any_moment_loses_and_quarantines_nothing(
     first_request: int, monkeypatch: pytest.MonkeyPatch

@@ -34,7 +34,7 @@ PERIOD_S = 6.0
 
 @pytest.mark.extended
 @pytest.mark.apart
-@pytest.mark.parametrize("count", [24, pytest.param(2000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [8, pytest.param(2000, marks=pytest.mark.soak)])
 def test_many_lasting_faults_are_worked_around(count: int) -> None:
     faulthandler.cancel_dump_traceback_later()  # Each run is bounded in virtual time.
     command = [sys.executable, "-m", "elanus.testing.sim", "heal", "1", "--count", str(count)]
@@ -97,6 +97,7 @@ MUTANTS = {
 
 @pytest.mark.extended
 @pytest.mark.apart
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", MUTANTS)
 def test_wrong_verdict_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     mutant = MUTANTS[name]

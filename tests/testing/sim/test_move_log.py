@@ -52,6 +52,7 @@ async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: in
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(6))
 def test_wal_move_survives_kill_at_any_point(seed: int) -> None:
     rng = random.Random(seed)

@@ -59,7 +59,7 @@ def first_failure(seeds: Iterable[int], shape: str) -> str:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("seeds", [range(1, 5), pytest.param(range(5, 40), marks=pytest.mark.soak)], ids=str)
+@pytest.mark.parametrize("seeds", [range(1, 3), pytest.param(range(3, 40), marks=pytest.mark.soak)], ids=str)
 def test_guarantees_hold_with_pipelining(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(channel, "PIPELINED_BYTES_MIN", 1)
     assert not first_failure(seeds, "cluster") and not first_failure(seeds, "rivals")

@@ -127,6 +127,7 @@ def test_read_worker_scenario(scenario: Callable[[Run, Client, Client, Client], 
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", [3, 4, 5, 6, 11, 17])
 def test_nothing_is_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(

@@ -21,6 +21,7 @@ CALLBACKS_MAX = 600
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("on_broker", [False, True], ids=["objects", "broker"])
 @pytest.mark.parametrize("seed", range(3))
 def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:

@@ -60,6 +60,7 @@ def test_every_plan_has_a_cause() -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", CAUSES)
 def test_regression_plan_passes(name: str) -> None:
     outcome = play(msgspec.json.decode((PLANS / f"{name}.json").read_bytes(), type=Plan))

@@ -7,13 +7,10 @@ import pytest
 from elanus.testing.sim.plan import plan_of
 from elanus.testing.sim.run import play
 
-CI_SEEDS = 12
-
 
 @pytest.mark.extended
-@pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=() if seed <= CI_SEEDS else pytest.mark.soak) for seed in range(1, 201)]
-)
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("seed", range(1, 201))
 def test_a_repeated_query_returns_the_same_rows(seed: int) -> None:
     outcome = play(plan_of(seed, "timeline"))
     assert not outcome.failure

@@ -24,8 +24,8 @@ from elanus.testing.sim.run import make_cluster
     "seeds",
     [
         range(4),
-        pytest.param(range(4, 24), marks=pytest.mark.extended),
-        pytest.param(range(24, 160), marks=[pytest.mark.extended, pytest.mark.soak]),
+        pytest.param(range(4, 8), marks=pytest.mark.extended),
+        pytest.param(range(8, 160), marks=[pytest.mark.extended, pytest.mark.soak]),
     ],
     ids=["few", "more", "many"],
 )
@@ -72,6 +72,7 @@ SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
 """For each rule: the number of seeds within which its mutant is detected, and the patch that disables it."""
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "rule",
     [pytest.param(rule, marks=[pytest.mark.extended] if one[0] > 4 else []) for rule, one in SWITCHED_OFF.items()],

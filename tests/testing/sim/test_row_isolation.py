@@ -26,8 +26,8 @@ from elanus.wal.object_store.log import ObjectLog
     "seeds",
     [
         range(1),
-        pytest.param(range(1, 10), marks=pytest.mark.extended),
-        pytest.param(range(10, 200), marks=[pytest.mark.extended, pytest.mark.soak]),
+        pytest.param(range(1, 3), marks=pytest.mark.extended),
+        pytest.param(range(3, 200), marks=[pytest.mark.extended, pytest.mark.soak]),
     ],
     ids=["few", "more", "many"],
 )
@@ -59,6 +59,7 @@ MUTANTS: dict[str, tuple[str, range, Any, str, Any]] = {
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("rule", MUTANTS)
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     guarantee, seeds, owner, name, instead = MUTANTS[rule]

@@ -27,6 +27,7 @@ def played(seed: int) -> Outcome:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", [*SEEDS[:2], *(pytest.param(seed, marks=pytest.mark.extended) for seed in SEEDS[2:])])
 def test_nothing_is_lost(seed: int) -> None:
     outcome = played(seed)

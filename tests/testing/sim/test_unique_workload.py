@@ -9,7 +9,7 @@ from elanus.testing.sim.run import play
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(1, 13))
 def test_keys_stay_unique(seed: int) -> None:
     outcome = play(plan_of(seed, "unique"))

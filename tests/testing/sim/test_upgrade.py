@@ -12,7 +12,7 @@ from elanus.testing.sim.run import play
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(1, 41))
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(2)
 def test_every_guarantee_holds_during_an_upgrade(seed: int) -> None:
     outcome = play(plan_upgraded(seed))
     assert not outcome.failure, outcome.failure

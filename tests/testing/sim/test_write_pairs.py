@@ -20,10 +20,10 @@ from elanus.testing.sim.write_pairs import LAYOUTS, play_write_pairs
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param(range(len(LAYOUTS)), marks=pytest.mark.extended),
-        pytest.param(range(len(LAYOUTS), 400), marks=[pytest.mark.extended, pytest.mark.soak]),
+        pytest.param(range(0, len(LAYOUTS), 5), marks=pytest.mark.extended),
+        pytest.param(range(400), marks=[pytest.mark.extended, pytest.mark.soak]),
     ],
-    ids=["each layout", "many"],
+    ids=["each kind of key", "many"],
 )
 def test_each_row_ends_as_in_one_of_the_two_orders(seeds: range) -> None:
     for seed in seeds:

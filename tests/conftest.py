@@ -89,6 +89,8 @@ def mark_unsampled_cases(items: list[pytest.Item]) -> None:
     """Of the extended cases of a test marked `sampled(n)`, keep n evenly spaced ones in CI and mark the rest `soak`."""
     cases: dict[tuple[str, int], list[pytest.Item]] = {}
     for item in items:
+        if item.get_closest_marker("soak"):
+            continue
         if (sampled := item.get_closest_marker("sampled")) and item.get_closest_marker("extended"):
             cases.setdefault((item.nodeid.partition("[")[0], sampled.args[0]), []).append(item)
     for (_, count), group in cases.items():

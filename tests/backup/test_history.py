@@ -94,6 +94,7 @@ async def change_at_random(world: World, rng: random.Random, model: dict[int, in
             model.clear()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=pytest.mark.extended if seed else pytest.mark.slow) for seed in range(4)]
 )

@@ -105,7 +105,7 @@ def test_lost_database_or_login_falls_back_with_one_warning(
     assert run_with_renamed(name, uri, str(tmp_path / "store")) == (False, 1)
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("name", private_names())
 def test_any_private_name_may_be_renamed(name: str, uri: str) -> None:
     is_direct, warning_count = run_with_renamed(name, uri)

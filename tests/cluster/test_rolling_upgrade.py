@@ -182,6 +182,7 @@ def test_roll_back_to_the_previous_release(cluster: RollingCluster, tmp_path: Pa
     assert not cluster.faults()
 
 
+@pytest.mark.soak
 def test_roll_to_the_next_release_then_refuse_this_one(cluster: RollingCluster, tmp_path: Path) -> None:
     package, raised = next_release(tmp_path / "next"), f"protocol.raised active={NEWEST_VERSION + 1}"
     flags = ("--set=cluster.rollback_window_s=0", "--lease=20")

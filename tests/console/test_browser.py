@@ -293,6 +293,7 @@ def test_users_text_stays_text_and_long_ids_are_exact(uri: str, open_tab: OpenTa
     assert (edited[MARKUP], edited["half"]) == (MARKUP, other["half"]), "the other fields are unchanged"
 
 
+@pytest.mark.soak
 def test_pages_show_every_row_once_in_any_order(uri: str, open_tab: OpenTab) -> None:
     choices: dict[str, list[Any]] = {
         "Float": [-0.1, 0.1, 0.7],
@@ -694,7 +695,7 @@ def test_an_embedded_store_beside_its_program(
         assert "401" in late.errors.pop()
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.soak
 @pytest.mark.parametrize("is_offline", [False, True])
 def test_demo_command_ends_in_the_console(
     open_tab: OpenTab, is_offline: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -712,6 +713,7 @@ def test_demo_command_ends_in_the_console(
         tab.page.close()
 
 
+@pytest.mark.soak
 def test_a_cluster_with_a_killed_node(tmp_path: Path, open_tab: OpenTab) -> None:
     counts = ("--coordinators", "1", "--streaming", "1", "--query", "2", "--data", "1", "--proxies", "1")
     up = Up(tmp_path, *counts, ready=False)

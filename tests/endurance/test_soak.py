@@ -138,7 +138,7 @@ RULES: Final = {
 }
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.soak
 @pytest.mark.parametrize("name", RULES)
 def test_rule_switched_off_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     rule = RULES[name]

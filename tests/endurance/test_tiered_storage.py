@@ -10,6 +10,7 @@ import pytest
 
 
 @pytest.mark.extended
+@pytest.mark.soak
 def test_a_collection_larger_than_its_query_node_is_served() -> None:
     words = [sys.executable, "-m", "bench.parts.tiered_storage", "--brief"]
     done = subprocess.run(words, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=600)

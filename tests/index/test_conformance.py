@@ -30,22 +30,19 @@ QUICK = (check_file, check_masks, check_small)
 SLOW_TYPES = ("DISKANN", "HNSW_SQ", "HNSW_PQ", "HNSW_PRQ", "IVF_PQ")
 """Types that take seconds to build; for the first, mostly compile time."""
 ALL_TYPES = ("HNSW", "IVF_FLAT", "BIN_IVF_FLAT", "SPARSE_INVERTED_INDEX")
-"""Types tested with every vector type in CI, since they cover the differences.
-
-Of the others' cases with non-float vectors, CI runs a sample.
-"""
+"""Types that cover the differences between vector types. CI runs fewer of the others' cases with non-float vectors."""
 FILTERED = {
     FieldType.FLOAT16_VECTOR: Metric.L2,
     FieldType.BFLOAT16_VECTOR: Metric.IP,
     FieldType.INT8_VECTOR: Metric.COSINE,
 }
-"""The metric with which each vector type's filter checks always run in CI.
+"""The metric that CI prefers for each vector type's filter checks.
 
 The planner sees only scores, and float vectors cover all metrics.
 """
 
 
-def is_sampled(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
+def is_secondary(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
     if check is check_segment_index and case.index_type != "HNSW":
         return True
     if check in (check_planned, check_correlated, check_segment_index) and case.metric is not FILTERED.get(
@@ -56,10 +53,10 @@ def is_sampled(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
 
 
 def choose_tier(check: Callable[[IndexCase], None], case: IndexCase) -> list[pytest.MarkDecorator]:
-    if is_sampled(check, case):
-        return [pytest.mark.extended, pytest.mark.sampled(40)]
+    if is_secondary(check, case):
+        return [pytest.mark.extended, pytest.mark.sampled(20)]
     if case.label not in FIRST_OF_ITS_TYPE:
-        return [pytest.mark.extended]
+        return [pytest.mark.extended, pytest.mark.sampled(60)]
     if check in QUICK and case.index_type not in SLOW_TYPES:
         return []
     return [pytest.mark.slow]

@@ -135,6 +135,7 @@ def list_range_subjects() -> Iterator[Any]:
             yield pytest.param(index_type, distribution, id=f"{index_type}-{distribution.label}", marks=marks)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("index_type", "distribution"), list(list_range_subjects()))
 def test_a_range_search_with_a_generous_limit_finds_its_hits(
     index_type: str, distribution: Distribution, monkeypatch: pytest.MonkeyPatch

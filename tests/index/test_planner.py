@@ -396,7 +396,7 @@ def extended_data(index_type: str) -> Data:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("index_type", EXTENDED)
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 def test_recall_holds_when_ten_of_many_rows_pass(index_type: str) -> None:
     data = extended_data(index_type)
     data_type, metric = DataType.FLOAT_VECTOR, Metric.L2

@@ -45,7 +45,7 @@ def draw(distribution: Distribution, size: str) -> Data:
 
 
 def parameters(index_types: list[str]) -> Iterator[Any]:
-    """Yield all combinations. A few small ones always run, and a rotating fifth of the small ones in CI."""
+    """Yield all combinations. A few small ones always run, and CI samples a rotating fifth of the small ones."""
     for size in SIZES:
         for row, distribution in enumerate(CORPUS):
             for column, index_type in enumerate(index_types):
@@ -60,6 +60,7 @@ def parameters(index_types: list[str]) -> Iterator[Any]:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(14)
 @pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(list(CASES))))
 def test_recall_guarantees_hold(index_type: str, distribution: Distribution, size: str) -> None:
     data = draw(distribution, size)
@@ -106,6 +107,7 @@ def embedding_parameters() -> Iterator[Any]:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("index_type", "distribution"), list(embedding_parameters()))
 def test_recall_guarantees_hold_on_real_embeddings(index_type: str, distribution: Distribution) -> None:
     data = distribution.draw(4000, 200, 72, real=read_demo_embeddings())

@@ -167,7 +167,8 @@ def run_layouts(home: Path, seed: int, row_count: int, filter_count: int, *, kin
         layouts.check("restored", filter_count // 2, [f"{name}_copy" for name in LAYOUTS])
 
 
-@pytest.mark.parametrize("seed", [pytest.param(seed, marks=() if seed == 0 else pytest.mark.soak) for seed in range(8)])
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(8))
 def test_small_collections(tmp_path: Path, seed: int) -> None:
     run_layouts(tmp_path, seed, 600, 12, kind="standalone", is_large=False)
 

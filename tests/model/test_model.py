@@ -14,8 +14,8 @@ from tests.model.state import State
 pytest.importorskip("pymilvus", minversion="3")
 pytestmark = [pytest.mark.extended, pytest.mark.apart]
 
-CI_SEEDS = (0, 1, 2, 3, 19)
-"""They have each kind of key, an embedded store, row policies and a partition key."""
+CI_SEEDS = (2, 19)
+"""An embedded store with unique keys, and a server with stable ones."""
 
 
 @pytest.mark.parametrize(
@@ -25,9 +25,8 @@ def test_the_server_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 40, choose_config(seed))
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=() if seed == 0 else pytest.mark.soak) for seed in range(30)]
-)
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(30))
 def test_a_server_on_a_bucket_with_a_tiny_cache_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 30, replace(choose_config(seed), deployment="bucket"))
 

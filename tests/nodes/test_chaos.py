@@ -237,6 +237,6 @@ def test_nothing_acknowledged_is_lost_doubled_or_revived(seed: int) -> None:
 @pytest.mark.extended
 @pytest.mark.apart
 @pytest.mark.parametrize("seed", [*range(3, 6), *range(1000, 1120)])
-@pytest.mark.sampled(6)
+@pytest.mark.sampled(2)
 def test_chaos_over_many_seeds(seed: int) -> None:
     chaos(seed)

@@ -91,6 +91,7 @@ def post(uri: str, route: str, **body: Any) -> Any:
     return response["data"]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("groups", [[], ["source"], ['about["a,b"][0]', "file-name"], ["file", "about['a,b'][0]"]])
 def test_aggregates_agree_with_duckdb(client: MilvusClient, uri: str, groups: list[str]) -> None:
     keys = ["(doc->>'/about/a,b/0')::BIGINT" if "[" in name else f"doc->>'/{name}'" for name in groups]

@@ -53,6 +53,7 @@ def shown_again(client: MilvusClient, name: str) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("name", "index"),
     [

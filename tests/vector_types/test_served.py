@@ -116,6 +116,7 @@ class Compared:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(("name", "metric"), CASES)
 def test_vector_type_lifecycle(client: MilvusClient, name: str, metric: str) -> None:
     kind, collection = KINDS[name], f"life_{name}_{metric}"

@@ -14,6 +14,7 @@ SMALL = [model.CHECKED[0], model.Bounds(terms=3, records=1, cuts=2, kills=2, fai
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("rule", RULES)
 def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     _, broken, steps = model.explore(model.without(rule), model.Bounds())

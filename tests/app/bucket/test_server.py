@@ -199,6 +199,7 @@ def test_check_and_backup_never_take_over(serve: Serve, url: str, tmp_path: Path
     assert read_keys(serve(cache="empty").uri) >= set(acknowledged)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("suffix", ["", "-cluster"], ids=["in_place", "copied"])
 def test_promote(serve: Serve, url: str, suffix: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     etcd = services.start_etcd(tmp_path)

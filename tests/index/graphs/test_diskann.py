@@ -73,6 +73,7 @@ def graph_by(points: np.ndarray, shape: VamanaParams, kernels: tuple[Callable[..
 
 
 @pytest.mark.extended
+@pytest.mark.soak
 def test_graph_build_matches_numpy_fallback() -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     for seed in range(3):

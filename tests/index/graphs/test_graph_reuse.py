@@ -78,6 +78,7 @@ def recall(built: BaseIndex, queries: Floats, metric: Metric, ef: int = 48) -> f
     return float(np.mean((np.take_along_axis(scores, rows, 1) >= least - 1e-5 * np.abs(least)) & (rows >= 0)))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("metric", "offset", "rewrites"),
     [

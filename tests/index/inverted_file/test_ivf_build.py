@@ -38,6 +38,7 @@ assert (nearest(index, Vectors(vectors), request, 1, index.params_for(10, 100, {
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits anonymous memory alone")
 @pytest.mark.parametrize("index_type", ["IVF_RABITQ", "SCANN"])
 def test_build_needs_less_memory_than_its_vectors(index_type: str, tmp_path: Path) -> None:

@@ -111,6 +111,7 @@ def test_every_algorithm_matches_plain_inner_product(
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_windows_masks_and_many_terms(algorithm: str) -> None:
     """Uses more rows than one window holds, to exercise bounds, skipped windows and pruning within each."""

@@ -91,6 +91,7 @@ def test_bm25_scores_and_statistics_are_those_of_a_scan(texts: Column, has_posit
             assert counted.holder_counts.tolist() == scanned.holder_counts.tolist()
 
 
+@pytest.mark.sampled(1)
 def test_matches_are_those_of_a_scan(texts: Column) -> None:
     parts, rng = build_compressed_postings("", MATCHED, texts), np.random.default_rng(2)
     occurrences = Occurrences.of(ANALYZER.tokens(without_nulls(texts)))

@@ -204,6 +204,7 @@ def test_copies_are_found_without_being_walked(metric: Metric, monkeypatch: pyte
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("scale", [1e-4, 0.03, 0.3, 1e3])
 def test_queries_on_another_scale_lose_nothing_to_the_codes(scale: float) -> None:
     vectors, queries = (normalize(one) for one in drawn())

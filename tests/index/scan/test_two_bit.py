@@ -117,6 +117,7 @@ def test_few_candidates_are_left_of_many_rows(metric: Metric) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize(("first_count", "count", "dimension"), [(20_000, 26_000, 128), (3100, 3850, 1536)])
 def test_codes_are_extended_over_later_rows(metric: Metric, first_count: int, count: int, dimension: int) -> None:

@@ -261,6 +261,7 @@ def test_invalid_import_requests_are_rejected() -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_kill_at_any_step_leaves_all_rows_or_none(seed: int) -> None:
     async def scenario(world: World) -> None:

@@ -13,6 +13,7 @@ RULES = [rule.name for rule in fields(model.Rules)]
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("rule", RULES)
 def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     _, broken, steps = model.explore(model.without(rule), model.tight_bounds(rule))

@@ -205,7 +205,7 @@ def play(seed: int, steps: list[Any] | None = None) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("first", [0, *[pytest.param(one, marks=pytest.mark.extended) for one in range(4, 204, 4)]])
 def test_drivers_agree_on_random_histories(first: int) -> None:
     for seed in range(first, first + 4):

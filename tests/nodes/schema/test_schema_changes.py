@@ -180,6 +180,7 @@ def test_proxy_with_stale_schema_never_mixes_schemas(composed: Any) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_drop_field_killed_at_every_step(first: int) -> None:
     """After the restart the field is intact or gone, the call can be retried, and a re-added field is empty."""

@@ -42,7 +42,7 @@ def found(name: str) -> str:
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(1)
+@pytest.mark.soak
 @pytest.mark.parametrize("name", SWITCHED_OFF)
 def test_disabling_any_part_of_the_rule_is_detected(name: str) -> None:
     output = found(name)

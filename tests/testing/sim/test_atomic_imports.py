@@ -77,6 +77,7 @@ def read_beside_imports(seed: int) -> None:
     simulate(scenario, seed=seed)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(4))
 def test_strong_reads_see_no_part_of_an_import_and_never_lose_it(seed: int) -> None:
     read_beside_imports(seed)

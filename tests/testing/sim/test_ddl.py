@@ -72,6 +72,7 @@ def play(seed: int, make: MakeShape | None = None) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_ddl_survives_meta_store_loss(seed: int) -> None:
     play(seed)

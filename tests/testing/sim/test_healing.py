@@ -44,6 +44,7 @@ def test_many_lasting_faults_are_worked_around(count: int) -> None:
 
 @pytest.mark.extended
 @pytest.mark.apart
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", [608, 946, 810, 895])
 def test_fault_that_is_on_and_off_is_judged_rightly(seed: int) -> None:
     """Two have a store that answers in short pauses, and two an outage that all share and that begins again."""

@@ -30,7 +30,7 @@ def found(name: str) -> str:
 @pytest.mark.extended
 @pytest.mark.apart
 @pytest.mark.parametrize("name", MUTANTS)
-@pytest.mark.sampled(6)
+@pytest.mark.sampled(3)
 def test_disabled_rule_is_detected(name: str, record_property: pytest.RecordProperty) -> None:
     output = found(name)
     assert output, f"{name} was not found in {SEEDS_MAX} seeds"

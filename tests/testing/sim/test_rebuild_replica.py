@@ -127,7 +127,7 @@ def check_replica(primary: Primary, keys: set[str]) -> RebuildReport:
 
 
 @pytest.mark.extended
-@pytest.mark.sampled(10)
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("seed", range(200))
 def test_rows_are_those_of_the_recovery_point(seed: int) -> None:
     rng, primary = random.Random(seed), run_primary(seed % 4)

@@ -41,7 +41,7 @@ def play_seeds(number: int, count: int, report: Path) -> subprocess.Popen[bytes]
 
 @pytest.mark.extended
 @pytest.mark.apart
-@pytest.mark.parametrize("seeds", [60, pytest.param(ALL_SEEDS, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", [30, pytest.param(ALL_SEEDS, marks=pytest.mark.soak)])
 def test_many_seeds_pass(seeds: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # Wall time depends on the machine's load; the run is bounded by the CPU time of its processes instead.
     faulthandler.cancel_dump_traceback_later()

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import re
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, ValuesView
 from functools import cache
 from pathlib import Path
 from types import ModuleType
@@ -43,6 +44,16 @@ WORKERS_A_CORE = 2
 """Tests spend half their time waiting for a server, a disk or a lease."""
 WORKER_BYTES = 3 * GIB // 2
 """The machine's memory for each worker with its servers, which leaves some for other programs."""
+
+
+class LoggerTable(dict[str, object]):
+    """pytest iterates over all loggers without a lock, while a thread that imports numba may be adding some."""
+
+    def values(self) -> ValuesView[object]:
+        return self.copy().values()
+
+
+logging.Logger.manager.loggerDict = LoggerTable(logging.Logger.manager.loggerDict)
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -1,7 +1,7 @@
 """One million rows beside Milvus and pgvector, with ample memory and then in 1 GB.
 
-All build a graph with AUTOINDEX's parameters. Elanus has its defaults, and each peer gets the least `ef` that comes
-within `RECALL_TOLERANCE` of Elanus's recall, or else the largest.
+Each builds a graph with its default parameters. Elanus also searches with its defaults, and each peer gets the least
+`ef` that comes within `RECALL_TOLERANCE` of Elanus's recall, or else the largest.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ ONE_SEGMENT_MB: Final = 16_000
 
 
 class MilvusStore(Store):
-    """Milvus takes an `ef` only with an explicit HNSW index."""
+    """Milvus takes an `ef` only with an explicit HNSW index, which here has the parameters of its AUTOINDEX."""
 
     def _define_index(self) -> Any:
         return self.client.prepare_index_params("vector", index_type="HNSW", metric_type="COSINE", params=HNSW_PARAMS)
@@ -77,8 +77,7 @@ class PostgresStore(Store):
                 copy.write_row((key, key % BUCKETS, vector))
 
     def finish_load(self) -> None:
-        build = f"(m = {HNSW_PARAMS['M']}, ef_construction = {HNSW_PARAMS['efConstruction']})"
-        self.client.execute(f"CREATE INDEX ON {COLLECTION} USING hnsw (vector vector_cosine_ops) WITH {build}")
+        self.client.execute(f"CREATE INDEX ON {COLLECTION} USING hnsw (vector vector_cosine_ops)")
         self.client.execute(f"VACUUM ANALYZE {COLLECTION}")
         self.client.execute("CHECKPOINT")
 

@@ -31,20 +31,30 @@ class Headline(NamedTuple):
 _NUMBER: Final = re.compile(r"\d+(?:,\d{3})*(?:\.\d+)?")
 _DOCUMENTS: Final = Columns("Documents", "Elanus", ("Milvus", "PostgreSQL"))
 _LIVE: Final = _DOCUMENTS._replace(section="Under writes")
+_MILLION: Final = _DOCUMENTS._replace(section="A million rows")
 _COLD: Final = Columns("Cold reads", "Elanus", ("LanceDB",))
 _SERVERS: Final = Columns("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
 _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
-README_HEADLINES: Final = (
+MILLION_HEADLINES: Final = (
+    Headline("Top 10", _MILLION, "Top 10, ms (recall)"),
+    Headline("Top 10 with a filter", _MILLION, "Top 10 of 10 %, ms (recall)"),
+    Headline("Memory without a limit, MiB", _MILLION, "Memory, MiB"),
+    Headline("Top 10 in 1 GB of memory", _MILLION, "Top 10 in 1 GB, ms (recall)"),
+    Headline("Load and index, s", _MILLION, "Load and index, s"),
+)
+RAG_HEADLINES: Final = (
     Headline("Top 10, at 20 searches and 6 writes a second", _LIVE, "top 10"),
     Headline("The same, 99th percentile", _LIVE, "top 10", 1),
     Headline("Top 10 at rest", _DOCUMENTS, "top 10"),
     Headline("Top 10 at rest, within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
     Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
-"""Latencies in ms, from tables with the same three servers."""
+README_GROUPS: Final = {"A million vectors": MILLION_HEADLINES, "100,000 document chunks": RAG_HEADLINES}
+"""Their tables have the same three servers."""
 SATURATION_TITLE: Final = "Searches a second at saturation: 32 callers, top 100 of 20,000 chunks"
 CHARTS: Final = {
-    "rag": README_HEADLINES,
+    "million-peers": MILLION_HEADLINES,
+    "rag": RAG_HEADLINES,
     "servers": (
         Headline("Search", _SERVERS, "single search p50, ms"),
         Headline("Search with a filter", _SERVERS, "filtered search p50, ms"),
@@ -95,7 +105,7 @@ class Comparison(NamedTuple):
 def read_figures(headline: Headline, section: str) -> dict[str, str]:
     """Return each system's figure as the page prints it, by the system's column."""
     cells = read_row(section, headline.row)
-    return {name: _NUMBER.findall(cell)[headline.position] for name, cell in cells.items() if cell}
+    return {name: _NUMBER.findall(cell)[headline.position] for name, cell in cells.items() if _NUMBER.search(cell)}
 
 
 def compare(headline: Headline, section: str) -> Comparison:
@@ -121,9 +131,14 @@ def compare_headlines(sections: Mapping[str, str], chart: str) -> list[Compariso
 
 def format_readme_table(sections: Mapping[str, str]) -> str:
     """Return the README's table, given the page's sections by their titles."""
-    rows = {headline.title: read_figures(headline, sections[headline.columns.section]) for headline in README_HEADLINES}
-    servers = list(rows[README_HEADLINES[-1].title])
-    cells = [(title, *map(figures.__getitem__, servers)) for title, figures in rows.items()]
+    servers = list(read_row(sections["Documents"], "top 10"))
+    cells = []
+    for title, headlines in README_GROUPS.items():
+        cells.append((f"**{title}**", *[""] * len(servers)))
+        for headline in headlines:
+            section = sections[headline.columns.section]
+            figures = read_row(section, headline.row) | read_figures(headline, section)  # A cell may have only words.
+            cells.append((headline.title, *(figures[server] for server in servers)))
     rates = read_row(sections["Saturation"], "The capacity, searches/s")
     cells.append((SATURATION_TITLE, *(rates.get(server, "not measured") for server in servers)))
     return format_table(("Median latency in ms, unless the row says otherwise", *servers), cells)

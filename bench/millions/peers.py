@@ -1,19 +1,21 @@
 """One million rows beside Milvus and pgvector, with ample memory and then in 1 GB.
 
 Each builds a graph with its default parameters. Elanus also searches with its defaults, and each peer gets the least
-`ef` that comes within `RECALL_TOLERANCE` of Elanus's recall, or else the largest.
+`ef` that comes within `RECALL_TOLERANCE` of Elanus's recall, or else of its own best.
 """
 
 from __future__ import annotations
 
 import argparse
 import time
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from pymilvus import MilvusException
 
+from bench.compare.page import NAMES
 from bench.millions.stores import Figures, Store
 from bench.millions.workload import BUCKETS, DIMENSION, QUERIES, WARM_UP_QUERIES, Progress, Workload
 from bench.parts.beyond_memory import Blends
@@ -35,10 +37,24 @@ ONE_SEGMENT_MB: Final = 16_000
 
 
 class MilvusStore(Store):
-    """Milvus takes an `ef` only with an explicit HNSW index, which here has the parameters of its AUTOINDEX."""
+    """Milvus gets its graph after the compaction, so that it builds each row once.
 
-    def _define_index(self) -> Any:
-        return self.client.prepare_index_params("vector", index_type="HNSW", metric_type="COSINE", params=HNSW_PARAMS)
+    It compacts only indexed segments, so it has a FLAT index until then. It takes an `ef` only with an explicit HNSW
+    index, which here has AUTOINDEX's parameters.
+    """
+
+    index_type = "FLAT"
+
+    def create(self) -> None:
+        super().create()
+        self.client.release_collection(COLLECTION)
+
+    def finish_load(self) -> None:
+        super().finish_load()
+        self.compact()
+        self.client.drop_index(COLLECTION, *self.client.list_indexes(COLLECTION))
+        graph = self.client.prepare_index_params("vector", index_type="HNSW", metric_type="COSINE", params=HNSW_PARAMS)
+        self.client.create_index(COLLECTION, graph)
 
 
 class PostgresStore(Store):
@@ -118,6 +134,16 @@ def split_queries() -> dict[str, slice]:
     return {label: slice(WARM_UP_QUERIES + number, QUERIES, len(SEARCHES)) for number, label in enumerate(SEARCHES)}
 
 
+def choose_ef(measure: Callable[..., Figures], efs: Sequence[int], target: float) -> int:
+    """Return the least `ef` whose recall is near the target, or else near the best of all."""
+    recalls = {}
+    for ef in efs:
+        recalls[ef] = measure(ef=ef).recall
+        if recalls[ef] >= target - RECALL_TOLERANCE:
+            return ef
+    return next(ef for ef in efs if recalls[ef] >= max(recalls.values()) - RECALL_TOLERANCE)
+
+
 def search_in_memory(store: Store, workload: Workload, own: dict[str, Any] | None) -> dict[str, Any]:
     """Return the `ef` and the figures of each search, and the memory. `own` is that result for Elanus."""
     results: dict[str, Any] = {}
@@ -126,9 +152,9 @@ def search_in_memory(store: Store, workload: Workload, own: dict[str, Any] | Non
         for label, lines in split_queries().items():
             k, is_filtered = SEARCHES[label]
             measure = partial(store.measure, workload, lines, k, is_filtered=is_filtered)
-            required = 0.0 if own is None else Figures(*own[label][1]).recall - RECALL_TOLERANCE
+            target = 0.0 if own is None else Figures(*own[label][1]).recall
             efs = [0] if own is None else [ef for ef in EFS if ef >= k]
-            chosen = next((ef for ef in efs if measure(ef=ef).recall >= required), efs[-1])
+            chosen = choose_ef(measure, efs, target)
             results[label] = chosen, measure(ef=chosen)
         return results | {"memory": store.server.pss_mib()}
 
@@ -153,9 +179,7 @@ def compact(store: Store, loaded: dict[str, float]) -> dict[str, float]:
     """Merge all segments into one, and add that to the figures of the load."""
     with store.serving():
         start_s = time.perf_counter()
-        job = store.client.compact(COLLECTION, target_size=ONE_SEGMENT_MB)
-        while store.client.get_compaction_state(job) != "Completed":
-            time.sleep(1)
+        store.compact(target_size=ONE_SEGMENT_MB)
         (segment,) = store.client.list_persistent_segments(COLLECTION)
         builds = store.count_indexed_rows() / segment.num_rows
         return {"load_s": loaded["load_s"] + time.perf_counter() - start_s, "builds": loaded["builds"] + builds}
@@ -187,9 +211,10 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
     own = add_column("Elanus", store, loaded, None)
     compacted = progress.run_once(f"{store.directory.name}-compacted", partial(compact, store, loaded))
     add_column("Elanus in one segment", store, compacted, None)
-    for title, kind, system in (("Milvus", MilvusStore, MILVUS), ("pgvector", PostgresStore, POSTGRES)):
-        if title.lower() in options.peers:
+    for choice, kind, system in (("milvus", MilvusStore, MILVUS), ("pgvector", PostgresStore, POSTGRES)):
+        if choice in options.peers:
             peer = kind(system, progress.directory / f"{system.name}-{workload.name}")
+            title = f"{NAMES[system.name]} {system.version()}"
             add_column(title, peer, progress.run_once(peer.directory.name, partial(load, peer, workload)), own)
     labels = ["Load and index, s", "Builds of each row", "Memory, MiB"]
     labels += [f"{label}{place}, ms (recall)" for place in ("", " in 1 GB") for label in SEARCHES]

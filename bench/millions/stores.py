@@ -41,6 +41,7 @@ class Store:
 
     server: Server
     client: Any
+    index_type = "AUTOINDEX"
 
     def __init__(self, system: System, directory: Path, settings: Sequence[str] = ()) -> None:
         system.setup()
@@ -91,15 +92,13 @@ class Store:
         return MilvusClient(f"http://127.0.0.1:{port}")
 
     def create(self) -> None:
-        """Create the collection with its default index, and load it."""
+        """Create the collection with its index, and load it."""
         schema = self.client.create_schema()
         schema.add_field("id", DataType.INT64, is_primary=True)
         schema.add_field("bucket", DataType.INT64)
         schema.add_field("vector", DataType.FLOAT_VECTOR, dim=DIMENSION)
-        self.client.create_collection(COLLECTION, schema=schema, index_params=self._define_index())
-
-    def _define_index(self) -> Any:
-        return self.client.prepare_index_params("vector", index_type="AUTOINDEX", metric_type="COSINE")
+        index = self.client.prepare_index_params("vector", index_type=self.index_type, metric_type="COSINE")
+        self.client.create_collection(COLLECTION, schema=schema, index_params=index)
 
     def insert(self, keys: Ints, vectors: Floats) -> None:
         elanus.write(self.client, COLLECTION, {"id": keys, "bucket": keys % BUCKETS, "vector": vectors})
@@ -109,6 +108,11 @@ class Store:
         self.client.flush(COLLECTION)
         (name,) = self.client.list_indexes(COLLECTION)
         while self.client.describe_index(COLLECTION, name)["pending_index_rows"]:
+            time.sleep(1)
+
+    def compact(self, **options: int) -> None:
+        job = self.client.compact(COLLECTION, **options)
+        while self.client.get_compaction_state(job) != "Completed":
             time.sleep(1)
 
     def count_indexed_rows(self) -> int:

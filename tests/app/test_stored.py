@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 
@@ -31,6 +32,7 @@ DELETED = {*range(0, 60, 6), 1, 2, 61}
 LARGE_ROWS = 20_000
 CHUNK_ROWS = 4200
 SMALL_WRITES = 600
+GRAPH_ROWS = 1200
 REPLACED = set(range(1, 60, 10))
 
 
@@ -195,9 +197,26 @@ def fill_version_6(client: MilvusClient) -> None:
         client.insert("messages", [{"text": f"message {number}"}])
 
 
+def graph_row(key: int) -> dict[str, Any]:
+    vector = np.array([key % 32, key // 32] * 32, np.float16)
+    return {"id": key, "vector": vector if key % 100 else None}
+
+
+def fill_version_7(client: MilvusClient) -> None:
+    """Add a graph that leaves its float16 vectors, with nulls, to the column."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("vector", DataType.FLOAT16_VECTOR, dim=64, nullable=True)
+    index = client.prepare_index_params("vector", index_type="HNSW", metric_type="L2", params={"M": 4})
+    client.create_collection("graph", schema=schema, index_params=index)
+    client.insert("graph", list(map(graph_row, range(GRAPH_ROWS))))
+    client.flush("graph")
+
+
 def list_cases(*names: str) -> list[object]:
     """Return the test cases of these examples: each store, and in the extended tier its backup and any bucket."""
-    others = [f"backup-{name}" for name in names] + [f"bucket-{name}" for name in names if name in ("4", "5", "6")]
+    others = [f"backup-{name}" for name in names]
+    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7")]
     return [*names, *(pytest.param(name, marks=pytest.mark.extended) for name in others)]
 
 
@@ -335,7 +354,22 @@ def test_small_writes_and_short_keys_of_version_6_open(start: Start, example: st
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6"), "new"])
+@pytest.mark.parametrize("example", list_cases("7"))
+def test_graphs_of_version_7_open(start: Start, example: str) -> None:
+    server = start(example)
+    try:
+        client = MilvusClient(server.uri)
+        (hits,) = client.search("graph", [graph_row(777)["vector"]], limit=1, search_params={"params": {"ef": 16}})
+        assert [(hit["id"], hit["distance"]) for hit in hits] == [(777, 0)]
+        (hits,) = client.search("graph", [np.zeros(64, np.float16)], limit=2)
+        assert {hit["id"] for hit in hits} == {1, 32}, "row 0 is null"
+        assert "damaged" not in server.errors()
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6", "7"), "new"])
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, start: Start, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
     server = start_on_a_new_store(tmp_path) if example == "new" else start(example)

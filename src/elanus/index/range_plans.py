@@ -50,7 +50,10 @@ def plan_range_search(
         for depth in (factor * request.k for factor in RANGE_FACTORS):
             if plan := planner.plan(request.for_queries(request.queries, depth), mask):
                 attempts.append(_Attempt(depth, plan))
-    search = partial(_search_range, attempts, planner, mask)
+    if len(attempts) == 1 and "range_filter" not in request.params:
+        search = partial(_search_radius, unbounded)
+    else:
+        search = partial(_search_range, attempts, planner, mask)
     if attempts and isinstance(first := attempts[0].plan.run, Scan):
         return VectorSearchPlan(unbounded.cost_us, replace(first, search=search, search_part=None))
     return VectorSearchPlan(unbounded.cost_us, search)
@@ -73,6 +76,15 @@ def _plan_shallow_attempts(
             if plan.cost_us + result_us * depth <= allowed_us:
                 attempts.append(_Attempt(depth, plan))
     return attempts
+
+
+def _search_radius(unbounded: VectorSearchPlan, request: VectorSearch) -> BestRows:
+    """Return those of the top k that are within the radius. A small search would notice `_search_range`'s overhead."""
+    nearest = unbounded.run(request)
+    is_outside = ~in_range(nearest.scores, request.metric, request.params)
+    nearest.rows[is_outside] = -1
+    nearest.scores[is_outside] = empty_best_rows(1, 1, request.metric).scores[0, 0]
+    return nearest
 
 
 def _search_range(

@@ -62,6 +62,8 @@ GROWTH: Final = 4
 """Factor by which k grows when the rows found so far do not determine the top k."""
 SHARED_CANDIDATES_FACTOR: Final = 4
 """Segments that share k hold up to this multiple of `Thresholds.candidates_max` together."""
+TRIMMED_SIZE_MIN: Final = 256
+"""With fewer results, a range search's padding costs less than dropping it."""
 _FLOAT32: Final = np.dtype(np.float32)
 _UNSET: Final[Any] = None
 _NO_BUDGET: Final = LoopBudget(-1.0)
@@ -225,7 +227,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         nearest = yield from self._find_nearest(source, request, budget)
         if is_sparse and not may_repeat_keys:
             self._raise_floor(nearest)
-        return nearest if self.vector.radius is None else _trim_padding(nearest)
+        if self.vector.radius is not None and nearest.rows.size >= TRIMMED_SIZE_MIN:
+            return _trim_padding(nearest)
+        return nearest
 
     def _raise_floor(self, nearest: BestRows) -> None:
         """Let the remaining segments of one sparse query skip the rows that score below these k."""

@@ -26,8 +26,10 @@ class Headline(NamedTuple):
     columns: Columns
     row: str
     position: int = 0
+    noise_factor: float = RUN_TO_RUN_FACTOR
 
 
+MEMORY_NOISE_FACTOR: Final = 1.05
 _NUMBER: Final = re.compile(r"\d+(?:,\d{3})*(?:\.\d+)?")
 _DOCUMENTS: Final = Columns("Documents", "Elanus", ("Milvus", "PostgreSQL"))
 _LIVE: Final = _DOCUMENTS._replace(section="Under writes")
@@ -38,7 +40,7 @@ _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", 
 MILLION_HEADLINES: Final = (
     Headline("Top 10", _MILLION, "Top 10, ms (recall)"),
     Headline("Top 10 with a filter", _MILLION, "Top 10 of 10 %, ms (recall)"),
-    Headline("Memory without a limit, MiB", _MILLION, "Memory, MiB"),
+    Headline("Memory without a limit, MiB", _MILLION, "Memory, MiB", noise_factor=MEMORY_NOISE_FACTOR),
     Headline("Top 10 in 1 GB of memory", _MILLION, "Top 10 in 1 GB, ms (recall)"),
     Headline("Load and index, s", _MILLION, "Load and index, s"),
 )
@@ -59,7 +61,7 @@ CHARTS: Final = {
         Headline("Search", _SERVERS, "single search p50, ms"),
         Headline("Search with a filter", _SERVERS, "filtered search p50, ms"),
         Headline("Insert, index and load", _SERVERS, "first insert to indexed and loaded, s"),
-        Headline("Memory", _SERVERS, "memory after 1,000 queries, MiB PSS"),
+        Headline("Memory", _SERVERS, "memory after 1,000 queries, MiB PSS", noise_factor=MEMORY_NOISE_FACTOR),
         Headline("Start", _SERVERS, "start on an empty store, s"),
     ),
     "embedded": (
@@ -118,7 +120,7 @@ def compare(headline: Headline, section: str) -> Comparison:
         ratio, low, high = map(float, paired.groups())
     else:
         ratio = values[ours] / values[peer]
-        low, high = ratio / RUN_TO_RUN_FACTOR, ratio * RUN_TO_RUN_FACTOR
+        low, high = ratio / headline.noise_factor, ratio * headline.noise_factor
     is_level = low <= 1 <= high or round(ratio, 1) == 1
     short_name = "pgvector" if "pgvector" in peer else peer
     return Comparison(headline.title, short_name, ratio, is_level)

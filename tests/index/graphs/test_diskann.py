@@ -31,9 +31,9 @@ SETTINGS = settings(max_examples=30, deadline=None)
 SMALL = {"index_type": "DISKANN", "metric_type": "L2", "max_degree": "16", "search_list_size": "32"}
 
 
-def built(vectors: np.ndarray, **params: str) -> bytes:
+def built(vectors: np.ndarray, threads: int = 2, **params: str) -> bytes:
     field = FieldSchema(100, "v", DataType.FLOAT_VECTOR, type_params={"dim": str(vectors.shape[1])})
-    return b"".join(registry.build(registry.resolve(SMALL | params, field), vectors, 2))
+    return b"".join(registry.build(registry.resolve(SMALL | params, field), vectors, threads))
 
 
 def gaussian(rows: int, dimension: int, seed: int = 1, latent: int = 12) -> np.ndarray:
@@ -173,15 +173,18 @@ def test_equal_vectors_are_all_found() -> None:
 
 @pytest.fixture(scope="module")
 def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, np.ndarray]:
-    """Return a directory with an index, queries and their true neighbours, plus the vectors."""
+    """Return a directory with an index, queries and their true neighbours, plus the vectors.
+
+    Several threads would build another graph each time. With 500 queries, a recall has a standard error of 0.003.
+    """
     directory = tmp_path_factory.mktemp("stored")
-    everything = gaussian(4050, 1000)
+    everything = gaussian(4500, 1000)
     vectors, queries = everything[:4000], everything[4000:]
     scores = 2 * queries @ vectors.T - (vectors * vectors).sum(axis=1)
     np.save(directory / "queries.npy", queries)
     np.save(directory / "truth.npy", np.argsort(-scores, axis=1)[:, :10])
     (directory / "index").write_bytes(
-        built(vectors, pq_code_budget_gb_ratio="0.01", search_cache_budget_gb_ratio="0.02")
+        built(vectors, threads=1, pq_code_budget_gb_ratio="0.01", search_cache_budget_gb_ratio="0.02")
     )
     (directory / "small").write_bytes(built(gaussian(300, 8)))
     return directory, vectors
@@ -239,7 +242,7 @@ def test_search_memory_is_at_most_a_quarter_of_the_data(stored: tuple[Path, np.n
     measured = json.loads(message.stdout)
     assert measured["grown"] <= vectors.nbytes / 4, measured
     assert measured["recall"] >= 0.95, measured
-    assert measured["reads"] > 10 * 50, measured
+    assert measured["reads"] > 10 * 500, measured
     assert not measured["numba"], "loaded where it costs more than it spares"
 
 

@@ -16,6 +16,7 @@ PACKAGE = ROOT / "src/elanus"
 PREVIOUS_COMMIT = "2414ec61"
 COMMIT_0_5 = "2414ec61"
 COMMIT_0_4 = "0db1b732"
+RELEASE_COMMITS = ("731654c", "8e3d3cd1", "3d98ea92", "e30d570d", "8e179fa0", COMMIT_0_4, COMMIT_0_5)
 
 
 def previous_release(directory: Path, parent: str = "src", commit: str = PREVIOUS_COMMIT) -> Path:

@@ -16,7 +16,7 @@ from elanus.index import registry
 from elanus.index.contract import BaseIndex, ResolvedIndex, RowMask, VectorIndex
 from elanus.index.file import read_trailer
 from elanus.index.graphs.column_graph import COLUMN_GRAPH_VERSION
-from elanus.index.native.graph import KERNEL
+from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, Widths
 from elanus.index.planner import Scorer, VectorSearch, search_planned
 from elanus.index.segment_build import BuiltIndex, build_for_segment
 from elanus.index.vectors import Residency, Vectors, as_float32
@@ -134,6 +134,21 @@ def test_a_search_from_disk_finds_the_nearest_of_many_near_copies(seed: int) -> 
     built, request = build(stored, Metric.L2), VectorSearch(near_copies[70:], 10, Metric.L2)
     assert built.two_bit_bytes
     assert measure_row_recall(load(built), on_disk(stored), request) >= 0.95
+
+
+def test_a_small_graph_calibrates_its_two_bit_codes_without_wide_walks(monkeypatch: pytest.MonkeyPatch) -> None:
+    counts, walk = [], KernelGraph.walk
+
+    def record_walk(graph: KernelGraph, k: int, mask: RowMask | None, widths: Widths) -> KernelSearch:
+        if graph.has_two_bits:
+            counts.append(k)
+        return walk(graph, k, mask, widths)
+
+    monkeypatch.setattr(KernelGraph, "walk", record_walk)
+    stored = VECTORS[:STORED_ROWS]
+    built = build(stored)
+    assert built.two_bit_bytes and max(counts, default=0) < 100
+    assert measure_served_recall(load(built), Data(stored, QUERIES), 100, None, Residency.DISK) >= 0.95
 
 
 def test_refine_k_widens_the_walk() -> None:

@@ -7,15 +7,15 @@ how many it takes to find what a walk on the finer codes finds. If that is too m
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from functools import cache
+from collections.abc import Callable, Sequence
+from functools import cache, partial
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from elanus.base.native.language import address_of
-from elanus.index.calibrate import RECALL, SPREAD_ROWS, Sample, draw_rows, lowest_sufficient_effort
-from elanus.index.contract import Bools, Bytes, Effort, Floats
+from elanus.index.calibrate import RECALL, SPREAD_ROWS, Sample, draw_rows, lowest_sufficient_effort, without_own_row
+from elanus.index.contract import Bools, Bytes, Effort, Floats, Rows
 from elanus.index.file import SlackPoint, Trailer
 from elanus.index.graphs.slack import HARD_SHARE, find_truth, first_ef, slack_for
 from elanus.index.native.graph import KERNEL, SLACK_EF_MAX, KernelGraph, Widths
@@ -34,6 +34,8 @@ DIMENSION_MIN: Final = 64
 ROTATION_SEED: Final = 2024
 CANDIDATE_FACTORS: Final = (1.5, 2, 3, 4, 6, 8)
 """The candidates per hit that are tried."""
+SCAN_COUNT_STEP: Final = 300
+"""A calibration's scan returns a multiple of so many rows, so that one serves most of the counts that are tried."""
 RECALL_LOSS_MAX: Final = 0.01
 """How much less recall than the finer codes these may have, as long as they reach `RECALL`."""
 
@@ -69,34 +71,46 @@ def calibrate_codes(
     graph: KernelGraph, codes: WalkCodes, sample: Sample, slacks: Sequence[SlackPoint]
 ) -> tuple[Effort, ...]:
     """Return the candidates for each rank, or nothing if one needs too many. `graph` has exact scores."""
-    coded, points = graph.on_two_bits(*codes), []
+    coded = graph.on_two_bits(*codes)
+
+    def walk(walked: KernelGraph, rank: int, count: int) -> Bools:
+        widths = Widths.with_slack(first_ef(count), slack_for(slacks, count).value, SLACK_EF_MAX)
+        return find_truth(walked, sample, rank, count, widths)
+
+    @cache
+    def scan_codes(count: int) -> Rows:
+        return without_own_row(coded.scan(count + 1, None).run(sample.queries)[0].rows, sample.own)
+
+    @cache
+    def search_codes(rank: int, count: int) -> Bools:
+        """Scan where a search would. On a small graph, the walks could cost as much as the rest of the build."""
+        if coded.walk_us(count, slack_for(slacks, count).typical_ef) < coded.scan_us(count, len(codes.rows)):
+            return walk(coded, rank, count)
+        candidates = scan_codes(SCAN_COUNT_STEP * math.ceil(count / SCAN_COUNT_STEP))
+        return sample.locate_truth(candidates[:, :count], rank) < count
+
+    points = []
     for rank in sorted(sample.truths):
-        count = _count_candidates(graph, coded, sample, slacks, rank)
+        count = _count_candidates(sample, rank, walk(graph, rank, rank), partial(search_codes, rank))
         if count is None:
             return ()
         points.append(Effort(rank, first_ef(count), count))
     return tuple(points)
 
 
-def _count_candidates(
-    graph: KernelGraph, coded: KernelGraph, sample: Sample, slacks: Sequence[SlackPoint], rank: int
-) -> int | None:
+def _count_candidates(sample: Sample, rank: int, is_found: Bools, search_codes: Callable[[int], Bools]) -> int | None:
     """Return the candidates that all sample queries need, or else all but the hardest, or else None.
 
-    Those lie among near-copies. Their searches ask for more candidates by themselves (`rescoring`).
+    Those lie among near-copies. Their searches ask for more candidates by themselves (`rescoring`). `is_found` marks
+    the true rows that the finer codes find, and `search_codes(count)` those among so many candidates.
     """
 
-    @cache
-    def walk(walked: KernelGraph, count: int) -> Bools:
-        widths = Widths.with_slack(first_ef(count), slack_for(slacks, count).value, SLACK_EF_MAX)
-        return find_truth(walked, sample, rank, count, widths)
-
     def count_without(ignored_share: float) -> int | None:
-        fine_recall = sample.bound_recall(walk(graph, rank), ignored_share)
+        fine_recall = sample.bound_recall(is_found, ignored_share)
         required = max(fine_recall - RECALL_LOSS_MAX, min(fine_recall, RECALL))
         steps = [math.ceil(rank * factor) for factor in CANDIDATE_FACTORS]
         return lowest_sufficient_effort(
-            steps, lambda count: sample.bound_recall(walk(coded, count), ignored_share), required
+            steps, lambda count: sample.bound_recall(search_codes(count), ignored_share), required
         )
 
     return count_without(0.0) or count_without(HARD_SHARE)

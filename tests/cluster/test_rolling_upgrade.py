@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 
@@ -30,6 +31,8 @@ CALLERS_FIRST = ("proxy", "coordinator", "streaming", "query", "data")
 CALLEES_FIRST = CALLERS_FIRST[::-1]
 TEXT_ROWS = 1100
 """Enough for index files."""
+TEXT_DIMENSION = 64
+"""Enough for a quantized graph."""
 FLAGS = (
     *("--port=0", "--processes=1", "--metrics-port=-1", "--log-level=info", "--lease=60"),
     *("--set=log.pchannel_count=2", "--set=server.stop_grace_s=25", "--set=segment.flush_idle_s=1"),
@@ -38,29 +41,40 @@ FLAGS = (
 
 
 def create_texts(client: MilvusClient) -> None:
-    """Create a collection with more kinds of files than the workload's: string keys, BM25 and JSON."""
+    """Create a collection with more kinds of files than the workload's: string keys, BM25, JSON and a graph."""
     schema = client.create_schema(enable_dynamic_field=True)
     schema.add_field("id", DataType.VARCHAR, max_length=20, is_primary=True)
     schema.add_field("text", DataType.VARCHAR, max_length=50, enable_analyzer=True, enable_match=True)
     schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=TEXT_DIMENSION)
     schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["terms"]))
     indexes = client.prepare_index_params("terms", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
+    indexes.add_index("vector", index_type="HNSW", metric_type="L2")
     client.create_collection("texts", schema=schema, index_params=indexes, consistency_level="Strong")
     extend_texts(client)
 
 
+def draw_vectors(step: int) -> np.ndarray:
+    return np.random.default_rng(step).standard_normal((TEXT_ROWS, TEXT_DIMENSION), np.float32)
+
+
 def extend_texts(client: MilvusClient) -> None:
-    """Add a field and a segment, and read what every earlier mix of releases has written."""
+    """Add a field and an indexed segment, and read what every earlier mix of releases has written."""
     step = sum(field["name"].startswith("added") for field in client.describe_collection("texts")["fields"])
     client.add_collection_field("texts", f"added{step}", DataType.INT64, nullable=True)
     fields = {"text": f"some word{step}", f"added{step}": step, "dynamic": step}
-    client.upsert("texts", [{"id": f"{step} {number}", **fields} for number in range(TEXT_ROWS)])
+    vectors = enumerate(draw_vectors(step))
+    client.upsert("texts", [{"id": f"{step} {number}", "vector": vector, **fields} for number, vector in vectors])
     client.delete("texts", [f"{step} 0"])
     client.flush("texts")
-    for one in range(step + 1):
-        chosen = f"added{one} == {one} and dynamic == {one} and text_match(text, 'word{one}')"
-        assert client.query("texts", chosen, ["count(*)"])[0]["count(*)"] == TEXT_ROWS - 1
-        assert client.search("texts", [f"word{one}"], limit=1)[0][0]["id"].startswith(f"{one} ")
+    describe = partial(client.describe_index, "texts", "vector")
+    wait_until(lambda: not describe()["pending_index_rows"], describe)
+    search = partial(client.search, "texts", limit=1)
+    for earlier in range(step + 1):
+        condition = f"added{earlier} == {earlier} and dynamic == {earlier} and text_match(text, 'word{earlier}')"
+        assert client.query("texts", condition, ["count(*)"])[0]["count(*)"] == TEXT_ROWS - 1
+        assert search([f"word{earlier}"], anns_field="terms")[0][0]["id"].startswith(f"{earlier} ")
+        assert search([draw_vectors(earlier)[1]], anns_field="vector")[0][0]["id"] == f"{earlier} 1"
 
 
 class RollingCluster:
@@ -73,8 +87,6 @@ class RollingCluster:
         stack.callback(self.balancer.close)
         self.current: dict[str, RoleProcess] = {}
         self.started: list[RoleProcess] = []
-        self.previous: Path | None = None
-        """The previous release, if the test rolls back to it."""
         self._directory = directory
         self._stack = stack
         self._stores = (f"--meta=etcd://127.0.0.1:{etcd.port}/rolling", f"--store=file://{directory}/objects")
@@ -119,7 +131,7 @@ class RollingCluster:
                 self._adopt(self.start(role, package, *flags))
                 load.wait_turns()
                 read_page()
-                with self._importing(load, loads_jobs_late=role == "coordinator" and package == self.previous):
+                with self._importing(load):
                     assert old.stop() == 0, old.said()[-2000:]
                 assert "node.drain_cut" not in old.said(), "it handed over all its work"
                 read_page()
@@ -131,18 +143,13 @@ class RollingCluster:
                 extend_texts(load.client)
 
     @contextmanager
-    def _importing(self, load: StrictLoad, *, loads_jobs_late: bool) -> Iterator[None]:
-        """Start an import job before the block, and require all of its rows after it.
-
-        A coordinator of 0.4.0 answers before it has loaded the jobs, and knows none of them until then.
-        """
+    def _importing(self, load: StrictLoad) -> Iterator[None]:
+        """Start an import job before the block, and require all of its rows after it."""
         name = f"imported_{len(self.started)}"
         (self._directory / "objects" / f"{name}.json").write_text(json.dumps(rows(range(TEXT_ROWS))))
         load.client.create_collection(name, DIMENSION, num_shards=2, consistency_level="Strong")
         job_id = load.post("jobs/import/create", collectionName=name, files=[[f"{name}.json"]])["jobId"]
         yield
-        if loads_jobs_late:
-            wait_until(lambda: load.post("jobs/import/list", collectionName=name)["records"])
         describe = partial(load.post, "jobs/import/describe", jobId=job_id)
         wait_until(lambda: describe()["state"] == "Completed", describe)
         assert load.client.query(name, "", ["count(*)"])[0]["count(*)"] == TEXT_ROWS
@@ -174,7 +181,7 @@ def test_roll_from_the_previous_release(cluster: RollingCluster, order: Sequence
 
 @pytest.mark.soak
 def test_roll_back_to_the_previous_release(cluster: RollingCluster, tmp_path: Path) -> None:
-    previous = cluster.previous = previous_release(tmp_path / "previous")
+    previous = previous_release(tmp_path / "previous")
     load = cluster.begin(previous)
     with load.running():
         cluster.roll(load, CALLEES_FIRST, PACKAGE)

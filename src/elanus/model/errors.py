@@ -384,6 +384,10 @@ class ReadTimeoutError(ElanusError):
     action = Action.RETRY
 
 
+class ShardNotReadyError(ReadTimeoutError):
+    """The shard is not readable, and its load has not begun. The proxy retries as during a failover."""
+
+
 class ShardLoadingError(ReadTimeoutError):
     """The shard is not readable yet, but its segments are being loaded. The proxy keeps waiting."""
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from elanus.base.errors import QuarantinedError
 from elanus.index.native.graph import KernelGraph
 from elanus.model.errors import ReadTimeoutError
+from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S
 from elanus.nodes.query import warmup
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.delegator import READ_WAIT_S
@@ -118,8 +119,11 @@ def test_gets_and_deletes_of_scattered_keys_visit_few_segments(codec: bool, monk
     run(scenario, Options(codec=codec, compacts=False, query_nodes=1 + codec))
 
 
+@pytest.mark.parametrize("delay_s", [READ_WAIT_S + RETRY_DEADLINE_S / 2, 5 * READ_WAIT_S])
 @pytest.mark.parametrize("is_progressing", [True, False])
-def test_a_read_waits_as_long_as_the_load_progresses(is_progressing: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_read_waits_until_the_retry_deadline_or_while_the_load_progresses(
+    is_progressing: bool, delay_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -129,12 +133,12 @@ def test_a_read_waits_as_long_as_the_load_progresses(is_progressing: bool, monke
         step = getattr(QueryNode, name)
 
         async def slowly(*arguments: Any, **named: Any) -> None:
-            await world.sleep(5 * READ_WAIT_S)
+            await world.sleep(delay_s)
             await step(*arguments, **named)
 
         monkeypatch.setattr(QueryNode, name, slowly)
         await world.restart()
-        if is_progressing:
+        if is_progressing or delay_s < READ_WAIT_S + RETRY_DEADLINE_S:
             assert await client.ids() == [1]
         else:
             await refused(client.ids(), ReadTimeoutError, "not serviceable")

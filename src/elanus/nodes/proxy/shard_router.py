@@ -49,6 +49,7 @@ from elanus.model.errors import (
     SchemaMismatchError,
     SegmentNotFoundError,
     ShardLoadingError,
+    ShardNotReadyError,
     StaleCacheError,
     WriteConflictError,
     WriteIdExpiredError,
@@ -73,7 +74,7 @@ OWNER_POLL_S: Final = 0.25
 """How often a write that awaits its reply checks whether the shard has a new owner."""
 
 NOT_STAMPED: Final = (ChannelNotAvailableError, UnavailableError)
-MOVED: Final = (ChannelNotAvailableError, FencedError, ReplyLostError, SegmentNotFoundError, UnavailableError)
+MOVED: Final = (*NOT_STAMPED, FencedError, ReplyLostError, SegmentNotFoundError, ShardNotReadyError)
 NOTHING_DONE: Final = (
     *NOT_STAMPED,
     DiskFullError,

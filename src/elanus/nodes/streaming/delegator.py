@@ -39,6 +39,7 @@ from elanus.model.errors import (
     ReadTimeoutError,
     SegmentNotFoundError,
     ShardLoadingError,
+    ShardNotReadyError,
 )
 from elanus.model.reads import ShardRead
 from elanus.model.timestamp import TIMESTAMP_MAX
@@ -180,7 +181,7 @@ class Delegator:
             try:
                 await self._tasks.timeout(READ_WAIT_S, self._wait_view(shard))
             except TimeoutError:
-                kind = ShardLoadingError if await self._is_loading(shard) else ReadTimeoutError
+                kind = ShardLoadingError if await self._is_loading(shard) else ShardNotReadyError
                 if shard.view is None:
                     raise kind(f"{read.vchannel} is not serviceable yet") from None
         if shard.view is None:

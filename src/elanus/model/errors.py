@@ -385,7 +385,7 @@ class ReadTimeoutError(ElanusError):
 
 
 class ShardNotReadyError(ReadTimeoutError):
-    """The shard is not readable, and its load has not begun. The proxy retries as during a failover."""
+    """The shard is not readable, and no query node reports loading it. The proxy retries until its retry timeout."""
 
 
 class ShardLoadingError(ReadTimeoutError):

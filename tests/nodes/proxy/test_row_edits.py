@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from pymilvus import MilvusException
 
 import elanus
-from elanus.model.errors import ReadTimeoutError
+from elanus.model.errors import ReadTimeoutError, ShardNotReadyError
 from elanus.model.row_edits import EditRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -145,6 +145,30 @@ def test_edits_obey_row_policies() -> None:
         await client.insert([row(0, 9, name="bo")], skip_rls=True)
         assert await edit(world, asOf=as_of, rlsPrincipal="ada") == (3, 2)
         assert await client.values(skip_rls=True) == {0: 9, 1: 1, 2: 1}
+
+    play(scenario)
+
+
+def test_an_update_does_not_skip_a_moved_row_of_an_unready_shard(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        tenant = replace(NAME, is_partition_key=True, nullable=False)
+        client = Client(world, fields=tuple(tenant if field is NAME else field for field in FIELDS))
+        await client.create()
+        await client.insert([row(0, name="ada"), row(1, name="ada")])
+        query, has_moved = row_edits.RowEditor._query, False
+
+        async def disturb(editor: Any, update: Any, entry: Any, read: Any) -> Any:
+            nonlocal has_moved
+            if not has_moved:
+                has_moved = True
+                await client.upsert([row(0, name="bo")])
+            if 0 < read.at_timestamp == update.previously_listed_at:
+                raise ShardNotReadyError("the shard is not serviceable yet")
+            return await query(editor, update, entry, read)
+
+        monkeypatch.setattr(row_edits.RowEditor, "_query", disturb)
+        with pytest.raises(RefusedError, match="not serviceable yet; the update has written at least 1 rows"):
+            await edit(world, filter="id >= 0", set={"value": 7})
 
     play(scenario)
 

@@ -36,7 +36,7 @@ from elanus.expr.binding.bound_tree import is_exact
 from elanus.expr.parsing.lexer import tokenize
 from elanus.model.columns import Batch, Column, Rows
 from elanus.model.durations import parse_duration_ms
-from elanus.model.errors import BadParameterError, ReadTimeoutError, RequestError
+from elanus.model.errors import BadParameterError, ReadTimeoutError, RequestError, ShardNotReadyError
 from elanus.model.history import format_time, parse_time
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import IncomingField, InsertRequest
@@ -320,6 +320,8 @@ class RowEditor:
                 await self._run_on_target(edit, partial(self._undelete_page, source, rows))
             elif len(keys):
                 await self._run_on_target(edit, partial(self._update_page, keys))
+        except ShardNotReadyError:
+            raise
         except ReadTimeoutError:
             if edit.request.is_undelete or not edit.listed_at:
                 raise
@@ -354,6 +356,8 @@ class RowEditor:
         read = replace(edit.page_read(entry, keys), output_field_ids=(), at_timestamp=edit.previously_listed_at)
         try:
             listed = await self._query(edit, entry, read)
+        except ShardNotReadyError:
+            raise
         except ReadTimeoutError:  # That timestamp is no longer retained. The reply's counts show the missed rows.
             return keys.take(np.arange(0))
         return keys.take(np.flatnonzero(positions_of(keys, listed) < 0))

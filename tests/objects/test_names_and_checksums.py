@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from unittest import mock
 
 import pytest
 from hypothesis import given
@@ -13,8 +14,16 @@ from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.model.segment import FileRef
-from elanus.objects import paths
-from elanus.objects.checksums import checksum, map_verified, read_verified, write_file
+from elanus.objects import checksums, paths
+from elanus.objects.checksums import (
+    checksum,
+    is_intact,
+    map_verified,
+    read_private_copy,
+    read_verified,
+    verify_file,
+    write_file,
+)
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectNotFoundError, check_key
@@ -100,3 +109,32 @@ def test_corruption_error_names_the_file(kind: str, size: int) -> None:
             await read_verified(runtime, store, FileRef("no/such", 1, 1))
 
     virtual_time.run(scenario)
+
+
+@pytest.mark.parametrize("size_kib", [255, 256, 600])
+def test_a_local_file_is_verified_and_copied_in_few_calls_of_a_thread(
+    size_kib: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each call waits for a turn of the event loop, which searches keep busy until the file is verified."""
+    monkeypatch.setattr(checksums, "LOCAL_READ_BYTES", 4 * KIB)
+    monkeypatch.setattr(checksums, "LOCAL_CALL_BYTES", 256 * KIB)
+    data = bytes(range(256)) * 4 * size_kib
+
+    async def main(runtime: Runtime) -> None:
+        store = await open_posix(runtime, "/objects", lambda error: None)
+        ref = await write_file(runtime, store, "file", data)
+        for read in (verify_file, map_verified, read_private_copy, is_intact):
+            with mock.patch.object(runtime.compute, "run_io", wraps=runtime.compute.run_io) as run_io:
+                await read(runtime, store, ref)
+            assert run_io.call_count <= 2 + size_kib // 256
+        assert (await read_private_copy(runtime, store, ref)).tobytes() == data
+        assert await is_intact(runtime, store, ref)
+        for wrong in (FileRef("file", len(data), ref.checksum ^ 1), FileRef("file", len(data) - 1, ref.checksum)):
+            assert not await is_intact(runtime, store, wrong)
+            for read in (verify_file, map_verified, read_private_copy):
+                with pytest.raises(CorruptedError):
+                    await read(runtime, store, wrong)
+        with pytest.raises(ObjectNotFoundError):
+            await verify_file(runtime, store, FileRef("absent", 1, 0))
+
+    virtual_time.run(main)

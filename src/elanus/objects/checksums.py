@@ -32,6 +32,8 @@ INLINE_BYTES_MAX: Final = 64 * KIB
 READ_BYTES: Final = 8 * MIB
 LOCAL_READ_BYTES: Final = MIB
 """Below malloc's threshold for `mmap`, so that each chunk reuses the pages of the one before."""
+LOCAL_CALL_BYTES: Final = 64 * MIB
+"""What one call on a thread reads of a local file. Each call waits for a turn of the event loop, which may be busy."""
 WHOLE_BYTES_MAX: Final = DEFAULT_THRESHOLDS.whole_file_bytes_max
 
 
@@ -123,11 +125,7 @@ async def map_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> me
     if ref.size_bytes <= INLINE_BYTES_MAX:
         _check_checksum(ref, checksum(data))
         return data
-    state, chunk_bytes = 0, _chunk_bytes(store, ref)
-    for offset in range(0, ref.size_bytes, chunk_bytes):
-        chunk = await store.get_range(ref.key, offset, chunk_bytes)
-        state = await runtime.compute.run_io(crc32, chunk, state)
-    _check_checksum(ref, state)
+    await verify_file(runtime, store, ref)
     return data
 
 
@@ -136,18 +134,7 @@ async def verify_file(runtime: Runtime, store: ObjectStore, ref: FileRef, bytes_
 
     Raises CorruptedError if its size or checksum differs from `ref`, and ObjectNotFoundError if it is missing.
     """
-    state = size_bytes = 0
-    chunk_bytes = _chunk_bytes(store, ref)
-    while True:
-        chunk = await store.get_range(ref.key, size_bytes, chunk_bytes)
-        state = await runtime.compute.run_io(crc32, chunk, state)
-        size_bytes += len(chunk)
-        if bytes_per_s:
-            await runtime.clock.sleep(len(chunk) / bytes_per_s)
-        if len(chunk) < chunk_bytes:
-            break
-    _check_size(ref, size_bytes)
-    _check_checksum(ref, state)
+    await _ChunkReader(runtime, store, ref).verify(bytes_per_s)
 
 
 async def is_intact(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
@@ -155,11 +142,10 @@ async def is_intact(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool
     info = await store.stat(file.key)
     if info is None or info.size_bytes != file.size_bytes:
         return False
-    state = 0
-    for offset in range(0, file.size_bytes, READ_BYTES):
-        chunk = await store.get_range(file.key, offset, READ_BYTES)
-        state = await runtime.compute.run_io(crc32, chunk, state)
-    return state == file.checksum
+    reader = _ChunkReader(runtime, store, file)
+    while reader.size_bytes < file.size_bytes and await reader.read_next():
+        pass
+    return reader.checksum == file.checksum
 
 
 async def read_private_copy(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
@@ -175,18 +161,64 @@ async def read_private_copy(runtime: Runtime, store: ObjectStore, ref: FileRef) 
 
 
 async def _copy_in_chunks(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
-    own, state = np.empty(ref.size_bytes, np.uint8), 0
+    copy = np.empty(ref.size_bytes, np.uint8)
+    await _ChunkReader(runtime, store, ref, copy).verify()
+    return copy
 
-    def take(chunk: bytes, offset: int, state: int) -> int:
-        own[offset : offset + len(chunk)] = np.frombuffer(chunk, np.uint8)
-        return crc32(chunk, state)
 
-    chunk_bytes = _chunk_bytes(store, ref)
-    for offset in range(0, ref.size_bytes, chunk_bytes):
-        chunk = await store.get_range(ref.key, offset, chunk_bytes)
-        state = await runtime.compute.run_io(take, chunk, offset, state)
-    _check_checksum(ref, state)
-    return own
+class _ChunkReader:
+    """Computes an object's size and checksum chunk by chunk, and fills `copy` with its bytes if that is given."""
+
+    def __init__(
+        self, runtime: Runtime, store: ObjectStore, ref: FileRef, copy: npt.NDArray[np.uint8] | None = None
+    ) -> None:
+        self._runtime = runtime
+        self._store = store
+        self._ref = ref
+        self._copy = copy
+        self._path = None if is_block_cache(store) else store.local_path(ref.key)  # A cached copy may be evicted.
+        self.size_bytes = 0
+        self.checksum = 0
+
+    async def verify(self, bytes_per_s: int = 0) -> None:
+        """Implement `verify_file`."""
+        call_bytes = min(LOCAL_CALL_BYTES, max(LOCAL_READ_BYTES, bytes_per_s)) if bytes_per_s else LOCAL_CALL_BYTES
+        has_more = True
+        while has_more:
+            start = self.size_bytes
+            has_more = await self.read_next(call_bytes)
+            if bytes_per_s:
+                await self._runtime.clock.sleep((self.size_bytes - start) / bytes_per_s)
+        _check_size(self._ref, self.size_bytes)
+        _check_checksum(self._ref, self.checksum)
+
+    async def read_next(self, local_bytes: int = LOCAL_CALL_BYTES) -> bool:
+        """Read on in one call of a thread, `local_bytes` of a local file. Return whether the object may have more."""
+        run_io = self._runtime.compute.run_io
+        if self._path is not None:
+            return await run_io(self._read_local, self._path, self.size_bytes + local_bytes)
+        chunk = await self._store.get_range(self._ref.key, self.size_bytes, READ_BYTES)
+        await run_io(self._add, chunk)
+        return len(chunk) == READ_BYTES
+
+    def _read_local(self, path: str, stop: int) -> bool:
+        while self.size_bytes < stop:
+            length = min(LOCAL_READ_BYTES, stop - self.size_bytes)
+            try:
+                chunk = self._runtime.files.read(path, self.size_bytes, length)
+            except FileNotFoundError:
+                raise ObjectNotFoundError(f"object {self._ref.key} not found") from None
+            self._add(chunk)
+            if len(chunk) < length:
+                return False
+        return True
+
+    def _add(self, chunk: bytes) -> None:
+        stop = self.size_bytes + len(chunk)
+        if self._copy is not None and stop <= len(self._copy):
+            self._copy[self.size_bytes : stop] = np.frombuffer(chunk, np.uint8)
+        self.checksum = crc32(chunk, self.checksum)
+        self.size_bytes = stop
 
 
 async def open_local(runtime: Runtime, store: ObjectStore, ref: FileRef) -> ReadFile | None:
@@ -198,12 +230,6 @@ async def open_local(runtime: Runtime, store: ObjectStore, ref: FileRef) -> Read
         return await runtime.compute.run_io(runtime.files.open, path)
     except FileNotFoundError:
         raise ObjectNotFoundError(f"object {ref.key} not found") from None
-
-
-def _chunk_bytes(store: ObjectStore, ref: FileRef) -> int:
-    """Return how much of the object to read at a time. A cached copy may be evicted meanwhile."""
-    is_local = not is_block_cache(store) and store.local_path(ref.key) is not None
-    return min(READ_BYTES, LOCAL_READ_BYTES) if is_local else READ_BYTES
 
 
 async def _checksum(runtime: Runtime, data: Content) -> int:

@@ -131,10 +131,12 @@ def should_delay_build(entry: SegmentEntry, segment_bytes_max: int, age_s: float
     """Return whether to delay an index build of `build_s` seconds while the segment's partition receives writes.
 
     True if the segment could merge with another of its size and its newest row is younger than `build_s`. The delay
-    thus never exceeds the build that it may save.
+    thus never exceeds the build that it may save. A segment that took longer than `build_s` to fill is not delayed,
+    since the next one will not be full in time either.
     """
     is_small = 2 * entry.size_bytes <= bytes_allowed(entry, segment_bytes_max)
-    return is_small and not entry.clustered_by and age_s < build_s
+    filling_s = (physical_ms(entry.timestamp_max) - physical_ms(entry.timestamp_min)) / 1000
+    return is_small and not entry.clustered_by and age_s < build_s and filling_s < build_s
 
 
 def plan_rewrites(

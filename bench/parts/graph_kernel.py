@@ -58,11 +58,9 @@ Searcher = Callable[[int], Callable[[np.ndarray], Any]]
 
 def build_elanus(library: Any, vectors: np.ndarray, path: Path, threads: int, ef: int) -> None:
     from elanus.index.contract import ResolvedIndex
-    from elanus.index.scan import faiss_kernels
     from elanus.index.vectors import OwnVectors
     from elanus.model.types import Metric
 
-    faiss_kernels.LONG_BYTES = 1 << 62  # At the lowest priority, the build would starve on a busy machine.
     resolved = ResolvedIndex("HNSW", Metric.COSINE, {"M": M, "efConstruction": ef}, True)
     with path.open("wb") as file:
         file.writelines(library.build(resolved, vectors.view(OwnVectors), threads))

@@ -51,6 +51,7 @@ from bench.support import watched_server
 from bench.support.environment import compile_kernel
 from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.watched_server import Hold, read_holds
+from elanus.base.runtime.core_reservation import LONG_WORK_THREAD_NAME, LOW_PRIORITY_THREAD_NAME
 
 DENSE_SEARCHES: Final = ("top 10", "tenant ==", "JSON document in 10 (Dify)", "groups any of 3")
 SEARCHES: Final = (*DENSE_SEARCHES, "BM25, 4 words")
@@ -63,6 +64,7 @@ CPU_RATIO_GOAL: Final = 2
 HOLD_MS_GOAL: Final = 20
 SETTLE_S: Final = 0.001
 """The kernel updates a thread's CPU time when the thread sleeps."""
+BACKGROUND_THREAD_NAMES: Final = (LONG_WORK_THREAD_NAME, LOW_PRIORITY_THREAD_NAME)
 WATCHED_SERVER: Final = (sys.executable, "-P", watched_server.__file__)
 
 
@@ -135,11 +137,11 @@ class CpuMeter:
 
 
 def _serving_cpu_ms(pid: int) -> dict[int, float]:
-    """Return the CPU time of each thread but those of background work, which run at a lower priority."""
+    """Return the CPU time of each thread but those of background work, which are known by their names."""
     times_ms = {}
     for thread in map(int, os.listdir(f"/proc/{pid}/task")):
         with suppress(OSError):  # It has ended.
-            if os.getpriority(os.PRIO_PROCESS, thread) == os.getpriority(os.PRIO_PROCESS, pid):
+            if Path(f"/proc/{pid}/task/{thread}/comm").read_text().strip() not in BACKGROUND_THREAD_NAMES:
                 times_ms[thread] = int(Path(f"/proc/{pid}/task/{thread}/schedstat").read_bytes().split()[0]) / 1e6
     return times_ms
 

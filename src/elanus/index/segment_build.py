@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.index import registry
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bools, ResolvedIndex
@@ -45,6 +46,7 @@ def build_for_segment(
     allows_column_graph: bool = True,
 ) -> BuiltIndex:
     """Like `registry.build`, for searches that have the column, whose stored type is `data_type`."""
+    threads = LONG_WORK.limit_threads(threads)
     is_column_graph = allows_column_graph and gets_column_graph(resolved, vectors, non_null)
     cold_codes = build_cold_codes(replace(resolved, index_type=Hnsw.name) if is_column_graph else resolved, vectors)
     if is_column_graph:

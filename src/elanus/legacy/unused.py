@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Final
 
 import numpy as np
 
 from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.base.runtime.thread_pools import lower_thread_priority, run_in_threads
 from elanus.index.columns.sparse import Dimensions, SparseVectors
 from elanus.index.contract import RowMask, Rows
 from elanus.index.inverted_index.sparse_index import PostingsIndex
@@ -65,3 +67,16 @@ def touches_since(self: DeleteLog, keys: Values, timestamp: int) -> bool:
 async def invalidate(self: Leader, collection_id: int) -> None:
     """Evict the collection from every proxy's cache, and wait for all of them."""
     await self.caches.invalidate(collection_id)
+
+
+LOWEST_NICENESS: Final = 19
+
+
+def run_at_lowest_priority(call: Callable[[], object]) -> None:
+    """Run a long call on its own lowest-priority thread, and re-raise its exception."""
+
+    def lowered() -> None:
+        lower_thread_priority(LOWEST_NICENESS)
+        call()
+
+    run_in_threads((lambda: None, lowered))

@@ -10,6 +10,7 @@ import struct
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -116,6 +117,32 @@ def test_long_work_always_has_a_core(
     calls.append(LongCall(work))
     work.update(1)
     assert calls[0].cores() == os.sched_getaffinity(0)
+
+
+@pytest.mark.parametrize(("core_count", "threads", "allowed"), [(8, 8, 7), (8, 2, 2), (2, 2, 1), (1, 1, 1)])
+def test_long_work_takes_fewer_threads_where_they_cannot_be_pinned(
+    core_count: int, threads: int, allowed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cores, "available_cores", lambda: core_count)
+    monkeypatch.setattr(cores.SYSTEM, "allowed_cores", set)
+    work = LongWork(spared_cores=1)
+    assert work.limit_threads(threads) == threads
+    work.update(1)
+    assert work.limit_threads(threads) == work.limit_threads(allowed) == allowed
+
+
+@on_linux
+def test_a_reused_thread_follows_changes_that_came_while_it_was_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+    everywhere = os.sched_getaffinity(0)
+    monkeypatch.setattr(cores, "available_cores", lambda: len(everywhere))
+    work = LongWork(spared_cores=1)
+    with ThreadPoolExecutor(1) as pool:
+        counts = []
+        for responded, idle_after_s in ((0, 0.0), (1, float("inf")), (1, 0.0)):
+            monkeypatch.setattr(cores, "IDLE_AFTER_S", idle_after_s)
+            work.update(responded)
+            counts.append(len(pool.submit(work.run, lambda: os.sched_getaffinity(0)).result()))
+    assert counts == [len(everywhere), max(1, len(everywhere) - 1), len(everywhere)]
 
 
 @on_linux

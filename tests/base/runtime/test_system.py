@@ -20,16 +20,17 @@ import pytest
 
 from elanus.base.errors import InUseError, OverloadedError, StorageError, UnavailableError
 from elanus.base.process.directory_lock import DirectoryLock
+from elanus.base.runtime import thread_pools
+from elanus.base.runtime.core_reservation import LongWork
 from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.base.runtime.tasks import TaskScope
 from elanus.base.runtime.thread_pools import (
     BACKGROUND_NICENESS,
     BACKGROUND_THREADS,
-    LOWEST_NICENESS,
     ThreadPool,
     gather_in_threads,
-    run_at_lowest_priority,
     run_in_threads,
+    run_long_step,
 )
 
 
@@ -94,27 +95,50 @@ def test_calls_run_on_bounded_threads_and_propagate_errors() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="threads have a priority of their own on Linux only")
-def test_background_threads_are_nice_and_few() -> None:
+@pytest.mark.parametrize(("is_embedded", "is_searched"), [(False, False), (False, True), (True, True), (True, False)])
+def test_only_work_that_no_search_waits_for_has_low_priority(
+    is_embedded: bool, is_searched: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    long_work = LongWork()
+    long_work.is_embedded = is_embedded
+    monkeypatch.setattr("elanus.base.runtime.thread_pools.LONG_WORK", long_work)
+    monkeypatch.setattr("elanus.base.runtime.core_reservation.IDLE_AFTER_S", 1000.0)
+    long_work.update(int(is_searched))
+    normal = read_niceness()
+    low = min(19, normal + BACKGROUND_NICENESS)
+    of_jobs = low if is_embedded and not is_searched else normal
+
+    def build() -> list[int]:
+        first = run_long_step(read_niceness)
+        long_work.update(2)  # A search arrives.
+        return [first, run_long_step(read_niceness)]
+
     async def work(runtime: RealRuntime) -> None:
-        nice = lambda: (os.getpriority(os.PRIO_PROCESS, threading.get_native_id()), threading.get_ident())  # noqa: E731
-        background = await asyncio.gather(*(runtime.compute.run_background(nice) for _ in range(5)))
-        assert len({thread for _, thread in background}) <= BACKGROUND_THREADS
-        assert len({niceness for niceness, _ in background}) == 1
-        serving = await runtime.compute.run(nice)
-        assert background[0][0] == min(19, serving[0] + BACKGROUND_NICENESS)
+        compute = runtime.compute
+        threads = await asyncio.gather(*(compute.run_background(threading.get_ident) for _ in range(20)))
+        assert len(set(threads)) <= BACKGROUND_THREADS
+        assert await compute.run_background(read_niceness) == of_jobs
+        assert await compute.run_low_priority(read_niceness) == low
+        assert await compute.run_build(build) == [of_jobs, normal]
+        with pytest.raises(ZeroDivisionError):
+            await compute.run_build(run_long_step, lambda: 1 // 0)
 
     assert with_runtime(work) == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="threads have a priority of their own on Linux only")
-def test_a_long_call_has_the_lowest_priority_and_its_caller_keeps_its_own() -> None:
+def test_the_released_call_at_the_lowest_priority_leaves_its_caller_its_own() -> None:
     seen: list[int] = []
-    before = os.getpriority(os.PRIO_PROCESS, 0)
-    run_at_lowest_priority(lambda: seen.append(os.getpriority(os.PRIO_PROCESS, 0)))
-    assert seen == [LOWEST_NICENESS]
-    assert os.getpriority(os.PRIO_PROCESS, 0) == before
+    before = read_niceness()
+    thread_pools.run_at_lowest_priority(lambda: seen.append(read_niceness()))
+    assert seen == [thread_pools.LOWEST_NICENESS]
+    assert read_niceness() == before
     with pytest.raises(ZeroDivisionError):
-        run_at_lowest_priority(lambda: 1 // 0)
+        thread_pools.run_at_lowest_priority(lambda: 1 // 0)
+
+
+def read_niceness() -> int:
+    return os.getpriority(os.PRIO_PROCESS, threading.get_native_id())
 
 
 def test_initializers_run_once_per_thread_and_their_failure_reaches_the_caller() -> None:

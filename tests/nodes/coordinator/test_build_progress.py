@@ -51,14 +51,14 @@ def test_describe_index_and_status_count_a_running_build(composed: Any, monkeypa
 @pytest.mark.slow
 def test_graph_build_reports_rising_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     KERNEL.wait()
-    progress, shares, take_rows = BuildProgress(), list[float](), builder._take_rows
+    progress, shares, take_rows = BuildProgress(), list[float](), builder.run_insertion
 
     def observed(insertion: np.ndarray) -> None:
         shares.append(progress.share())
         take_rows(insertion)
         shares.append(progress.share())
 
-    monkeypatch.setattr(builder, "_take_rows", observed)
+    monkeypatch.setattr(builder, "run_insertion", observed)
     field = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "8"})
     resolved = resolve({"index_type": "HNSW", "metric_type": "L2", "M": "8", "efConstruction": "16"}, field)
     progress.run(build, resolved, np.random.default_rng(1).random((5000, 8), np.float32), 1)

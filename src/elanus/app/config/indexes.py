@@ -25,8 +25,8 @@ class IndexSettings(Section, frozen=True, kw_only=True):
         Meta(
             ge=0,
             le=1024,
-            description="Cores that a large graph build leaves free while searches are running. It takes them back "
-            "one second after the last search.",
+            description="Cores that index builds, flushes and merges leave free while searches are running. They "
+            "always keep one, and take the others back one second after the last search.",
         ),
     ] = 1
     interim_enabled: Annotated[

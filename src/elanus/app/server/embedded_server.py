@@ -68,6 +68,7 @@ from elanus.base.errors import ElanusError, InUseError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import LOCK_FILE_NAME, DirectoryLock
 from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.base.runtime.retry import retry
 from elanus.base.runtime.system import SystemClock
 
@@ -114,6 +115,7 @@ def _run(data: str, socket_dir: str, *, is_read_only: bool) -> None:
         port, token = _port_and_token(socket_dir)
         flags["server.host"], flags["server.port"] = LOOPBACK, port
     chosen = settings.load(environment=os.environ, flags=flags)
+    LONG_WORK.is_embedded = True
     presence = Presence(chosen, socket_dir, token)
     run(presence.start_server, chosen, ServerHooks(presence.announce, presence.until_idle))
 

@@ -60,7 +60,7 @@ class Host:
         self.serving_threads = settings.compute.serving_threads or available_cores()
         self.building_threads = settings.index.build_threads or available_cores()
         LONG_WORK.spared_cores = settings.index.spared_cores
-        set_time_slice(SHORT_TIME_SLICE_S)  # inherited by new threads, except background ones
+        set_time_slice(SHORT_TIME_SLICE_S)  # inherited by new threads
         runtime = real_runtime(
             self.on_failure,
             on_fault=self.on_fault,
@@ -86,7 +86,6 @@ class Host:
         self._warned_ms: dict[str, int] = {}
 
     def _initialize_background_thread(self) -> None:
-        set_time_slice(0)
         initialize_thread(self.building_threads)  # OpenMP would count the machine's cores, despite a CPU limit.
 
     def prepare_libraries(self) -> None:

@@ -1,14 +1,16 @@
-"""Reserves CPU cores for serving requests while long background work runs.
+"""Shares the CPU cores between requests and long background work.
+
+Builds, flushes and merges make searches cheaper, so they run at normal priority. At a lower one, the searches that scan
+unindexed rows would starve the build that ends those scans, and an overload would sustain itself.
 
 On Linux a waking thread gets a core immediately if one is idle. If all are busy, it may wait for another thread's time
-slice to end, up to one scheduler tick (4 ms at 250 Hz), regardless of that thread's nice value. A search wakes threads
-several times. Two measures reduce this latency:
+slice to end, up to one scheduler tick (4 ms at 250 Hz). A search wakes threads several times. Two measures reduce this
+latency:
 
-- Serving threads request short time slices, which lets them preempt other threads at once (Linux 6.12 and later).
-- Long work stays off some cores while requests are being served.
-
-Only work that releases the GIL qualifies as long work: a thread that waits for a core while holding the GIL blocks all
-the others.
+- Threads that take the GIL request short time slices, which lets them preempt other threads at once (Linux 6.12 and
+  later). That includes background threads: a thread that waits for a core while holding the GIL blocks all others.
+- While requests are being served, long work leaves some cores free. It is pinned to the others, or uses fewer threads
+  where threads cannot be pinned.
 """
 
 from __future__ import annotations
@@ -21,10 +23,12 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.cgroups import cgroup_files
+
+T = TypeVar("T")
 
 IDLE_AFTER_S: Final = 1.0
 """Seconds after the last response until the server counts as idle."""
@@ -32,6 +36,8 @@ SHORT_TIME_SLICE_S: Final = 0.0003
 """Time slice of serving threads. The default is 0.7 to 2.8 ms, depending on the number of cores."""
 LONG_WORK_THREAD_NAME: Final = "elanus builds"
 """The name of long-work threads, as shown by `top -H`. Child threads inherit it, so library threads are marked too."""
+LOW_PRIORITY_THREAD_NAME: Final = "elanus upkeep"
+"""The name of the threads whose work no search waits for. They are not pinned."""
 
 _QUOTAS: Final = {"": "/sys/fs/cgroup/{}/cpu.max", "cpu": "/sys/fs/cgroup/cpu/{}/cpu.cfs_quota_us"}
 _PERIOD: Final = "cpu.cfs_period_us"
@@ -65,10 +71,12 @@ def set_time_slice(turn_s: float) -> None:
 
 
 class LongWork:
-    """Controls the CPU affinity of long work. `spared_cores` cores are left free while requests are being served."""
+    """Controls the cores of long work. `spared_cores` cores are left free while requests are being served."""
 
     def __init__(self, spared_cores: int = 0) -> None:
         self.spared_cores = spared_cores
+        self.is_embedded = False
+        """Whether the process serves an embedded store, which shares its machine with its user's programs."""
         self._threads: set[int] = set()
         """Native ids of the threads that are running a long call."""
         self._responded = 0
@@ -76,23 +84,38 @@ class LongWork:
         """When a request was last served, by the system's monotonic clock."""
         self._cores: set[int] | None = None
         """The cores that long work is restricted to, or None while the server is idle."""
+        self._pinned_cores: set[int] | None = None
+        """The value of `_cores` to which all threads of long work were last pinned."""
+        self._pinning = threading.Lock()
+        self._thread_state = threading.local()
 
     def include_forks(self) -> None:
         """Count the responses of this process and of all that it forks from now on as those of one server."""
         self._responded_s = ctypes.c_double.from_buffer(mmap.mmap(-1, ctypes.sizeof(ctypes.c_double)))
         self._responded_s.value = -math.inf
 
-    def run(self, call: Callable[[], object]) -> None:
-        """Run a long call on this thread, which must not be reused afterwards."""
+    @property
+    def is_served(self) -> bool:
+        """Whether a request was served within the last `IDLE_AFTER_S`."""
+        return time.monotonic() - self._responded_s.value < IDLE_AFTER_S
+
+    @property
+    def has_low_priority(self) -> bool:
+        """Whether work that starts now should yield to other programs, as in an embedded store without searches."""
+        return self.is_embedded and not self.is_served
+
+    def run(self, call: Callable[[], T]) -> T:
+        """Run a long call on this thread, which may be reused only for long work."""
         thread = threading.get_native_id()
-        SYSTEM.name_thread(LONG_WORK_THREAD_NAME)
         self._threads.add(thread)
         try:
-            reserved = None
-            while reserved is not self._cores:  # The set may change concurrently.
-                reserved = self._cores
-                SYSTEM.pin_thread(thread, SYSTEM.allowed_cores() if reserved is None else reserved)
-            call()
+            if getattr(self._thread_state, "is_named", False):
+                self._pin_threads()
+            else:
+                SYSTEM.name_thread(LONG_WORK_THREAD_NAME)
+                self._thread_state.is_named = True
+                self._pin_threads(thread)
+            return call()
         finally:
             self._threads.discard(thread)
 
@@ -100,19 +123,35 @@ class LongWork:
         """Return how many of `threads` threads a short computation may use right now."""
         return threads if self._cores is None else max(1, threads - self.spared_cores)
 
+    def limit_threads(self, threads: int) -> int:
+        """Return how many of `threads` threads long work may start now: all if they can be pinned, and at least one."""
+        if self._cores is None or SYSTEM.allowed_cores():
+            return threads
+        return max(1, min(threads, available_cores() - self.spared_cores))
+
     def update(self, responded: int) -> None:
         """Update the reservation from the total count of responses.
 
         The serving thread calls this a few times a second.
         """
-        now_s = time.monotonic()
         if responded != self._responded:
-            self._responded, self._responded_s.value = responded, now_s
-        is_served = self.spared_cores > 0 and now_s - self._responded_s.value < IDLE_AFTER_S
-        if is_served != (self._cores is not None):
-            self._cores = _choose_cores(available_cores() - self.spared_cores) if is_served else None
+            self._responded, self._responded_s.value = responded, time.monotonic()
+        spares_cores = self.spared_cores > 0 and self.is_served
+        if spares_cores != (self._cores is not None):
+            self._cores = _choose_cores(available_cores() - self.spared_cores) if spares_cores else None
             if self._threads:
-                _pin_marked_threads(SYSTEM.allowed_cores() if self._cores is None else self._cores)
+                self._pin_threads()
+
+    def _pin_threads(self, new_thread: int | None = None) -> None:
+        """Pin the threads of long work to the current cores. The threads that they start inherit those."""
+        with self._pinning:
+            cores = self._cores
+            threads = [] if new_thread is None else [new_thread]
+            if cores is not self._pinned_cores:
+                threads += SYSTEM.threads_named(LONG_WORK_THREAD_NAME)
+                self._pinned_cores = cores
+            for thread in threads:
+                SYSTEM.pin_thread(thread, SYSTEM.allowed_cores() if cores is None else cores)
 
 
 LONG_WORK: Final = LongWork()
@@ -126,9 +165,3 @@ def _choose_cores(count: int) -> set[int]:
         return cores
     own = SYSTEM.current_core()
     return set(sorted(cores, key=lambda core: (core <= own, core))[:count])
-
-
-def _pin_marked_threads(cores: set[int]) -> None:
-    """Pin all threads named `LONG_WORK_THREAD_NAME` to these cores."""
-    for thread in SYSTEM.threads_named(LONG_WORK_THREAD_NAME):
-        SYSTEM.pin_thread(thread, cores)

@@ -97,7 +97,18 @@ class Compute(Protocol):
         ...
 
     async def run_background(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Run on a background thread of lower priority that may use all cores (builds, merges)."""
+        """Run on a background thread, which may use all cores but the spared ones (flushes, merges, imports).
+
+        It has normal priority, except in an embedded store that is not being searched.
+        """
+        ...
+
+    async def run_build(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Like `run_background`, for a function whose steps each choose their priority (`run_long_step`)."""
+        ...
+
+    async def run_low_priority(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Run work that no search waits for (recall samples) on a thread that yields to all others."""
         ...
 
     async def run_aside(self, function: Callable[..., T], *arguments: Any) -> T:

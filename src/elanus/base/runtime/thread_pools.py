@@ -2,9 +2,10 @@
 
 - Serving: one thread per core, and a spare one for short calls while long scans occupy the others. `initialize`
   restricts the native libraries to one thread on each.
-- Background: a few lower-priority threads that may use all cores.
+- Background: a few threads for builds, flushes and merges, which share the cores as `core_reservation` says.
+- Low priority: the same for work that no search waits for. A thread cannot raise its priority again without privileges.
 - Disk: a few threads that mostly block.
-- Aside: one thread at normal priority, because a thread that waits for a core while holding the GIL blocks all others.
+- Aside: one thread, so that a flood of short jobs delays only itself.
 
 These are custom pools because a hop through concurrent.futures costs twice as much (two futures, two locks and a chain
 of callbacks), and the WAL makes one hop per batch. Threads start on first use and are daemons: an interrupted process
@@ -18,11 +19,13 @@ import queue
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Final, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from elanus.base.errors import OverloadedError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.call_queue import CallQueue, ThreadQueue
+from elanus.base.runtime.core_reservation import LONG_WORK, LOW_PRIORITY_THREAD_NAME, set_time_slice
 from elanus.base.runtime.tasks import settle
 
 T = TypeVar("T")
@@ -35,12 +38,7 @@ DISK_THREADS_PER_TASK: Final = 2
 TASK_CORES_MAX: Final = 8
 """With more cores, a data node runs no more tasks at once; each may use more of them."""
 BACKGROUND_NICENESS: Final = 10
-LOWEST_NICENESS: Final = 19
-"""Linux lets a thread run until the next scheduler tick (4 ms at 250 Hz), and schedules a nicer thread less often.
-
-Sharing a core with a thread at `BACKGROUND_NICENESS`, one in twenty calls that compute for 2 ms waits for a tick. With
-a thread at this nice value, one in a hundred does.
-"""
+"""The nice value of low-priority threads and subprocesses, relative to the server's."""
 BACKGROUND_THREADS: Final = 5
 """Those beyond one per core for a data node's tasks: three for the kinds of tasks that start although all cores are
 taken, and two so that sealing and interim indexing never wait."""
@@ -153,7 +151,7 @@ def thread_lock() -> AbstractContextManager[object]:
 def run_in_threads(calls: Sequence[Callable[[], object]]) -> None:
     """Run the calls concurrently, the first on this thread, wait for all, and raise the first call's error if any.
 
-    For long work that releases the GIL. Threads started from a background thread inherit its priority.
+    For long work that releases the GIL. The threads inherit the caller's priority and cores.
     """
     for outcome in gather_in_threads(calls):
         if isinstance(outcome, BaseException):
@@ -180,17 +178,22 @@ def gather_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseExceptio
     return [outcomes[position] for position in range(len(calls))]
 
 
-def run_at_lowest_priority(call: Callable[[], object]) -> None:
-    """Run a long call on its own lowest-priority thread, and re-raise its exception.
+def run_long_step(step: Callable[[], T]) -> T:
+    """Run a step of a build on a thread of its own, with the priority that is right for long work now.
 
-    Only for work that releases the GIL throughout: a thread that waits for a core while holding it blocks all others.
+    Only for work that releases the GIL throughout, since other threads preempt it.
     """
 
-    def lowered() -> None:
-        lower_thread_priority(LOWEST_NICENESS)
-        call()
+    def run() -> T:
+        set_time_slice(0)
+        if LONG_WORK.has_low_priority:
+            lower_thread_priority()
+        return LONG_WORK.run(step)
 
-    run_in_threads((lambda: None, lowered))
+    _, outcome = gather_in_threads((lambda: None, run))
+    if isinstance(outcome, BaseException):
+        raise outcome
+    return cast("T", outcome)
 
 
 def lower_thread_priority(niceness: int = BACKGROUND_NICENESS) -> None:
@@ -217,23 +220,36 @@ class PoolCompute:
         task_cores: int = 0,
         calls: CallQueue | None = None,
     ) -> None:
-        def background() -> None:
+        def initialize_low_priority() -> None:
+            SYSTEM.name_thread(LOW_PRIORITY_THREAD_NAME)
+            set_time_slice(0)
             lower_thread_priority()
             if initialize_background is not None:
                 initialize_background()
 
         self._serving = ThreadPool("serving", cores + 1, initialize_serving)
         task_count = min(task_cores, TASK_CORES_MAX)
-        self._background = ThreadPool("background", BACKGROUND_THREADS + task_count, background)
+        self._background = ThreadPool("background", BACKGROUND_THREADS + task_count, initialize_background)
+        self._low_priority = ThreadPool("low priority", BACKGROUND_THREADS + task_count, initialize_low_priority)
         self._disk = ThreadPool("disk", DISK_THREADS + DISK_THREADS_PER_TASK * task_count)
         self._aside = ThreadPool("aside", 1)
         # Bound once, because these are called for every batch.
         self.run = self._serving.run
         if calls is not None:
             self.run = ThreadQueue(calls.thread_lane, self._serving.run, at_once=2 * (cores + 1)).run
-        self.run_background = self._background.run
+        self.run_low_priority = self._low_priority.run
         self.run_io = self._disk.run
         self.run_aside = self._aside.run
+
+    async def run_background(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Implement `Compute.run_background`."""
+        if LONG_WORK.has_low_priority:
+            return await self._low_priority.run(function, *arguments)
+        return await self.run_build(function, *arguments)
+
+    async def run_build(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Implement `Compute.run_build`."""
+        return await self._background.run(LONG_WORK.run, partial(function, *arguments))
 
     def shrink(self, cores: int) -> None:
         """End the serving threads beyond those of this many cores that no call has needed since the last time."""
@@ -241,5 +257,5 @@ class PoolCompute:
 
     def close(self) -> None:
         """Close the pools. Idempotent."""
-        for pool in (self._serving, self._background, self._disk, self._aside):
+        for pool in (self._serving, self._background, self._low_priority, self._disk, self._aside):
             pool.close()

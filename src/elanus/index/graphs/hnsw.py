@@ -83,6 +83,7 @@ from elanus.index.scan.faiss_kernels import (
     faiss_metric,
     fill_graph,
     library,
+    run_build_step,
     selector,
     thread_limit,
     threads_set,
@@ -471,7 +472,7 @@ class HnswType(Declaration):
             copies = build_graph(graph, values, metric, thread_limit())
         elif len(values):
             fill_graph(graph, values)
-        codes = self.storage(values, faiss_metric(metric), params)
+        codes = run_build_step(partial(self.storage, values, faiss_metric(metric), params), values)
         if codes is not None:
             graph = with_storage(graph, codes, trailer)
         elif build_quantizer == BYTES:

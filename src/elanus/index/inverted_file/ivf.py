@@ -45,7 +45,7 @@ from elanus.index.inverted_file.list_ranges import UnverifiedLists
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.plans import IndexPlanner, PlanningIndex, VectorSearch
 from elanus.index.progress import report_progress
-from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
+from elanus.index.scan.faiss_kernels import faiss_metric, library, run_build_step, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, sets_candidates, training_rows
 from elanus.index.vectors import FETCHED_BYTE_US, Vectors, prepare
 from elanus.model.types import Metric
@@ -155,11 +155,13 @@ class IvfType(Declaration):
         lists.cp.seed = TRAIN_SEED
         lists.cp.spherical = metric is Metric.COSINE
         least = max(count, self.training_rows_min(trailer.params))
-        index.train(training_rows(prepare(draw_rows(values, self._training_rows_max(trailer.params)), metric), least))
+        sample = training_rows(prepare(draw_rows(values, self._training_rows_max(trailer.params)), metric), least)
+        run_build_step(partial(index.train, sample), values)
+        del sample
         step = max(1, ADDED_BYTES_MAX // (4 * dimension))
         for start in range(0, len(values), step):
             report_progress((1 + start / len(values)) / 2)
-            index.add(prepare(values[start : start + step], metric))
+            run_build_step(partial(index.add, prepare(values[start : start + step], metric)), values)
         return index
 
     def _calibrate(self, index: Any, values: Floats, trailer: Trailer, query_count: int) -> tuple[Effort, ...]:

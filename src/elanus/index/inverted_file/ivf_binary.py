@@ -9,6 +9,7 @@ under its own metric. The file holds these arrays, with rows and vectors in list
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -24,7 +25,7 @@ from elanus.index.declaration import Declaration
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.inverted_file.ivf import NLIST, NPROBE, NPROBE_DEFAULT, TRAIN_SEED, Probes
 from elanus.index.scan.brute_force import empty_best_rows
-from elanus.index.scan.faiss_kernels import library, threads_set
+from elanus.index.scan.faiss_kernels import library, run_build_step, threads_set
 from elanus.index.scan.refine import quiet_clustering
 from elanus.model.types import DataType, Metric
 
@@ -135,7 +136,7 @@ class BinIvfFlat(Declaration):
         list_count = max(1, min(int(resolved.params["nlist"]), row_count))
         metric = resolved.metric or Metric.HAMMING
         with threads_set(threads):
-            arrays = _cluster(values, list_count)
+            arrays = run_build_step(partial(_cluster, values, list_count), values)
             efforts = _efforts(BinaryLists(arrays), values, metric, threads)
         trailer = Trailer(self.name, metric, row_count, 8 * width, {"nlist": list_count}, efforts)
         return write_arrays(arrays, trailer)

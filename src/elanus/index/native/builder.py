@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from elanus.base.native.language import address_of
+from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.index.calibrate import offset_of
 from elanus.index.contract import Bools, Floats, Rows
@@ -22,6 +23,8 @@ from elanus.model.types import Metric
 LEVEL_SEED: Final = 2016
 CHUNK_ROWS: Final = 32
 """The most rows that a thread takes at a time."""
+STEP_ROWS_PER_THREAD: Final = 2048
+"""The most rows that one step of a build inserts on each of its threads, which takes about a second."""
 ROUND_GROWTH: Final = 0.5
 """A round inserts this share of the rows that the graph has."""
 FAR_SHARE, FAR_LINK_SHARE = 1 / 16, 3 / 4
@@ -67,7 +70,7 @@ def build_graph(
     if len(far):
         # With a progress of its own, so that the build's does not start again.
         _merge_links(links, far, BuildProgress().run(_link, empty, values[far], metric, threads, is_copy[far], None))
-    _chain_copies(links, originals)
+    chain_copies(links, originals)
     library().copy_array_to_vector(links.slots, index.hnsw.neighbors)
     index.storage.add(values)
     return pack_bitmap(is_copy) if is_copy.any() else None
@@ -94,7 +97,7 @@ def pack_bitmap(is_set: Bools) -> np.ndarray:
     return np.packbits(np.pad(is_set, (0, 64 - len(is_set) % 64)), bitorder="little").view(np.int64)
 
 
-class _Links(NamedTuple):
+class Links(NamedTuple):
     """All `slots` of a graph, int32. Each row's first `width` from its offset on are its links on level 0."""
 
     slots: np.ndarray
@@ -114,7 +117,7 @@ def _without_rows_to_insert(base: BaseGraph, far: Rows) -> BaseGraph | None:
     """
     faiss, old = library(), base.graph.hnsw
     slots = faiss.rev_swig_ptr(old.neighbors.data(), old.neighbors.size())
-    links = _Links(slots, faiss.vector_to_array(old.offsets).astype(np.int64), old.nb_neighbors(0))
+    links = Links(slots, faiss.vector_to_array(old.offsets).astype(np.int64), old.nb_neighbors(0))
     is_kept = base.new_rows >= 0
     # A link that stays counts for a row, and a lost one against it.
     weights = np.where(is_kept, 1 - KEPT_LINK_SHARE_MIN, -KEPT_LINK_SHARE_MIN)
@@ -137,7 +140,7 @@ def _link(
     is_copy: Bools,
     origin: Floats | None,
     base: BaseGraph | None = None,
-) -> _Links:
+) -> Links:
     """Lay out the levels of an empty index, and return the links of its originals."""
     levels, order = _lay_out_levels(index.hnsw, is_copy, base)
     offsets = library().vector_to_array(index.hnsw.offsets).astype(np.int64)
@@ -148,10 +151,10 @@ def _link(
     if base is not None:
         build.copy_links(base, metric)
     build.insert(order)
-    return _Links(slots, offsets, index.hnsw.nb_neighbors(0))
+    return Links(slots, offsets, index.hnsw.nb_neighbors(0))
 
 
-def _merge_links(links: _Links, rows: Rows, among: _Links) -> None:
+def _merge_links(links: Links, rows: Rows, among: Links) -> None:
     """Give these rows the first links of a graph `among` them, and keep as many of their own as then fit."""
     for start in range(0, len(rows), MERGED_ROWS):
         some = np.arange(start, min(start + MERGED_ROWS, len(rows)))
@@ -166,7 +169,7 @@ def _merge_links(links: _Links, rows: Rows, among: _Links) -> None:
         links.slots[positions] = np.take_along_axis(merged, first, axis=1)
 
 
-def _chain_copies(links: _Links, originals: Rows) -> None:
+def chain_copies(links: Links, originals: Rows) -> None:
     """Put a link to the next row with the same vector before each row's links. faiss follows it like any other."""
     grouped = np.argsort(originals, kind="stable")
     has_next = np.flatnonzero(originals[grouped[:-1]] == originals[grouped[1:]])
@@ -229,14 +232,14 @@ class _Build:
         """
         self._total = len(order)
         done = int(np.count_nonzero(self._levels[order] > 1))
-        self._in_threads(order[:done], 1, 0)
+        self._in_threads(order[:done], 1)
         while done < len(order):
             linked = self._start_count + done
             rows = order[done : done + math.ceil(linked * ROUND_GROWTH)]
             paths = np.zeros((len(rows), PATH_LEVELS), np.int32)
             chunk = max(1, min(CHUNK_ROWS, linked // (CHUNK_ROWS * self._threads)))
-            self._in_threads(rows, chunk, address_of(paths))
-            self._in_threads(rows[np.lexsort(paths.T)], chunk, 0)
+            self._in_threads(rows, chunk, paths)
+            self._in_threads(rows[np.lexsort(paths.T)], chunk)
             done += len(rows)
 
     def prune(self, rows: Rows) -> None:
@@ -244,18 +247,27 @@ class _Build:
         addresses = {"graph": address_of(self._graph), "rows": address_of(rows)}
         self._run(Insertion.packed(**addresses, count=len(rows), chunk=CHUNK_ROWS))
 
-    def _in_threads(self, rows: Rows, chunk: int, paths: int) -> None:
-        arrays = {"graph": self._graph, "levels": self._levels, "locks": self._locks, "rows": rows}
-        addresses = {name: address_of(array) for name, array in arrays.items()}
-        insertion = Insertion.packed(**addresses, count=len(rows), chunk=chunk, ef=self._ef, paths=paths)
-        if len(rows) and not paths:
-            before, taken = self._inserted, insertion.view(np.int64)[:1]
-            self._inserted += len(rows)
-            report_progress(partial(_share_inserted, before, taken, len(rows), self._total))
-        self._run(insertion)
+    def _in_threads(self, rows: Rows, chunk: int, paths: np.ndarray | None = None) -> None:
+        """Insert these rows, or only locate them if `paths` (rows, PATH_LEVELS) is given to receive the result."""
+        step_rows = STEP_ROWS_PER_THREAD * self._threads
+        for start in range(0, len(rows), step_rows):
+            some = rows[start : start + step_rows]
+            arrays = {"graph": self._graph, "levels": self._levels, "locks": self._locks, "rows": some}
+            if paths is not None:
+                arrays["paths"] = paths[start:]
+            addresses = {name: address_of(array) for name, array in arrays.items()}
+            insertion = Insertion.packed(**addresses, count=len(some), chunk=chunk, ef=self._ef)
+            if paths is None:
+                before, taken = self._inserted, insertion.view(np.int64)[:1]
+                self._inserted += len(some)
+                report_progress(partial(_share_inserted, before, taken, len(some), self._total))
+            self._run(insertion)
 
     def _run(self, insertion: np.ndarray) -> None:
-        run_build_step(partial(run_in_threads, [partial(_take_rows, insertion)] * self._threads), self._values)
+        def run() -> None:
+            run_in_threads([partial(run_insertion, insertion)] * LONG_WORK.limit_threads(self._threads))
+
+        run_build_step(run, self._values)
 
 
 def _share_inserted(before: int, taken: np.ndarray, round_rows: int, row_count: int) -> float:
@@ -294,7 +306,8 @@ def _aligned(dtype: type[np.generic], count: int) -> np.ndarray:
     return raw[-address_of(raw) % 64 :][:size].view(dtype)
 
 
-def _take_rows(insertion: np.ndarray) -> None:
+def run_insertion(insertion: np.ndarray) -> None:
+    """Work on a packed `Insertion` until none of its rows is left. Several threads may do so at once."""
     size = SCRATCH_BYTES_MIN
     while size := -KERNEL.entries["insert"](new_scratch(size), insertion):
         pass

@@ -10,21 +10,23 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
 from elanus.base.limits import MIB
 from elanus.base.runtime.core_reservation import LONG_WORK
-from elanus.base.runtime.thread_pools import run_at_lowest_priority
+from elanus.base.runtime.thread_pools import run_long_step
 from elanus.index.contract import Bytes, Floats, RowMask, Rows
 from elanus.model.types import Metric
 
+T = TypeVar("T")
+
 LONG_BYTES: Final = 16 * MIB
-"""From this size, building a graph takes seconds and runs at low priority. Smaller builds do not yield their cores."""
+"""From this size of its vectors, a build takes seconds, and runs in steps (`run_build_step`)."""
 
 
 @cache
@@ -74,22 +76,24 @@ def threads_set(threads: int) -> Iterator[None]:
 
 
 def fill_graph(index: Any, vectors: Floats | Bytes) -> None:
-    """Add all vectors to an empty graph with this thread's faiss thread count, at lowest priority if large."""
-    threads = thread_limit()
-
-    def fill() -> None:
-        initialize_thread(threads)
-        index.add(vectors)
-
-    run_build_step(fill, vectors)
+    """Add all vectors to an empty faiss graph, as one step of a build."""
+    run_build_step(partial(index.add, vectors), vectors)
 
 
-def run_build_step(step: Callable[[], object], vectors: Floats | Bytes) -> None:
-    """Run a step of a graph build that releases the GIL, at lowest priority if the vectors are large."""
+def run_build_step(step: Callable[[], T], vectors: Floats | Bytes) -> T:
+    """Run a step of a build over `vectors`. The step must release the GIL, and use at most `thread_limit()` threads.
+
+    The threads and the priority of a large build are chosen again for each step, so it adapts when searches begin.
+    """
     if vectors.nbytes < LONG_BYTES:
-        step()
-    else:
-        run_at_lowest_priority(lambda: LONG_WORK.run(step))
+        return step()
+    threads = LONG_WORK.limit_threads(thread_limit())
+
+    def run() -> T:
+        initialize_thread(threads)
+        return step()
+
+    return run_long_step(run)
 
 
 def faiss_metric(metric: Metric) -> int:

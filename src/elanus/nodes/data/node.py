@@ -235,9 +235,7 @@ class DataNode:
         base = await self._open_base(task, field, resolved) if starts_from_base(resolved.index_type) else None
         resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or (), base=base)
         build = partial(build_for_segment, data_type=field.data_type, allows_column_graph=task.allows_column_graph)
-        built: BuiltIndex = await compute.run_background(
-            progress.run, build, resolved, vectors, self._threads, non_null
-        )
+        built: BuiltIndex = await compute.run_build(progress.run, build, resolved, vectors, self._threads, non_null)
         self._calibrations.put(key, read_reusable_efforts(resolved, built.parts))
         garbage = [vectors]
         del vectors

@@ -365,7 +365,7 @@ class Offloader:
         """Return the result of each step's call, from as many idle threads as their cost is worth."""
         calls = [call for _, call in steps]
         if is_background:
-            return await self._compute.run_background(_call_on_one_core, calls)
+            return await self._compute.run_low_priority(_call_on_one_core, calls)
         cost_us = sum(cost_us for cost_us, _ in steps)
         run = self._run_long if cost_us > LONG_STEP_US else self._compute.run
         parts = [part for call in calls for part in (call if isinstance(call, list) else [call])]

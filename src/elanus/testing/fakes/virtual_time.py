@@ -102,6 +102,8 @@ class InlineCompute:
         return result
 
     run_background = run
+    run_build = run
+    run_low_priority = run
     run_aside = run
     run_io = run
 

@@ -54,6 +54,8 @@ class SimCompute:
         return result
 
     run_background = run
+    run_build = run
+    run_low_priority = run
     run_aside = run
 
     async def run_io(self, function: Callable[..., T], *arguments: Any) -> T:

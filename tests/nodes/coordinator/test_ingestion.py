@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 from unittest import mock
 
 import numpy as np
 import pytest
 
-from elanus.model.requests import AlterPropertiesRequest
+from elanus.model.requests import AlterPropertiesRequest, IndexRequest
 from elanus.model.segment import IndexFile
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.data.node import DataNode
@@ -97,3 +98,49 @@ def test_a_row_is_indexed_at_most_twice_when_builds_lag(batch_count: int, build_
     run(scenario, Options(growing_bytes_max=16384, segment_bytes_max=250_000))
     assert max(built_rows) > 3 * 1100, "the segments were not merged"
     assert sum(built_rows) <= 2 * 1100 * batch_count, built_rows
+
+
+@pytest.mark.parametrize(("filling_s", "is_delayed"), [(1, True), (100, False)])
+def test_a_build_waits_for_a_merge_only_if_the_next_segment_can_be_full_in_time(
+    filling_s: float, is_delayed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("elanus.nodes.coordinator.jobs.index_builds.build_s", lambda *_: 45.0)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT")
+        await client.insert([row(0)])
+        await world.sleep(filling_s)
+        await client.insert([row(key, vector=VECTORS[key]) for key in range(1, 1100)])
+        await client.insert([row(1100)])
+        await world.sleep(10)
+        (index,) = await world.proxy.describe_index(IndexRequest(collection="c"))
+        assert (index.indexed_rows < 1100) == is_delayed
+
+    run(scenario, Options(growing_bytes_max=16384))
+
+
+@pytest.mark.parametrize(("build_s", "warns"), [(20, False), (400, True)])
+def test_the_status_warns_once_unindexed_rows_have_grown_for_ten_minutes(build_s: float, warns: bool) -> None:
+    build, one_core = DataNode.build, asyncio.Lock()
+
+    async def scenario(world: World) -> None:
+        async def build_slowly(node: DataNode, task: BuildTask) -> IndexFile:
+            async with one_core:
+                await world.sleep(build_s)
+            return await build(node, task)
+
+        async def list_warnings() -> list[str]:
+            return [warning.kind for warning in (await world.process.coordinator.status_report()).warnings]
+
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT", properties={"default_indexes.enabled": "false"})
+        with mock.patch.object(DataNode, "build", build_slowly):
+            for start in range(0, 1100 * 7, 1100):
+                assert await list_warnings() == [] or start >= 1100 * 6
+                await client.insert([row(start + offset, vector=VECTORS[offset]) for offset in range(1100)])
+                await client.flush()
+                await world.sleep(101)
+            assert await list_warnings() == ["index_backlog"] * warns
+
+    run(scenario, Options(compacts=False))

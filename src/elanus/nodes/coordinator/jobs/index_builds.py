@@ -22,6 +22,7 @@ from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTask, BackgroundTasks, TaskKind
 from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_index, plan_builds, should_delay_build
 from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
+from elanus.nodes.coordinator.jobs.index_backlog import IndexBacklog
 from elanus.nodes.task_cost import build_cores, build_s
 
 BUILD_FAILURES_MAX: Final = 1024
@@ -42,6 +43,7 @@ class IndexBuilds:
         self._events = tasks.context.events
         self._limits = tasks.limits
         self._commits = GroupCommitter(tasks.context, tasks.guard)
+        self.backlog = IndexBacklog()
         self._failures: LruCache[tuple[int, int], str] = LruCache(BUILD_FAILURES_MAX)
 
     def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
@@ -51,6 +53,12 @@ class IndexBuilds:
     def build_failure(self, segment_id: int, index_id: int) -> str:
         """Return why an index build failed, or an empty string. Failed builds are retried after a restart."""
         return self._failures.peek((segment_id, index_id)) or ""
+
+    def record_backlog(self, collection: Collection, manifest: Manifest) -> None:
+        """Record the rows that wait for a requested index. `manifest` may leave out the segments that need no work."""
+        missing = self.missing_indexes(collection, manifest.segments)
+        rows = {entry.segment_id: entry.row_count for entry, index in missing if not is_default_index(index.index_id)}
+        self.backlog.record(manifest.vchannel, sum(rows.values()), self._runtime.clock.monotonic_s())
 
     async def start_due(self, collection: Collection, manifest: Manifest, split: SplitSegment) -> bool:
         """Start index builds. Return whether any is delayed because of growing rows."""

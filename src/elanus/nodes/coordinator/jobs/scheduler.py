@@ -244,6 +244,7 @@ class BackgroundScheduler:
             return False
         await self._drop_files(collection, manifest)
         changed = settled.unsettled(collection, manifest)
+        self.builds.record_backlog(collection, changed)
         policy = self.merges.policy(collection, manifest)
         self._await_erasure(collection, changed)  # first, so that no segment becomes due unnoticed in between
         replaced, idle, merges_wait = self.merges.start_due(

@@ -13,6 +13,7 @@ from elanus.meta.records import Collection
 from elanus.model.channel import pchannel_of
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.status import CollectionSummary, JobSummary, SegmentSummary, StatusWarning
+from elanus.nodes.coordinator.jobs.index_backlog import GROWTH_S
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.backfills import BackfillStatus
 from elanus.nodes.coordinator.status.leases import oldest_lease, warn_of_lease
@@ -178,12 +179,13 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield the warnings of plug-ins, backfills, erasure, unloaded partitions and failed index builds."""
+        """Yield the warnings of plug-ins, backfills, erasure, unloaded partitions and index builds."""
         yield from plugin_warnings(self._record, self.summary.database)
         yield from warn_of_lease(self._leader, self._record, self.summary.oldest_lease)
         yield from self._backfills.warnings()
         yield from warn_of_erasure(self.summary)
         yield from self._warn_of_unloaded_rows()
+        yield from self._warn_of_index_backlog()
         if self.summary.unindexed_rows and (failure := self._build_failure()):
             yield StatusWarning(
                 kind="index_failed",
@@ -191,6 +193,20 @@ class CollectionStatus:
                 advice="Searches scan the segment instead. Drop the index and create it with other parameters.",
                 database=self.summary.database,
                 collection=self.summary.name,
+            )
+
+    def _warn_of_index_backlog(self) -> Iterator[StatusWarning]:
+        backlog, summary = self._leader.background.builds.backlog, self.summary
+        now_s = self._leader.context.runtime.clock.monotonic_s()
+        if summary.unindexed_rows and any(backlog.is_growing(vchannel, now_s) for vchannel in self._record.vchannels):
+            yield StatusWarning(
+                kind="index_backlog",
+                message=f"collection {summary.database}.{summary.name}: {summary.unindexed_rows:,} flushed rows wait "
+                f"for their index, and their number has grown for {GROWTH_S / 60:.0f} minutes",
+                advice="Searches of these rows are slow. Write more slowly, or give the builds more cores: lower "
+                "index.spared_cores, raise index.build_threads, or add cores or data nodes.",
+                database=summary.database,
+                collection=summary.name,
             )
 
     def _warn_of_unloaded_rows(self) -> Iterator[StatusWarning]:

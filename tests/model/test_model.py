@@ -57,6 +57,13 @@ def test_graphs_in_memory_and_beyond_agree_with_the_model(tmp_path: Path, seed: 
     run_model(tmp_path, seed, 25, replace(config, row_count=5000, shard_count=1, has_partition_key=False))
 
 
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))])
+def test_interim_graphs_agree_with_the_model(tmp_path: Path, seed: int) -> None:
+    thresholds = Thresholds(linked_rows_min=16, interim_walk_cost_factor=0.0)
+    config = replace(choose_config(seed), index_type="AUTOINDEX", thresholds=thresholds, settings={}, row_count=200)
+    run_model(tmp_path, seed, 20, config)
+
+
 def test_a_difference_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(State, "delete", lambda state, *_: state)
     with pytest.raises(AssertionError):

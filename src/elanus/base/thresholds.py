@@ -1,7 +1,7 @@
 """The sizes at which data is stored and read in another way.
 
-No threshold changes a result, and processes with different ones can share a store. So the simulator and the model test
-draw them for each seed (`testing.thresholds`), and run on a few rows what a server runs only on many.
+No threshold changes an exact result, and processes with different ones can share a store. So the simulator and the
+model test draw them for each seed (`testing.thresholds`), and run on a few rows what a server runs only on many.
 """
 
 from __future__ import annotations
@@ -55,6 +55,10 @@ class Thresholds(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """A read holds this many candidates of its segments before it merges them."""
     merged_batches: int = 256
     """The owner of a WAL in an object store merges runs of this many batches, which each term's head records."""
+    linked_rows_min: int = 8192
+    """A growing segment gets an interim graph from this size on, if its shard is large (`streaming.linking`)."""
+    interim_walk_cost_factor: float = 1.0
+    """The factor on the estimated cost of walking an interim graph. With 0, even a tiny one is walked."""
 
 
 DEFAULT_THRESHOLDS: Final = Thresholds()

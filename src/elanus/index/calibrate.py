@@ -37,7 +37,7 @@ import numpy as np
 
 from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.base.runtime.thread_pools import run_in_threads
-from elanus.index.contract import BestRows, Bools, Effort, Floats, Rows
+from elanus.index.contract import BestRows, Bools, Effort, Floats, RowMask, Rows
 from elanus.index.duplicates import find_originals
 from elanus.index.scan.brute_force import score_all, search_exact
 from elanus.index.scan.faiss_kernels import thread_limit, threads_set
@@ -185,20 +185,27 @@ def sample_rows(count: int, query_count: int = SAMPLE_QUERIES) -> tuple[Rows, Ro
 
 def sample_dense(vectors: Floats, metric: Metric, query_count: int = SAMPLE_QUERIES) -> Sample:
     """Build the synthetic queries for vectors of shape (n, dim), and find their true neighbours."""
-    column, rows = Vectors(vectors), sample_rows(len(vectors), query_count)[0]
-    if len(vectors) <= RANKS[0]:
-        return Sample(vectors[rows], rows, {})
-    rows = rows[np.unique(find_originals(vectors[rows]))]  # A frequent vector would be a frequent, easy query.
-    anchors = prepare(vectors[rows], metric)
-    kinds = [anchors, _perturb(column, anchors, metric)]
-    if (offset := offset_of(vectors, metric)) is not None:
+    return sample_column(Vectors(vectors), metric, query_count)
+
+
+def sample_column(column: Vectors, metric: Metric, query_count: int, mask: RowMask | None = None) -> Sample:
+    """Like `sample_dense`, for the rows of a column that are in `mask` (None: all)."""
+    candidates = np.arange(len(column)) if mask is None else mask.rows
+    rows = candidates[sample_rows(len(candidates), query_count)[0]]
+    if len(candidates) <= RANKS[0]:
+        return Sample(column.take(rows), rows, {})
+    rows = rows[np.unique(find_originals(column.take(rows)))]  # A frequent vector would be a frequent, easy query.
+    anchors = prepare(column.take(rows), metric)
+    spread = column.take(candidates[_draw_positions(len(candidates), SPREAD_ROWS)])
+    kinds = [anchors, _perturb(column, mask, anchors, spread, metric)]
+    if (offset := offset_of(spread, metric)) is not None:
         kinds.append(kinds[-1] - offset)
     queries = np.concatenate(kinds).astype(np.float32)
     own = np.concatenate((rows, np.full(len(queries) - len(rows), -1)))
-    nearest = search_exact(column, queries, RANKS[-1] + 2, metric)
+    nearest = search_exact(column, queries, RANKS[-1] + 2, metric, mask)
     is_other = _is_other_row(nearest.rows, own)
     scores, truth = nearest.scores[is_other].reshape(len(own), -1), nearest.rows[is_other].reshape(len(own), -1)
-    truths = {rank: truth[:, :rank] for rank in RANKS if rank < len(vectors)}
+    truths = {rank: truth[:, :rank] for rank in RANKS if rank < len(candidates)}
     numbers = np.arange(len(queries)) // len(rows)
     return _DenseSample(queries, own, truths, numbers, column=column, metric=metric, scores=scores)
 
@@ -219,19 +226,23 @@ def offset_of(vectors: Floats, metric: Metric) -> Floats | None:
 
 def draw_rows(vectors: Floats, count: int) -> Floats:
     """Return `count` random rows, or all if there are no more. Evenly spaced ones could all be copies of one."""
-    if len(vectors) <= count:
-        return vectors
-    return vectors[np.sort(np.random.default_rng(SAMPLE_SEED).choice(len(vectors), count, replace=False))]
+    return vectors if len(vectors) <= count else vectors[_draw_positions(len(vectors), count)]
 
 
-def _perturb(column: Vectors, anchors: Floats, metric: Metric) -> Floats:
-    """Turn each of these prepared rows about the data's mean, until it has moved as far as its nearest neighbour is."""
-    spread = prepare(draw_rows(column.values, SPREAD_ROWS), metric).astype(np.float64)
-    count = min(len(column), RANKS[-1] + 1)
+def _draw_positions(total: int, count: int) -> Rows:
+    if total <= count:
+        return np.arange(total)
+    return np.sort(np.random.default_rng(SAMPLE_SEED).choice(total, count, replace=False))
+
+
+def _perturb(column: Vectors, mask: RowMask | None, anchors: Floats, drawn: Floats, metric: Metric) -> Floats:
+    """Turn each prepared anchor about the mean of the `drawn` rows, until it has moved as far as its neighbour is."""
+    spread = prepare(drawn, metric).astype(np.float64)
+    count = min(len(column) if mask is None else mask.count, RANKS[-1] + 1)
     if metric is Metric.COSINE:
-        squares = 2 - 2 * search_exact(column, anchors, count, metric).scores
+        squares = 2 - 2 * search_exact(column, anchors, count, metric, mask).scores
     else:
-        squares = search_exact(column, anchors, count, Metric.L2).scores
+        squares = search_exact(column, anchors, count, Metric.L2, mask).scores
     neighbours = (squares > DUPLICATE_SQUARE_SHARE * squares[:, -1:]).argmax(axis=1)
     mean = spread.mean(axis=0)
     signs = np.random.default_rng(SAMPLE_SEED).choice(np.array([-1, 1], np.float32), (len(anchors), len(spread)))

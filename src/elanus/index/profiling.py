@@ -27,7 +27,7 @@ def note_index_search(
     """Note that the index was asked for this many candidates for each query, and what a graph has `walked`."""
     if (span := open_span()) is None:
         return
-    _note_strategy(span, _strategy_of(index))
+    _note_strategy(span, GRAPH if walked else _strategy_of(index))
     numbers = {name: value for name, value in params.items() if type(value) in (int, float)}
     span.note(index=index.index_type, params={name: numbers[name] for name in numbers if name not in _QUERY_VALUES})
     if walked:

@@ -104,6 +104,8 @@ class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
     refusal: str = ""
     is_merged: bool = False
     """Whether the queries come from several searches, so that each must be planned as if it were alone."""
+    may_walk: bool = False
+    """Whether the proxy allows rows without an index to be searched by an interim graph, which is approximate."""
 
     @property
     def is_plain(self) -> bool:

@@ -26,12 +26,13 @@ from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan
 from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.cache.file_cache import CachedFile
+from elanus.segment.interim_graphs import InterimGraphs
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment, is_on_disk
 
 
 class SegmentExecutor:
-    """Reads segments on at most `threads` threads, and owns the cache of derived data, `masks`.
+    """Reads segments on at most `threads` threads, and owns the cache of derived data (`masks`) and the `graphs`.
 
     A request may spend `inline_us_max` of estimated work on the event loop. With `checks_plans`, each cached plan is
     compared with a fresh one.
@@ -53,6 +54,7 @@ class SegmentExecutor:
         self.inline_us_max = inline_us_max
         self.offloader = Offloader(compute, threads)
         self.masks = DerivedCache(thresholds.derived_bytes_max)
+        self.graphs = InterimGraphs(thresholds.interim_walk_cost_factor)
         self.masking = MaskContext(self.masks, rng, thresholds)
         self.vectors_exceed_memory = False
         """Whether reading a vector may read the disk. The query node keeps it up to date."""

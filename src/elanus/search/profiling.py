@@ -6,6 +6,8 @@ from elanus.base.telemetry.profile import Span
 from elanus.expr import Filter
 from elanus.index.planner import EXACT
 from elanus.model.reads import VectorQuery
+from elanus.model.types import Metric
+from elanus.search.scoring import find_index
 from elanus.segment.bundle import BundleReader
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment, is_on_disk
@@ -28,7 +30,7 @@ def note_vector_search(span: Span | None, reader: SegmentReader, vector: VectorQ
         span.note(vectors="on disk")
     if vector.params.get(EXACT):
         span.note(exact=True)
-    elif (index := reader.index(vector.field_id)) is not None:
+    elif (index := find_index(reader, vector, Metric(vector.metric))) is not None:
         span.note(index=index.index_type)
 
 

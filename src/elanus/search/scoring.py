@@ -59,9 +59,15 @@ class SegmentScorer(msgspec.Struct, frozen=True):
         return masks[mask]
 
 
+def find_index(reader: SegmentReader, vector: VectorQuery, metric: Metric) -> VectorIndex | None:
+    """Return the index that this search may use: an interim graph, or else the field's own or interim index."""
+    graph = reader.graph_index(vector.field_id, metric) if vector.may_walk else None
+    return reader.index(vector.field_id) if graph is None else graph
+
+
 def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key: str) -> SegmentScorer | None:
     """Return the segment's scorer for the searches that have this `key`, or None if all its vectors are null."""
-    index = reader.index(vector.field_id)
+    index = find_index(reader, vector, metric)
     scorers: dict[str, SegmentScorer] = reader.prepared.get((_SCORERS, vector.field_id)) or {}
     scorer = scorers.get(key)
     if scorer is not None and scorer.is_current(index, reader.row_count):

@@ -201,6 +201,10 @@ class Selection(msgspec.Struct):
         is_few = rows is not None and len(rows) <= self.masking.thresholds.listed_rows_max
         if not is_few and isinstance(reader, SealedSegment) and reader.is_current_at(visibility.timestamp):
             return (yield from self._keep_live(reader, mask, is_cached))
+        if rows is None and isinstance(reader, GrowingReader):
+            live = reader.find_live_rows(visibility)
+            if live is not None:
+                return live if mask is None else mask.intersect(live.keep)
         cost_us = 0.0
         if visibility.expiry is not None:
             cost_us = reader.decode_us((visibility.expiry.field_id,), reader.row_count if rows is None else len(rows))

@@ -17,7 +17,7 @@ from elanus.base.runtime.offload import BYTE_US
 from elanus.expr import Lookup, ShredCache
 from elanus.expr.binding.bound_tree import RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import VectorIndex
+from elanus.index.contract import RowMask, VectorIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.vectors import Vectors, as_float32, squared_norms
 from elanus.model.channel import ORIGIN, Position
@@ -26,11 +26,13 @@ from elanus.model.reads import PARTITION_IDS_ID
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import common_fingerprints
 from elanus.model.timestamp import TIMESTAMP_MAX
+from elanus.model.types import Metric
 from elanus.segment.access_paths import look_up
 from elanus.segment.deletes import Deletes, Timestamps, hide
 from elanus.segment.field_readers import ColumnReader, FieldReader
 from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.growing_columns import GrowingArray, GrowingColumn
+from elanus.segment.interim_graphs import GraphKey, GraphSlot
 from elanus.segment.interim_index import InterimHeads
 from elanus.segment.pk_index import Key, KeyBound, KeyRuns
 from elanus.segment.reader import Visibility, backfill_column, visible_rows
@@ -43,6 +45,7 @@ ROW_OVERHEAD_BYTES: Final = 44
 """Memory per row beyond its values: two timestamps, the partition, the key index entry and a squared norm."""
 APPEND_BYTE_US: Final = 0.002
 """Cost of copying one byte into memory that is not yet committed, including page faults."""
+_LIVE_ROWS: Final = "live rows"
 
 
 class GrowingSegment:
@@ -59,6 +62,8 @@ class GrowingSegment:
         self.first_position = ORIGIN
         self.last_position = ORIGIN
         self.deleted_count = 0
+        self.deleted_at_max = 0
+        """No row was deleted later."""
         self.unfilled_rows: Counter[int] = Counter()
         """By the id of a function's output field, the rows that were written before the function was added."""
         self.analyzers: dict[int, str] = {}
@@ -80,6 +85,7 @@ class GrowingSegment:
         """Analyzed texts, JSON paths and access paths, each of a prefix of the rows."""
         self.prepared: dict[object, Any] = {}
         self.interim = InterimHeads()
+        self.graphs: dict[GraphKey, GraphSlot] = {}
 
     def stage(self, batch: Batch) -> None:
         """Copy a batch in ahead of its `append`, so that the append is fast.
@@ -159,6 +165,7 @@ class GrowingSegment:
         part.unfilled_rows = +Counter({one: min(rows, stop) - start for one, rows in self.unfilled_rows.items()})
         part.size_bytes = self.size_bytes * part.row_count // self.row_count
         part.timestamp_min, part.timestamp_max = int(timestamps[0]), int(timestamps[-1])
+        part.deleted_at_max = self.deleted_at_max
         part.deleted_count = int(np.count_nonzero(deleted_at != np.uint64(TIMESTAMP_MAX)))
         return part
 
@@ -210,6 +217,7 @@ class GrowingSegment:
             deleted_at = self._deleted_at.view(count)
             alive = deleted_at[rows] == np.uint64(TIMESTAMP_MAX)
             found = (probes[alive], rows[alive])
+            self.deleted_at_max = max(self.deleted_at_max, int(deletes.timestamps.max()))
             self.deleted_count += hide(deletes, found, self.timestamps(count), deleted_at, self.partition_ids(count))
 
     @property
@@ -298,7 +306,7 @@ def _among(ids: Rows, requested: Collection[int]) -> Mask:
 class GrowingReader:
     """A view of a growing segment at a fixed row count; also a `text_match.GrowingSource`.
 
-    Any thread may use it, except for `vectors` and `index`.
+    Any thread may use it, except for `vectors`, `index`, `graph_index` and `find_live_rows`.
     """
 
     first_row = 0
@@ -386,6 +394,10 @@ class GrowingReader:
         interim = self.segment.interim  # Asking for the vectors would fill in a virtual column.
         return interim.index(field_id, self.vectors(field_id)) if interim.has(field_id) else None
 
+    def graph_index(self, field_id: int, metric: Metric) -> VectorIndex | None:
+        slot = self.segment.graphs.get((field_id, metric))
+        return None if slot is None else slot.index(self.vectors(field_id))
+
     def find(self, keys: Values) -> tuple[Rows, Rows]:
         probes, rows = self.segment.find(keys)
         if not len(rows):
@@ -402,6 +414,24 @@ class GrowingReader:
         is_in_time = segment.timestamp_max <= visibility.timestamp and visibility.expire_before <= segment.timestamp_min
         is_whole = visibility.partition_ids is None and not visibility.dropped_partitions
         return not (is_in_time and is_whole) or segment.deleted_count > 0 or visibility.expiry is not None
+
+    def find_live_rows(self, visibility: Visibility) -> RowMask | None:
+        """Return the rows that are not deleted, if nothing else hides a row from this read; otherwise None.
+
+        The result is one object until the next write, so the plans that were made for it stay cached.
+        """
+        segment = self.segment
+        is_current = visibility.timestamp >= max(segment.timestamp_max, segment.deleted_at_max)
+        is_whole = visibility.partition_ids is None and not visibility.dropped_partitions
+        may_expire = visibility.expiry is not None or visibility.expire_before > segment.timestamp_min
+        if not segment.deleted_count or not is_current or not is_whole or may_expire:
+            return None
+        version = self.row_count, segment.deleted_count
+        known: tuple[tuple[int, int], RowMask] | None = self.prepared.get(_LIVE_ROWS)
+        if known is None or known[0] != version:
+            known = version, RowMask.of(segment.deleted_at(self.row_count) == np.uint64(TIMESTAMP_MAX))
+            self.prepare(_LIVE_ROWS, known)
+        return known[1]
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
         if not self.may_hide_rows(visibility):

@@ -18,7 +18,7 @@ from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values, arrow
 from elanus.model.elements import all_null
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import Expiry
-from elanus.model.types import DataType
+from elanus.model.types import DataType, Metric
 from elanus.rows.structs import counting_subfield
 from elanus.segment.deletes import Timestamps
 from elanus.segment.field_readers import FieldReader
@@ -122,6 +122,10 @@ class SegmentReader(Protocol):
 
     def vectors(self, field_id: int) -> Vectors | ScoredVectors:
         """Return a vector column in searchable form."""
+        ...
+
+    def graph_index(self, field_id: int, metric: Metric) -> VectorIndex | None:
+        """Return the field's interim graph, if it has no index of its own and the graph can serve all rows."""
         ...
 
     def index(self, field_id: int) -> VectorIndex | None:

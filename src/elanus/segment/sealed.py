@@ -32,6 +32,7 @@ from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values, repea
 from elanus.model.reads import PARTITION_IDS_ID
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry, ValueRange
+from elanus.model.types import Metric
 from elanus.segment.access_paths import look_up
 from elanus.segment.deleted_rows import DeletedRows, DeleteTracker
 from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, never_deleted, rows_hit
@@ -42,6 +43,7 @@ from elanus.segment.formats.key_index import KeyIndex
 from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.formats.open_files import FileHandle, VectorFile
 from elanus.segment.formats.text_files import TextLocatorColumn, TextSource
+from elanus.segment.interim_graphs import GraphKey, GraphSlot
 from elanus.segment.interim_index import InterimHeads
 from elanus.segment.key_lookup import plan_key_lookup
 from elanus.segment.pk_index import Key, KeyBound
@@ -89,6 +91,7 @@ class SealedSegment:
         self.indexes: Mapping[int, FileHandle[VectorIndex | ColdGraph]] = {}
         self._has_used_codes = False
         self.interim = InterimHeads()
+        self.graphs: dict[GraphKey, GraphSlot] = {}
         self.scalar_indexes: tuple[BuiltScalar, ...] = ()
         self.shreds = ShredCache(entry.row_count)
         self._chunk_shreds: dict[tuple[int, int], ShredCache] = {}
@@ -347,6 +350,12 @@ class SealedSegment:
         if isinstance(known, Vectors) and known.residency is not self.residency:
             known.note_residency(self.residency)
         return known
+
+    def graph_index(self, field_id: int, metric: Metric) -> VectorIndex | None:
+        slot = self.graphs.get((field_id, metric))
+        if slot is None or slot.graph is None or field_id in self.indexes:
+            return None
+        return slot.index(self.vectors(field_id))
 
     def index(self, field_id: int) -> VectorIndex | None:
         built = self.indexes.get(field_id)

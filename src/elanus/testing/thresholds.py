@@ -29,6 +29,8 @@ TINY: Final = Thresholds(
     probed_rows_min=0,
     candidates_max=4,
     merged_batches=5,
+    linked_rows_min=4,
+    interim_walk_cost_factor=0.0,
 )
 
 

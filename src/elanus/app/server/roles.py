@@ -159,6 +159,8 @@ class Roles:
         )
         derived = self.execution.masks
         derived.set_budget(context.runtime.memory.limit_bytes)
+        graphs = self.execution.graphs
+        context.runtime.memory.track(Consumer.CACHES, graphs.count_bytes, graphs.evict)
         context.runtime.memory.track(Consumer.CACHES, derived.count_bytes, derived.evict)
         self.monitor = context.monitor or ProcessMonitor(context.runtime.memory, context.events)
         try:

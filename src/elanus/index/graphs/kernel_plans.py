@@ -76,7 +76,7 @@ class KernelPlanner(IndexPlanner):
         k, count = request.k, len(request.queries)
         rank = k * self._row_count / passing
         coded_us = graph.scan_us(k, passing)
-        narrowest_us = graph.walk_us(k, int(rank))
+        narrowest_us = self.index.walk_cost_factor * graph.walk_us(k, int(rank))
         if count * coded_us < min(NUMPY_SETUP_US, count * narrowest_us):  # Nothing can cost less.
             return self._plan_kernel_scan(graph, request, mask)
         is_filtered = passing <= NEARLY_ALL * self._row_count
@@ -89,7 +89,7 @@ class KernelPlanner(IndexPlanner):
             exact_us = self._vector_scan_us(passing, count)
         if not request.is_exact and narrowest_us < alone_us:
             size = self._size_walk(k, rank, request.params, is_filtered=is_filtered)
-            walk_us = graph.walk_us(k, size.expected_ef)
+            walk_us = self.index.walk_cost_factor * graph.walk_us(k, size.expected_ef)
             is_alone = count == 1 or plans_each_query(request, mask)
             if walk_us < alone_us and (is_alone or count * walk_us < exact_us):
                 return VectorSearchPlan(count * walk_us, self._prepare_walk(graph, request, mask, size, alone_us))

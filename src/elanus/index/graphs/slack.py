@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from functools import cache
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -57,9 +57,23 @@ TYPICAL_QUANTILE: Final = 0.75
 _MILLI: Final = 1000
 
 
+class SlackGoal(NamedTuple):
+    """The `recall` that a calibration aims at, for walks whose first pool has `spare_rows` beyond the results."""
+
+    recall: float = RECALL
+    spare_rows: int = SPARE_ROWS
+
+    def first_ef(self, rank: int) -> int:
+        """Return the first pool of a walk for the `rank` nearest rows."""
+        return max(rank, RANKS[0]) + self.spare_rows
+
+
+STORED_GOAL: Final = SlackGoal()
+
+
 def first_ef(rank: int) -> int:
     """Return the pool with which a walk for the `rank` nearest rows starts, if it has a calibrated slack."""
-    return max(rank, RANKS[0]) + SPARE_ROWS
+    return STORED_GOAL.first_ef(rank)
 
 
 def least_slack(rank: int) -> float:
@@ -77,18 +91,18 @@ def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:
 
 
 def calibrate_slack(
-    graph: KernelGraph, sample: Sample, row_count: int, fixed_efs: Mapping[int, int]
+    graph: KernelGraph, sample: Sample, row_count: int, fixed_efs: Mapping[int, int], goal: SlackGoal = STORED_GOAL
 ) -> tuple[SlackPoint, ...]:
     """Measure one point per rank, or none if no slack is enough for some rank. The kernel must be ready.
 
-    The slack also has about the recall of a walk without one, whose width for each rank is in `fixed_efs`.
+    The slack also has about the recall of a walk without one, at the ranks that have a width in `fixed_efs`.
     """
     ef_max, points = min(SLACK_EF_MAX, int(SCAN_EFFORT_SHARE * row_count)), []
     for rank in sorted(sample.truths):
-        factor = _lowest_factor(graph, sample, rank, ef_max, fixed_efs[rank])
+        factor = _lowest_factor(graph, sample, rank, ef_max, fixed_efs.get(rank), goal)
         if factor is None:
             return ()
-        walk = graph.walk(rank, None, Widths.with_slack(first_ef(rank), factor * least_slack(rank), ef_max))
+        walk = graph.walk(rank, None, Widths.with_slack(goal.first_ef(rank), factor * least_slack(rank), ef_max))
         widths = [walk.final_width(query) or row_count for query in sample.queries[::MEASURED_QUERY_STEP]]
         points.append(SlackPoint(rank, factor, math.ceil(np.quantile(widths, TYPICAL_QUANTILE))))
     return tuple(points)
@@ -103,23 +117,27 @@ def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths
     return is_found
 
 
-def _lowest_factor(graph: KernelGraph, sample: Sample, rank: int, ef_max: int, fixed_ef: int) -> float | None:
+def _lowest_factor(
+    graph: KernelGraph, sample: Sample, rank: int, ef_max: int, fixed_ef: int | None, goal: SlackGoal
+) -> float | None:
     """Return the multiple of the least slack that the sample needs, or None if none is enough."""
 
     @cache
     def find_truth_at(milli_factor: int) -> Bools:
-        widths = Widths.with_slack(first_ef(rank), milli_factor / _MILLI * least_slack(rank), ef_max)
+        widths = Widths.with_slack(goal.first_ef(rank), milli_factor / _MILLI * least_slack(rank), ef_max)
         return find_truth(graph, sample, rank, rank, widths)
 
     steps = [round(_MILLI * factor) for factor in SLACK_FACTORS]
-    for_most = lowest_sufficient_effort(steps, lambda step: sample.bound_recall(find_truth_at(step), HARD_SHARE))
+    for_most = lowest_sufficient_effort(
+        steps, lambda step: sample.bound_recall(find_truth_at(step), HARD_SHARE), goal.recall
+    )
     if for_most is None:
         return None
-    required, errors = RECALL, 1
-    if fixed_ef <= FIXED_EF_MAX:  # A wider one was set by a few hard samples.
+    required, errors = goal.recall, 1
+    if fixed_ef is not None and fixed_ef <= FIXED_EF_MAX:  # A wider one was set by a few hard samples.
         is_found = find_truth(graph, sample, rank, rank, Widths.fixed(max(fixed_ef, rank + 1)))
         fixed_recall = sample.bound_recall(is_found, errors=STANDARD_ERRORS)
-        required, errors = max(RECALL, fixed_recall - FIXED_RECALL_LOSS_MAX), STANDARD_ERRORS
+        required, errors = max(goal.recall, fixed_recall - FIXED_RECALL_LOSS_MAX), STANDARD_ERRORS
 
     def recall_at(milli_factor: int) -> float:
         return sample.bound_recall(find_truth_at(milli_factor), errors=errors)

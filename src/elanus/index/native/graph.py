@@ -50,7 +50,7 @@ SCANNED_ROW_NS, SCANNED_BYTE_NS = 6.0, 0.06
 RESCORED_BYTE_NS: Final = 0.15
 """Costs per query, in the units of `scan.brute_force`. `EF_BYTE_US` is for M 16. Measured on 60k x 384."""
 
-_METRICS: Final = {Metric.L2: structs.L2, Metric.IP: structs.IP, Metric.COSINE: structs.COSINE}
+KERNEL_METRICS: Final = {Metric.L2: structs.L2, Metric.IP: structs.IP, Metric.COSINE: structs.COSINE}
 _ENCODINGS: Final = {np.float32: FLOAT32, np.float16: FLOAT16, np.uint16: BFLOAT16, np.int8: INT8}
 _CODE_NAMES: Final = {BYTES: "sq8", TWO_BITS: "two bits"}
 _idle_scratch: Final[list[np.ndarray]] = []
@@ -138,6 +138,7 @@ class KernelGraph:
         self._ef_us = EF_US + EF_BYTE_US * fields["row_bytes"] * math.sqrt(fields["degree"] / 16)
         self._row_us = (SCANNED_ROW_NS + SCANNED_BYTE_NS * fields["row_bytes"]) / 1000
         self._rescored_us = fields["exact_bytes"] * RESCORED_BYTE_NS / 1000
+        self._unlinked_us = fields.get("unlinked_count", 0) * self._row_us
         self.has_links = fields["degree"] > 0
         self.has_codes = fields["encoding"] in (BYTES, TWO_BITS)
         self.has_two_bits = fields["encoding"] == TWO_BITS
@@ -175,7 +176,7 @@ class KernelGraph:
             "degree": 0,
             "row_count": row_count,
             "dimension": dimension,
-            "metric": _METRICS[metric],
+            "metric": KERNEL_METRICS[metric],
         }
         fields |= {"rows": address_of(codes), "encoding": BYTES, "row_bytes": dimension, "middle": middle, "step": step}
         fields |= _exact_fields(vectors.values) | {"norm_max": norm_max}
@@ -183,6 +184,10 @@ class KernelGraph:
         if metric is Metric.COSINE:
             fields |= {"zeros": address_of(zeros), "norm_max": 1.0}
         return cls(fields, (codes, vectors.values, zeros))
+
+    def with_links(self, fields: Mapping[str, float], alive: object) -> KernelGraph:
+        """Return these codes with links among their first rows. `alive` owns the memory that `fields` point to."""
+        return KernelGraph({**self._fields, **fields}, (self._alive, alive))
 
     def scored_by(self, vectors: Vectors) -> KernelGraph:
         """Return this graph with its scores taken from a column."""
@@ -225,7 +230,9 @@ class KernelGraph:
 
     def walk_us(self, k: int, ef: float) -> float:
         """Estimate the microseconds of one walk; infinite without links."""
-        return CALL_US + ef * self._ef_us + k * self._rescored_us if self.has_links else math.inf
+        if not self.has_links:
+            return math.inf
+        return CALL_US + self._unlinked_us + ef * self._ef_us + k * self._rescored_us
 
     def scan_us(self, k: int, passing: int) -> float:
         """Estimate the microseconds of one scan; infinite without codes."""
@@ -271,6 +278,8 @@ class KernelSearchable:
     kernel_graph: KernelGraph | None = None
     null_count = 0
     """The rows to which no link leads. Every mask leaves them out."""
+    walk_cost_factor = 1.0
+    """The factor on the estimated cost of a walk. Tests lower it, so that even a tiny graph is walked."""
     walks_column = False
     """Whether the codes misrank, so that only a walk on the column's vectors keeps the recall."""
 
@@ -294,7 +303,7 @@ def link_fields(index: Any, metric: Metric) -> dict[str, float]:
         "top_level": links.max_level,
         "row_count": index.ntotal,
         "dimension": index.d,
-        "metric": _METRICS[metric],
+        "metric": KERNEL_METRICS[metric],
     }
 
 

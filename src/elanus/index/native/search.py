@@ -37,6 +37,7 @@ from elanus.index.native.walk import (
     expand,
     lay_out,
     next_copy,
+    offer,
     refill,
     spill_for,
     step_down,
@@ -134,12 +135,29 @@ def _width_for_slack(graph: Graph, walk: Walk, slack: float, rank: int) -> int:
     return min(walk.size + near, int(SLACK_GROWTH_MAX * walk.size) + 1) if unexpanded else 0
 
 
+def _offer_unlinked(graph: Graph, walk: Walk, keep: int, width: int) -> None:
+    """Offer the passing rows that have no links to the pool, as expanded keys."""
+    batch = int64s(walk.batch)
+    for start in range(graph.row_count - graph.unlinked_count, graph.row_count, SCAN_BATCH):
+        count = 0
+        for row in range(start, min(graph.row_count, start + SCAN_BATCH)):
+            batch[count] = row
+            count += keep == 0 or uint8s(keep)[row] != 0
+        score_batch(graph, walk, count)
+        for at in range(count):
+            batch[at] |= EXPANDED
+        offer(graph, walk, count, width)
+
+
 def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
     """Walk the graph for the current query, and return False if it needs a wider pool than is allowed."""
     width = request.first_ef
     begin(graph, walk, spill_for(graph, request.ef_max))
     descend(graph, walk, 0)
     step_down(graph, walk, width)
+    if graph.unlinked_count:
+        expand(graph, walk, 0, width)  # First, because unlinked rows that fill the pool would end the walk early.
+        _offer_unlinked(graph, walk, keep, width)
     while True:
         expand(graph, walk, 0, width)
         rank, needed = request.k, 0

@@ -32,6 +32,8 @@ class Graph(Struct):
     entry: int
     top_level: int
     row_count: int
+    unlinked_count: int
+    """The last rows of a growing column, which have no links or offsets yet. A walk scores all of them that pass."""
     dimension: int
     metric: int
     copies: int

@@ -55,7 +55,7 @@ def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int
 @inline
 def spill_for(graph: Graph, width: int) -> int:
     """Return how many spilled keys to keep for a pool of `width`."""
-    return min(graph.row_count, SPILL_MIN + 8 * graph.degree + SPILL_PER_KEY * width)
+    return min(graph.row_count, SPILL_MIN + 8 * graph.degree + SPILL_PER_KEY * width + graph.unlinked_count)
 
 
 @inline
@@ -73,7 +73,7 @@ def links_of(graph: Graph, row: int, level: int) -> int:
 @inline
 def next_copy(graph: Graph, row: int) -> int:
     """Return the next row with the same vector, or -1."""
-    if not graph.copies:
+    if not graph.copies or row >= graph.row_count - graph.unlinked_count:
         return -1
     other = load_link(links_of(graph, row, 0))
     return other if other < graph.row_count and int64s(graph.copies)[other >> 6] >> (other & 63) & 1 else -1

@@ -80,7 +80,7 @@ class GrowingCodes:
         if not vectors.largest_square < SAFE_SQUARE_MAX:
             return None
         KERNEL.request()
-        ranges = [(float(block.min()), float(block.max())) for block in _prepare_blocks(vectors, metric, 0)]
+        ranges = [(float(block.min()), float(block.max())) for block in prepare_blocks(vectors, metric, 0)]
         low, high = min(low for low, _ in ranges), max(high for _, high in ranges)
         middle = float(np.float32((low + high) / 2))
         reach = RANGE_MARGIN * max(high - middle, middle - low)
@@ -118,7 +118,7 @@ class GrowingCodes:
         if len(vectors) > len(buffer):
             buffer = np.empty((2 * len(vectors), vectors.dimension), np.uint8)
             buffer[:start] = self.buffer[:start]
-        for block in _prepare_blocks(vectors, self.metric, start):
+        for block in prepare_blocks(vectors, self.metric, start):
             centred = block - np.float32(self.middle)
             if max(float(centred.max()), -float(centred.min())) > self.reach:
                 return None
@@ -137,19 +137,19 @@ def _estimate_rescored(vectors: Vectors, metric: Metric, step: float) -> float:
     if metric is Metric.L2:
         origin = queries.mean(axis=0)  # Without it, a large offset would round the distances away.
         queries = queries - origin
-        blocks = (block - origin for block in _prepare_blocks(vectors, metric, 0))
+        blocks = (block - origin for block in prepare_blocks(vectors, metric, 0))
         squares = np.concatenate([np.square(block).sum(axis=1)[:, None] - 2 * block @ queries.T for block in blocks])
         distances = np.sqrt(np.maximum(squares + np.square(queries).sum(axis=1), 0))  # (rows, probes)
         errors = np.full(PROBE_COUNT, 2 * root * step)
     else:
-        distances = -np.concatenate([block @ queries.T for block in _prepare_blocks(vectors, metric, 0)])
+        distances = -np.concatenate([block @ queries.T for block in prepare_blocks(vectors, metric, 0)])
         norm_max = 1.0 if metric is Metric.COSINE else math.sqrt(vectors.largest_square)
         errors = step * sizes.sum(axis=1) + root * norm_max * sizes.max(axis=1) / (_STEPS / 2)
     limits = np.partition(distances, PROBED_RANK, axis=0)[PROBED_RANK] + errors
     return float(np.median((distances <= limits).sum(axis=0)))
 
 
-def _prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Floats]:
+def prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Floats]:
     """Yield the rows from `start` on as float32, normalized for COSINE."""
     step = max(1, BLOCK_FLOATS // vectors.dimension)
     for first in range(start, len(vectors), step):
@@ -160,6 +160,7 @@ class CodeScan(KernelSearchable, PlanningIndex):
     """The codes of `vectors` as an index without links, which only the kernel's scan uses."""
 
     index_type = "INTERIM"
+    kernel_graph: KernelGraph
     scores_exactly = True
 
     def __init__(self, codes: GrowingCodes, vectors: Vectors) -> None:

@@ -12,12 +12,14 @@ from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.index.contract import ColdForm
+from elanus.index.graphs.interim_graph import estimate_graph_bytes, move_graph
 from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
 from elanus.model.types import DataType, Metric
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.interim_graphs import GraphKey, has_room_for_graph
 from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
@@ -43,6 +45,8 @@ class InterimIndexes:
         """
         for field_id, metric in metrics.items():
             built = segment.indexes.get(field_id)
+            if built is not None:
+                segment.graphs.pop((field_id, Metric(metric)), None)
             if built is not None and not self._loaded.file_cache.is_limited:
                 segment.interim.forget(field_id)
                 self._loaded.interims.forget_field(segment.entry.segment_id, field_id)
@@ -54,6 +58,23 @@ class InterimIndexes:
                 size_bytes = segment.entry.vectors[field_id].size_bytes
                 if self._loaded.interims.admit(segment.entry.segment_id, field_id, size_bytes):
                     await files.read(partial(self._build_interim, segment, field_id, Metric(metric)))
+                    await files.read(partial(self._take_over_graph, segment, files, (field_id, Metric(metric))))
+
+    async def _take_over_graph(self, segment: SealedSegment, files: CachedSegmentFiles, key: GraphKey) -> None:
+        """Give a flushed segment the links that its rows had while they were growing in this process, if any."""
+        graphs, memory = self._loaded.graphs, self._runtime.memory
+        candidates = [] if key in segment.graphs else graphs.find_movable(files.collection_id, key, segment.entry)
+        if not candidates:
+            return
+        vectors, non_null = segment.vectors(key[0]), segment.column(key[0]).valid
+        assert isinstance(vectors, Vectors)
+        needed_bytes = estimate_graph_bytes(len(vectors), vectors.dimension)
+        graph = None
+        if has_room_for_graph(memory, needed_bytes):
+            isolation = isolate_errors(self._runtime.tasks, "moving an interim graph")
+            with suppress(UnforeseenError), isolation, memory.charge(Consumer.CACHES, needed_bytes):
+                graph = await self._runtime.compute.run_build(move_graph, candidates, vectors, non_null)
+        graphs.add_slot(segment, files.collection_id, key).publish(graph)
 
     async def _build_interim(self, segment: SealedSegment, field_id: int, metric: Metric) -> None:
         vectors = segment.vectors(field_id)

@@ -40,6 +40,7 @@ class LoadedSegments:
         """The manifest from which each segment was last loaded."""
         self.file_cache = FileCache(runtime, objects, self._stop_caching_plans)
         self.interims = InterimMemory(process_bytes_max)
+        self.graphs = execution.graphs
         self.bundles = BundleCache(runtime, self._pin_files, execution.masks)
         self._execution = execution
         self._is_cache_full = False

@@ -3,6 +3,7 @@
 Searches trigger the builds, so a segment that is never searched gets no index. If a segment is sealed and dropped
 during a build, the index is discarded with it. A read appends a few new rows to a field's postings itself. For more,
 the write starts a build, since scanning sparse rows is slow. Postings that do not fit the memory budget are not built.
+A search that can walk an interim graph (`linking`) needs no other interim index.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ from elanus.index.inverted_index.growing_head import build_growing_head, estimat
 from elanus.index.vectors import Vectors
 from elanus.model.reads import VectorQuery
 from elanus.model.types import Metric
+from elanus.nodes.streaming.linking import GraphLinker
+from elanus.nodes.streaming.shard import Shard
 from elanus.segment.growing import GrowingReader, GrowingSegment
+from elanus.segment.interim_graphs import InterimGraphs
 from elanus.segment.interim_index import Head, InterimHeads, build_interim_head
 
 _SETTLED: Final = "needs no interim index"
@@ -36,22 +40,26 @@ _RECHECK_SHARE: Final = 16
 class InterimBuilds:
     """Starts and tracks the interim index builds of growing segments."""
 
-    def __init__(self, runtime: Runtime, events: Events, *, enabled: bool) -> None:
+    def __init__(self, runtime: Runtime, events: Events, *, enabled: bool, linker: GraphLinker | None = None) -> None:
         self._runtime = runtime
         self._events = events
         self._enabled = enabled
+        self._linker = linker or GraphLinker(runtime, events, InterimGraphs(), 1)
         self._sparse_searches = WeakKeyDictionary[GrowingSegment, dict[int, VectorQuery]]()
         """By field id, the last search that had a segment's postings built, without its queries."""
 
-    async def consider(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> None:
+    async def consider(self, readers: Sequence[GrowingReader], vector: VectorQuery, shard: Shard | None = None) -> None:
         """Start the builds that are worthwhile for this search. Called on every search of growing segments.
 
         A search that finds a segment without any index waits for the first build, which costs about thirty unindexed
-        searches.
+        searches. Only with their `shard` do the segments get graphs.
         """
         if not self._enabled:
             return
         for reader in _with_vectors(readers, vector):
+            slot = None if shard is None else self._linker.start_due(shard, reader, vector)
+            if slot is not None and await self._linker.encode(slot, reader, vector.field_id):
+                continue
             vectors, heads = reader.vectors(vector.field_id), reader.segment.interim
             if self._begin(heads, vectors, vector):
                 is_first = heads.index(vector.field_id, vectors) is None
@@ -71,12 +79,17 @@ class InterimBuilds:
             if self._begin(segment.interim, vectors, search):
                 self._start_build(segment.interim, vectors, search)
 
-    def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> bool:
-        """Return whether `consider` would start a build."""
+    def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery, shard: Shard | None = None) -> bool:
+        """Return whether `consider` would start a build. Start the linking that is due, for which no search waits."""
         if not self._enabled:
             return False
         field_id = vector.field_id
         for reader in readers:
+            slot = None if shard is None else self._linker.start_due(shard, reader, vector)
+            if slot is not None:
+                if not self._linker.encode_quickly(slot, reader, field_id):
+                    return True
+                continue
             segment, key = reader.segment, (_SETTLED, field_id, vector.metric)
             is_settled = reader.row_count < reader.prepared.get(key, 0) and field_id not in segment.interim.stale
             if is_settled or segment.is_virtual(field_id):

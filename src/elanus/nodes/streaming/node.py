@@ -54,6 +54,7 @@ from elanus.nodes.streaming.flush_policy import FlushPolicy
 from elanus.nodes.streaming.flush_scheduler import FlushScheduler
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.limits import StreamingLimits
+from elanus.nodes.streaming.linking import GraphLinker
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.ownership import ChannelOwnership, ChannelServices
 from elanus.nodes.streaming.query_batching import UNBATCHED, BatchingCaller, QueryNodeCaller
@@ -97,7 +98,8 @@ class StreamingNode:
         self._terms = HighestTerm()
         self.replication_service = ReplicationService(storage.runtime.tasks, self._channels)
         self.host_conditions = storage.conditions
-        self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
+        linker = GraphLinker(storage.runtime, events, execution.graphs, execution.threads)
+        self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes, linker=linker)
 
     def connect(
         self,

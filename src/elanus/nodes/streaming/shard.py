@@ -416,6 +416,13 @@ class Shard:
         """About how many rows of the active segment are replaced, deleted or in a dropped partition."""
         return self.active.deleted_count + self._orphaned_rows
 
+    def estimate_live_rows(self) -> int:
+        """Return the rows that reads see. Sealed rows whose deletes are not resolved yet still count."""
+        if self.view is None:
+            return 0
+        sealed_count = sum(entry.row_count - entry.deleted_total for entry in self.view.manifest.segments)
+        return sealed_count + sum(segment.row_count - segment.deleted_count for segment in self.view.growing)
+
     @property
     def pins_log(self) -> bool:
         """Whether the WAL holds records of this shard that must not be truncated yet."""

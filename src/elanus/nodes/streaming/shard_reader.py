@@ -236,12 +236,12 @@ class ShardReader(msgspec.Struct, eq=False):
 
     def _needs_index(self, state: ReadState, growing: Sequence[GrowingReader]) -> bool:
         vector = state.read.vector
-        return vector is not None and len(growing) > 0 and self.services.interims.are_due(growing, vector)
+        return vector is not None and len(growing) > 0 and self.services.interims.are_due(growing, vector, self.shard)
 
     async def _index_growing(
         self, state: ReadState, growing: Sequence[GrowingReader], vector: VectorQuery
     ) -> StartedRead:
-        await self.services.interims.consider(growing, vector)
+        await self.services.interims.consider(growing, vector, self.shard)
         return self._start_growing(state, growing)
 
     def _start_growing(self, state: ReadState, growing: Sequence[GrowingReader]) -> StartedRead:

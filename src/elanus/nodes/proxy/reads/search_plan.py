@@ -20,7 +20,8 @@ from elanus.functions.rankers import AVERAGE, SUM
 from elanus.index.autoindex import Auto
 from elanus.index.columns import minhash
 from elanus.index.columns.sparse import pack_sparse_queries
-from elanus.index.effort import chosen_efforts
+from elanus.index.effort import EXHAUSTIVE_TYPES, chosen_efforts
+from elanus.index.inverted_file.ivf import NLIST
 from elanus.index.inverted_index.bm25 import SATURATION_DEFAULTS
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.index.planner import EXACT
@@ -28,6 +29,7 @@ from elanus.index.registry import search_refusal, validate_auto_search, validate
 from elanus.model.columns import Column, as_stored
 from elanus.model.elements import vector_bytes
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.index import IndexDefinition
 from elanus.model.properties import read_property
 from elanus.model.read_shape import check_plan, shape_of
 from elanus.model.reads import Grouping, OrderKey, ShardRead, VectorQuery
@@ -262,7 +264,17 @@ def _vector_query(
         range_filter=range_filter,
         grouping=grouping,
         refusal=refusal,
+        may_walk=bool(field.dimension) and not _is_exhaustive(index, checked),
     )
+
+
+def _is_exhaustive(index: IndexDefinition, params: Mapping[str, object]) -> bool:
+    """Return whether the search compares its queries with all rows: by its index, `exact`, or probing all lists."""
+    if index.index_type in EXHAUSTIVE_TYPES or params.get(EXACT):
+        return True
+    nprobe = params.get("nprobe")
+    list_count = parse_int64(str(index.params.get(NLIST.name, NLIST.default)))
+    return isinstance(nprobe, int) and list_count is not None and nprobe >= list_count
 
 
 def _target_recall(entry: CollectionEntry, engine: Mapping[str, Any], checked: Mapping[str, object]) -> float | None:

@@ -1,0 +1,267 @@
+"""The HNSW links of an interim graph, over the SQ8 codes of a column's first rows.
+
+Searches read a version of the links without a lock, so no version ever changes: a step copies the last one, and
+inserts further rows into the copy with the graph kernel.
+
+As in a stored graph, only the *originals* are linked: the first row with each vector. Without that rule, a column of
+many copies lost 7 % of its hits. The other rows are chained to their original. No link leads to a null.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.base.chunked_numpy import distinct
+from elanus.base.native.language import address_of
+from elanus.index.calibrate import SPREAD_ROWS, offset_of
+from elanus.index.contract import Bools, Floats, Rows
+from elanus.index.duplicates import hash_rows
+from elanus.index.native.builder import CHUNK_ROWS, LEVEL_SEED, Links, chain_copies, pack_bitmap, run_insertion
+from elanus.index.native.graph import KERNEL, KERNEL_METRICS
+from elanus.index.native.structs import BYTES, Graph, Insertion
+from elanus.index.scan.faiss_kernels import run_build_step
+from elanus.index.scan.growing_codes import GrowingCodes, prepare_blocks
+from elanus.index.vectors import Vectors
+from elanus.model.types import Metric
+
+DEGREE: Final = 18
+"""HNSW's M: the links of a row on an upper level. It has twice as many on level 0."""
+EF_CONSTRUCTION: Final = 128
+"""The pool of an insertion. On 80,000 embeddings, 64 gave a recall@10 of 0.975, 128 of 0.988, and 240 of 0.995."""
+LEVELS_MAX: Final = 6
+"""The levels of the entry point, which therefore never changes. They suffice for tens of millions of rows."""
+ROW_BYTES: Final = 8 * DEGREE + 40
+"""The approximate memory of one row's links, offset, level count, term and hash."""
+
+Hashes = npt.NDArray[np.uint64]
+Levels = npt.NDArray[np.int32]
+
+
+class RowIdentities(NamedTuple):
+    """The hash (n,) of each row's vector, and which rows are `non_null` (n,)."""
+
+    hashes: Hashes
+    non_null: Bools
+
+    @classmethod
+    def of(cls, vectors: Vectors, non_null: Bools | None, metric: Metric, known: Hashes | None = None) -> RowIdentities:
+        """Hash the rows of a column, except for the first ones, whose hashes are `known`."""
+        parts = [] if known is None else [known]
+        parts += map(hash_rows, prepare_blocks(vectors, metric, 0 if known is None else len(known)))
+        return cls(np.concatenate(parts), np.ones(len(vectors), np.bool_) if non_null is None else non_null.copy())
+
+    def find_originals(self) -> Rows:
+        """Return, for each row, the first non-null row with its vector. A null is its own original."""
+        originals = np.arange(len(self.hashes))
+        rows = np.flatnonzero(self.non_null)
+        ascending = np.sort(self.hashes[rows])
+        if (ascending[1:] == ascending[:-1]).any():
+            _, firsts, groups = np.unique(self.hashes[rows], return_index=True, return_inverse=True)
+            originals[rows] = rows[firsts[groups]]
+        return originals
+
+    def count_originals(self) -> int:
+        """Return the number of distinct non-null vectors."""
+        return len(distinct(self.hashes[self.non_null]))
+
+    def match(self, other: RowIdentities) -> Rows:
+        """Return, for each original, the original of `other` that has its vector; -1 for all other rows."""
+        rows, other_rows = np.flatnonzero(self.non_null), np.flatnonzero(other.non_null)
+        _, positions, other_positions = np.intersect1d(self.hashes[rows], other.hashes[other_rows], return_indices=True)
+        matches = np.full(len(self.hashes), -1, np.int64)
+        matches[rows[positions]] = other_rows[other_positions]
+        return matches
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class InterimLinks:
+    """The links among a column's first `len(levels)` rows, in the layout of `structs.Graph`.
+
+    `slots` link the originals alone. `walked_slots` also have the chains of copies, which an insertion would break, and
+    `skipped` is the bitmap of the copies and nulls, or None if there are none.
+    """
+
+    identities: RowIdentities
+    levels: Levels
+    offsets: Rows
+    entry: int
+    slots: npt.NDArray[np.int32]
+    walked_slots: npt.NDArray[np.int32]
+    skipped: np.ndarray | None = None
+    origin: Floats
+    """The centre (dim,) around which rows are linked by inner product; see `builder.build_graph`."""
+    terms: Floats
+    """`Graph.terms`, for codes that have this `grid` of middle and step."""
+    grid: tuple[float, float]
+
+    def __len__(self) -> int:
+        return len(self.levels)
+
+    @property
+    def size_bytes(self) -> int:
+        chained_bytes = 0 if self.walked_slots is self.slots else self.walked_slots.nbytes
+        return ROW_BYTES * len(self) + chained_bytes
+
+    def describe_walk(self, row_count: int) -> tuple[dict[str, float], object]:
+        """Return the kernel's fields for a column of `row_count` rows, and the owner of the memory they point to."""
+        fields = self._describe() | {"links": address_of(self.walked_slots), "row_count": row_count}
+        fields["unlinked_count"] = row_count - len(self)
+        if self.skipped is None:
+            return fields, self
+        skipped = np.zeros(row_count // 64 + 1, np.int64)
+        skipped[: len(self.skipped)] = self.skipped
+        return fields | {"copies": address_of(skipped)}, (self, skipped)
+
+    def _describe(self) -> dict[str, float]:
+        return {
+            "links": address_of(self.slots),
+            "offsets": address_of(self.offsets),
+            "degree": DEGREE,
+            "entry": self.entry,
+            "top_level": int(self.levels[self.entry]) - 1,
+            "row_count": len(self),
+        }
+
+
+def extend_links(
+    before: InterimLinks | None, codes: GrowingCodes, vectors: Vectors, non_null: Bools | None
+) -> InterimLinks | None:
+    """Return links among all `vectors`, which must have `codes`; None if all are null. The kernel must be ready."""
+    start = 0 if before is None else len(before)
+    identities = RowIdentities.of(vectors, non_null, codes.metric, None if before is None else before.identities.hashes)
+    originals = identities.find_originals()
+    is_linked = identities.non_null & (originals == np.arange(len(originals)))
+    random = np.random.default_rng(LEVEL_SEED + start)
+    levels = _draw_levels(random, is_linked[start:])
+    new_rows = _order_for_insertion(random, start + np.flatnonzero(is_linked[start:]), levels[is_linked[start:]])
+    if before is not None:
+        levels = np.concatenate((before.levels, levels))
+        links = _lay_out(identities, levels, before.entry, codes, before.origin, before)
+        links.slots[: len(before.slots)] = before.slots
+    elif len(new_rows):
+        links = _lay_out(identities, levels, int(new_rows[0]), codes, _choose_origin(vectors, is_linked, codes.metric))
+        new_rows = new_rows[1:]
+    else:
+        return None
+    _run_kernel(links, codes, vectors, {"rows": new_rows}, EF_CONSTRUCTION)
+    return _chain(links, originals, is_linked)
+
+
+def move_links(
+    before: InterimLinks, new_rows: Rows, codes: GrowingCodes, vectors: Vectors, identities: RowIdentities
+) -> InterimLinks:
+    """Return links among all `vectors`, starting from those of another column. The kernel must be ready.
+
+    `new_rows` is `before.identities.match(identities)`, and has at least one match. Links to the rows that are gone are
+    replaced, and the rows that are new are inserted.
+    """
+    originals = identities.find_originals()
+    is_linked = identities.non_null & (originals == np.arange(len(originals)))
+    random = np.random.default_rng(LEVEL_SEED)
+    levels = _draw_levels(random, is_linked)
+    old_rows = np.flatnonzero(new_rows >= 0)
+    moved_rows = new_rows[old_rows]
+    levels[moved_rows] = before.levels[old_rows]
+    entry = int(moved_rows[levels[moved_rows].argmax()])
+    links = _lay_out(identities, levels, entry, codes, before.origin)
+    base = Graph.packed(**before._describe())
+    _run_kernel(links, codes, vectors, {"rows": old_rows, "base": base, "levels": before.levels, "new_rows": new_rows})
+    is_new = is_linked.copy()
+    is_new[moved_rows] = False
+    inserted_rows = _order_for_insertion(random, np.flatnonzero(is_new), levels[is_new])
+    _run_kernel(links, codes, vectors, {"rows": inserted_rows}, EF_CONSTRUCTION)
+    return _chain(links, originals, is_linked)
+
+
+def _draw_levels(random: np.random.Generator, is_linked: Bools) -> Levels:
+    """Return the number of each row's levels. A row that is not linked has one, for the chain of copies."""
+    levels = np.minimum(1 - np.log1p(-random.random(len(is_linked))) / math.log(DEGREE), LEVELS_MAX)
+    return np.where(is_linked, levels, 1).astype(np.int32)
+
+
+def _order_for_insertion(random: np.random.Generator, rows: Rows, levels: Levels) -> Rows:
+    """Shuffle the rows, but put those with the most `levels` first."""
+    order = random.permutation(len(rows))
+    return rows[order[np.argsort(-levels[order], kind="stable")]]
+
+
+def _choose_origin(vectors: Vectors, is_linked: Bools, metric: Metric) -> Floats:
+    rows = np.flatnonzero(is_linked)
+    offset = offset_of(vectors.take(rows[:: math.ceil(len(rows) / SPREAD_ROWS)]), metric)
+    return np.zeros(vectors.dimension, np.float32) if offset is None else offset
+
+
+def _lay_out(
+    identities: RowIdentities,
+    levels: Levels,
+    entry: int,
+    codes: GrowingCodes,
+    origin: Floats,
+    before: InterimLinks | None = None,
+) -> InterimLinks:
+    """Return empty links for rows with these `levels`. The terms of the first rows come from `before` if they hold."""
+    levels[entry] = LEVELS_MAX
+    offsets = np.concatenate(([0], np.cumsum((levels + 1) * DEGREE, dtype=np.int64)))
+    slots = np.full(int(offsets[-1]), -1, np.int32)
+    grid = codes.middle, codes.step
+    terms = np.empty(len(levels), np.float32)
+    start = 0
+    if before is not None and before.grid == grid:
+        start = len(before)
+        terms[:start] = before.terms
+    new_terms = terms[start:]
+    described = Graph.packed(**_describe_codes(codes, start), row_count=len(new_terms), terms=address_of(new_terms))
+    KERNEL.entries["fill_terms"](described, origin)
+    return InterimLinks(
+        identities=identities,
+        levels=levels,
+        offsets=offsets,
+        entry=entry,
+        slots=slots,
+        walked_slots=slots,
+        origin=origin,
+        terms=terms,
+        grid=grid,
+    )
+
+
+def _describe_codes(codes: GrowingCodes, start: int = 0) -> dict[str, float]:
+    """Return the kernel's fields for the codes of the rows from `start` on."""
+    dimension = codes.buffer.shape[1]
+    return {
+        "rows": address_of(codes.buffer) + start * dimension,
+        "encoding": BYTES,
+        "row_bytes": dimension,
+        "dimension": dimension,
+        "metric": KERNEL_METRICS[codes.metric],
+        "middle": codes.middle,
+        "step": codes.step,
+    }
+
+
+def _run_kernel(
+    links: InterimLinks, codes: GrowingCodes, vectors: Vectors, arrays: dict[str, np.ndarray], ef: int = 0
+) -> None:
+    """Run an `Insertion` that has these `arrays` on one thread, so that the links are reproducible."""
+    graph = Graph.packed(**links._describe(), **_describe_codes(codes), terms=address_of(links.terms))
+    arrays = {"graph": graph, "levels": links.levels, "locks": np.zeros(len(links), np.uint8)} | arrays
+    addresses = {name: address_of(array) for name, array in arrays.items()}
+    insertion = Insertion.packed(**addresses, count=len(arrays["rows"]), chunk=CHUNK_ROWS, ef=ef)
+    run_build_step(partial(run_insertion, insertion), vectors.values)
+
+
+def _chain(links: InterimLinks, originals: Rows, is_linked: Bools) -> InterimLinks:
+    """Return the links with their chains of copies, and the bitmap of the rows that a walk skips."""
+    if is_linked.all():
+        return links
+    walked_slots = links.slots
+    if (originals != np.arange(len(originals))).any():
+        walked_slots = links.slots.copy()
+        chain_copies(Links(walked_slots, links.offsets, 2 * DEGREE), originals)
+    return replace(links, walked_slots=walked_slots, skipped=pack_bitmap(~is_linked))

@@ -1,0 +1,1 @@
+"""The rows, servers and callers of the part `ingestion`."""

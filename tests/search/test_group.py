@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -20,10 +22,12 @@ from elanus.model.reads import Boost, BoostSet, Grouping, Hits, ShardRead, Vecto
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.reads.reduce import page_of
+from elanus.nodes.proxy.reads.strict_groups import fill_groups, further_reads, needs_filling
 from elanus.search.execute import SegmentExecutor
-from elanus.search.grouping import segment_search
+from elanus.search.grouping import collector, rounds
 from elanus.search.grouping.reduce import group_codes, merge_searched
 from elanus.search.plan.searches import SegmentSearchPlan
+from elanus.segment.deletes import Deletes
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import Visibility
@@ -205,9 +209,9 @@ def test_known_groups_are_excluded_from_later_passes(data: Any, kind: str, k: in
     expected = [expected_groups(rows, query, kind)[:k] for query in queries]
     retained = sealed(rows)  # The segment caches its groups for the next search.
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(segment_search, "FIRST_K_MIN", 1)
-        patch.setattr(segment_search, "FIRST_ROWS_PER_HIT", 0)
-        patch.setattr(segment_search, "BATCHES_MAX", 16 if apart else 0)
+        patch.setattr(rounds, "FIRST_K_MIN", 1)
+        patch.setattr(rounds, "FIRST_ROWS_PER_HIT", 0)
+        patch.setattr(rounds, "BATCHES_MAX", 16 if apart else 0)
         for segment in (segment_of(rows), retained, retained):
             found = search([segment], asked(grouping, k, queries)).keys.values.tolist()
             assert found == [key for groups in expected for _, best in groups for _, key in best[:size]]
@@ -231,6 +235,76 @@ def test_search_restricted_to_given_groups(data: Any, kind: str, k: int) -> None
         assert found.keys.values.tolist() == [key for best in expected for _, key in best[:2]]
 
 
+def build_shard(
+    rng: np.random.Generator, keys: Sequence[int]
+) -> tuple[list[GrowingSegment | SealedSegment], list[Row]]:
+    """Return sealed and growing segments with deletes, and their live rows.
+
+    Keys repeat, scores tie, and groups are as small as a row or as large as most. Two rows of one key never tie.
+    """
+    segments, live = list[GrowingSegment | SealedSegment](), list[Row]()
+    spread, width, taken = rng.choice([2, 6, 40]), rng.choice([1, 5, 1000]).item(), set[tuple[int, int]]()
+    for number in range(1, rng.integers(2, 7)):
+        rows = []
+        for key in rng.choice(keys, min(len(keys), rng.choice([3, 30, 120])), replace=rng.random() < 0.3).tolist():
+            at = int(rng.integers(60))
+            group = at // width if rng.random() < 0.8 else int(rng.integers(spread))
+            if (key, at) not in taken:
+                taken.add((key, at))
+                name = None if group == 1 else f"g{group}"
+                rows.append({"key": key, "at": at, "number": group or None, "truth": group % 2 == 0, "name": name})
+        rows = [{**row, "json": {"k": row["number"]}} for row in rows]
+        if not rows:
+            continue
+        deleted = np.unique([row["key"] for row in rows if rng.random() < 0.15]).astype(np.int64)
+        deletes = Deletes(Column(deleted), np.full(len(deleted), 100, np.uint64), np.ones(len(deleted), np.int64))
+        if rng.random() < 0.6:
+            segments.append(stored := sealed(rows))
+            stored.apply_deletes(deletes, Position(2, 0))
+        else:
+            segments.append(growing := segment_of(rows, number))
+            growing.apply_deletes(deletes)
+        live += [row for row in rows if row["key"] not in deleted]
+    return segments, live
+
+
+def list_groups(hits: Hits) -> list[list[tuple[Any, list[int]]]]:
+    """Return each query's groups, each with the keys of its members."""
+    pairs = iter(zip(python_groups(hits) if len(hits.scores) else (), hits.keys.values.tolist(), strict=True))
+    runs = [groupby(islice(pairs, count), itemgetter(0)) for count in hits.counts.tolist()]
+    return [[(group, [key for _, key in members]) for group, members in run] for run in runs]
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(20, 300))]
+)
+def test_groups_of_shards_equal_brute_force(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first round is shallow and the limits are small, so that later rounds, masks and turns decide."""
+    rng = np.random.default_rng(seed)
+    monkeypatch.setattr(rounds, "FIRST_K_MIN", rng.choice([1, 4, 64]).item())
+    monkeypatch.setattr(rounds, "FIRST_ROWS_PER_HIT", rng.choice([0, 2]).item())
+    monkeypatch.setattr(rounds, "BATCHES_MAX", rng.choice([0, 16]).item())
+    monkeypatch.setattr(collector, "ENTRIES_MAX", rng.choice([20, 1 << 19]).item())
+    key_count = rng.choice([150, 100_000])
+    shards = [build_shard(rng, range(shard, key_count, 3)) for shard in range(rng.integers(1, 4))]
+    rows = [row for _, live in shards for row in live]
+    for kind in rng.choice(["number", "truth", "name", "json number"], 3).tolist():
+        limit, offset, size = rng.integers(1, 6).item(), rng.integers(3).item(), rng.integers(1, 5).item()
+        is_strict, queries = rng.random() < 0.7, (rng.integers(60, size=rng.integers(1, 5)) + 0.25).tolist()
+        read = asked(msgspec.structs.replace(GROUPINGS[kind], size=size, is_strict=is_strict), limit + offset, queries)
+        assert read.vector is not None
+        hits = merge_searched([search(segments, read) for segments, _ in shards], read.vector)
+        if needs_filling(read, hits):
+            further = further_reads(read, hits)
+            responses = [(fill, [search(segments, fill.read) for segments, _ in shards]) for fill in further]
+            hits = fill_groups(read, hits, responses)
+        for query, groups in zip(queries, list_groups(page_of(hits, limit, offset)), strict=True):
+            expected = expected_groups(rows, query, kind)[offset : offset + limit]
+            assert [(group, keys[0]) for group, keys in groups] == [(group, best[0][1]) for group, best in expected]
+            if is_strict:
+                assert [keys for _, keys in groups] == [[key for _, key in best[:size]] for _, best in expected]
+
+
 def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are three separate clusters, and more groups are requested.
 
@@ -245,7 +319,7 @@ def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.Monk
         find_nearest, run_plainly = SegmentSearchPlan._find_nearest, runtime.compute.run
 
         async def noted(function: Any, calls: Any) -> Any:
-            on_threads.extend(call.func.__name__ for call in calls)
+            on_threads.extend(repr(call) for call in calls)
             return await run_plainly(function, calls)
 
         def counted(plan: Any, source: Any, request: Any, budget: Any) -> Any:
@@ -261,12 +335,12 @@ def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.Monk
     assert hits.counts.tolist() == [3, 3, 3]
     assert python_groups(hits) == [0, 1, 2, 1, 0, 2, 2, 1, 0]
     assert sum(looked_at) < len(rows)
-    assert "_next_batches" in on_threads
+    assert any("_mask_sources" in call for call in on_threads)
 
 
 def test_search_widens_until_enough_groups_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A distant group lies behind thousands of near rows of one group, and the first pass fetches one row."""
-    monkeypatch.setattr(segment_search, "FIRST_K_MIN", 1)
+    monkeypatch.setattr(rounds, "FIRST_K_MIN", 1)
     base = {"truth": True, "name": "a", "json": {}}
     rows = [{**base, "key": key, "at": key / 1000, "number": 1} for key in range(3000)]
     rows += [{**base, "key": 5000 + far, "at": 50.0 + far, "number": 2} for far in range(3)]
@@ -283,7 +357,7 @@ def test_blocks_of_queries_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> 
     rows = [{**base, "key": key, "at": float(key), "number": key // 30} for key in range(300)]
     queries = [3.0, 290.0, 150.0, 31.0, 7.0]
     whole = search([segment_of(rows)], asked(GROUPINGS["number"], 6, queries))
-    monkeypatch.setattr(segment_search, "ENTRIES_MAX", 150)
+    monkeypatch.setattr(collector, "ENTRIES_MAX", 150)
     blocks = search([segment_of(rows)], asked(GROUPINGS["number"], 6, queries))
     assert blocks.keys.values.tolist() == whole.keys.values.tolist()
     assert blocks.counts.tolist() == whole.counts.tolist() == [6] * 5
@@ -322,7 +396,7 @@ def test_segments_merge_to_the_best_groups(data: Any, kind: str, k: int, size: i
 
 def test_strict_cast_refuses_other_types(monkeypatch: pytest.MonkeyPatch) -> None:
     """The error occurs only if such a row is a hit, although the groups of all rows are known."""
-    monkeypatch.setattr(segment_search, "FIRST_K_MIN", 1)
+    monkeypatch.setattr(rounds, "FIRST_K_MIN", 1)
     base = {"truth": True, "name": "a", "number": 1}
     rows = [{**base, "key": key, "at": float(key), "json": {"k": key // 4}} for key in range(100)]
     rows.append({**base, "key": 100, "at": 900.0, "json": {"k": "x"}})

@@ -17,12 +17,12 @@ from elanus.expr import effort
 from elanus.index.contract import BestRows, RowMask
 from elanus.legacy import row_masks
 from elanus.legacy.read_plans import apply_boosts, take_keys
+from elanus.legacy.segment_groups import GroupedSearch
 from elanus.model.reads import Hits, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
 from elanus.model.types import Metric
 from elanus.nodes.streaming import shard_reader
 from elanus.search import masks
 from elanus.search.fulltext.bm25_stats import plan_term_count
-from elanus.search.grouping.segment_search import GroupedSearch
 from elanus.search.key_order_scan import scan_in_key_order
 from elanus.search.locations import take_fields
 from elanus.search.masks import without_nulls

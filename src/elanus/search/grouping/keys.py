@@ -19,7 +19,7 @@ from elanus.base.runtime.offload import HIT_US
 from elanus.expr.column_source import Scope
 from elanus.expr.execution import json_shredding
 from elanus.index.contract import RowMask
-from elanus.model.columns import NUMPY_DTYPES, Column, Rows
+from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows
 from elanus.model.errors import RequestError
 from elanus.model.reads import Grouping, JsonPath
 from elanus.model.types import DataType
@@ -126,7 +126,7 @@ def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
     known = cached_groups(reader, grouping)
     if known is not None:
         return known
-    codes = group_codes(group_values(reader, _lenient(grouping), np.arange(reader.row_count))) + 1  # null is 0
+    codes = group_codes(group_values(reader, make_lenient(grouping), np.arange(reader.row_count))) + 1  # null is 0
     examples = np.zeros(int(codes.max(initial=-1)) + 1, np.int64)
     examples[codes] = np.arange(len(codes))
     found = RowGroups(codes, examples)
@@ -143,11 +143,17 @@ def row_groups_us(reader: SegmentReader, grouping: Grouping) -> float:
 def rows_among(reader: SegmentReader, grouping: Grouping, requested: Column, mask: RowMask | None) -> RowMask:
     """Return the rows in `mask` (None: all) whose group key is in `requested`."""
     groups = row_groups(reader, grouping)
-    keep = is_among(group_values(reader, _lenient(grouping), groups.examples), requested)[groups.codes]
+    keep = find_groups(reader, grouping, groups, requested)[groups.codes]
     return RowMask.of(keep if mask is None else keep & mask.keep)
 
 
-def _lenient(grouping: Grouping) -> Grouping:
+def find_groups(reader: SegmentReader, grouping: Grouping, groups: RowGroups, requested: Column) -> Mask:
+    """Return, by group number, whether the group's key is in `requested`."""
+    return is_among(group_values(reader, make_lenient(grouping), groups.examples), requested)
+
+
+def make_lenient(grouping: Grouping) -> Grouping:
+    """Return the grouping in which a value of the wrong type is null, and no error."""
     return msgspec.structs.replace(grouping, is_strict_cast=False)
 
 

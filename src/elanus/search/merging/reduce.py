@@ -124,16 +124,19 @@ def hit_ranks(ranks: Rows, elements: Rows | None) -> Rows:
 
 def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
     """Return the indexes of each query's `limit` lowest-cost distinct keys, sorted by (query, cost, key)."""
-    order = np.lexsort((ranks, costs, queries))
-    if len(order) > 1:
-        by_key = np.lexsort((costs[order], ranks[order], queries[order]))
-        sorted_queries, sorted_ranks = queries[order][by_key], ranks[order][by_key]
-        repeated = (sorted_queries[1:] == sorted_queries[:-1]) & (sorted_ranks[1:] == sorted_ranks[:-1])
-        if repeated.any():
-            keep = np.ones(len(order), np.bool_)
-            keep[by_key[1:][repeated]] = False
-            order = order[keep]
+    order = drop_repeated_keys(np.lexsort((ranks, costs, queries)), queries, ranks)
     return order[position_in_run(queries[order]) < limit]
+
+
+def drop_repeated_keys(order: Rows, queries: Rows, ranks: Rows) -> Rows:
+    """Return the indexes in `order` without those whose key an earlier one of the same query has."""
+    if len(order) < 2:
+        return order
+    queries, ranks = queries[order], ranks[order]
+    by_key = np.lexsort((ranks, queries))
+    queries, ranks = queries[by_key], ranks[by_key]
+    is_repeated = (queries[1:] == queries[:-1]) & (ranks[1:] == ranks[:-1])
+    return np.delete(order, by_key[1:][is_repeated]) if is_repeated.any() else order
 
 
 def best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:

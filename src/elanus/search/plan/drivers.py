@@ -25,7 +25,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from elanus.base.cache_miss import CacheMissError
+from elanus.base.cache_miss import CacheMissError, map_gathering_misses
 from elanus.base.runtime.core_shares import CORE_SHARES
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget, count_hand_offs
@@ -298,6 +298,56 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         """Return the step at which `run_inline` stopped, if no driver has taken it."""
         pending, self._pending = self._pending, None
         return pending
+
+
+def run_together(branches: Sequence[Steps[T]]) -> Steps[list[T]]:
+    """Return the result of each branch. Their steps are joined, so that they share hand-offs, threads and fetches.
+
+    At most `BATCH_SEGMENTS_MAX` branches run at once.
+    """
+    if len(branches) == 1:
+        return [(yield from branches[0])]
+    results: list[Any] = [None] * len(branches)
+    for start in range(0, len(branches), BATCH_SEGMENTS_MAX):
+        numbers = range(start, min(start + BATCH_SEGMENTS_MAX, len(branches)))
+        running = [(number, copy_context(), None) for number in numbers]  # Each has its own stages in a profile.
+        try:
+            while waiting := _advance(branches, running, results):
+                running = yield from _call_together(waiting)
+        finally:
+            for number, context, _ in running:
+                context.run(branches[number].close)
+    return results
+
+
+def _advance(
+    branches: Sequence[Steps[Any]], running: Sequence[tuple[int, Context, Any]], results: list[Any]
+) -> list[tuple[int, Context, Step]]:
+    """Send each branch the outcome of its step. Return the next steps, and store the results of those that end."""
+    waiting = []
+    for number, context, outcome in running:
+        try:
+            waiting.append((number, context, context.run(branches[number].send, outcome)))
+        except StopIteration as end:
+            results[number] = end.value
+    return waiting
+
+
+def _call_together(waiting: Sequence[tuple[int, Context, Step]]) -> Steps[list[tuple[int, Context, Any]]]:
+    """Yield the branches' steps as one, and return the outcome of each."""
+    calls, cost_us = [], 0.0
+    for _, context, (own_us, call) in waiting:
+        calls += [partial(context.copy().run, part) for part in (call if isinstance(call, list) else [call])]
+        cost_us += own_us
+    outcomes = iter((yield cost_us, calls if cost_us > INLINE_US_MAX else partial(_call_in_turn, calls)))
+    return [
+        (number, context, list(islice(outcomes, len(call))) if isinstance(call, list) else next(outcomes))
+        for number, context, (_, call) in waiting
+    ]
+
+
+def _call_in_turn(calls: Sequence[Callable[[], Any]]) -> list[Any]:
+    return map_gathering_misses(lambda call: call(), calls)
 
 
 class Offloader:

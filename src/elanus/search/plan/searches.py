@@ -1,7 +1,8 @@
 """The plan of a search: each segment selects and scores, and one collector chooses the hits and fetches their fields.
 
-Segments leave `candidates`, which hold neither keys nor fields. A search that ranks within each segment (groups, boosts
-and chains), or that has too many candidates, turns them into hits early. Those have locations in place of fields too.
+Segments leave `candidates`, which hold neither keys nor fields. A search that ranks within each segment (boosts and
+chains), or that has too many candidates, turns them into hits early. Those have locations in place of fields too. A
+grouped search hands its candidates to a `GroupCollector`.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from elanus.index.planner import EXACT, VectorSearch
 from elanus.index.post_filter import as_planning
 from elanus.index.rescoring import READ_ROW_US, EstimatedRows
 from elanus.index.splitting import split_search
-from elanus.model.columns import Column, Rows
+from elanus.model.columns import Column
 from elanus.model.read_shape import check_plan
-from elanus.model.reads import Hits, QueryResult, VectorQuery
+from elanus.model.reads import Grouping, Hits, QueryResult, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
 from elanus.search.candidates import (
@@ -40,13 +41,14 @@ from elanus.search.candidates import (
     rescore_sources,
 )
 from elanus.search.fulltext.bm25_stats import apply_idf
+from elanus.search.grouping import collector
 from elanus.search.grouping.keys import row_groups_us, rows_among
-from elanus.search.grouping.reduce import group_positions, merge_searched
-from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
+from elanus.search.grouping.reduce import merge_searched
+from elanus.search.grouping.rounds import Unit, choose_first_k
 from elanus.search.locations import LOCATIONS_ID, ROW_MASK, LocatedRows
 from elanus.search.masks import among_elements
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
-from elanus.search.plan.drivers import BARRIER, SEGMENT_US, Steps
+from elanus.search.plan.drivers import BARRIER, SEGMENT_US, Steps, run_together
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.profiling import note_vector_search
 from elanus.search.ranking.boost import boost_scores
@@ -92,6 +94,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     _estimates: dict[int, tuple[Source, EstimatedRows]] = {}
     _shares_k: bool = False
     _sources: dict[int, Source] = {}
+    _unmasked: dict[int, Source] = {}
+    """The sources of a search within given groups, before they are restricted to those."""
     _depths: dict[int, int] | None = None
     _cutoffs: Sequence[float] = ()
     _held_count: int = 0
@@ -108,12 +112,14 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             bind = partial(parse_filter, schema=self.schema, timezone=read.timezone, casts=read.casts)
             self._boosts = [bind(boost.filter) for boost in vector.boosting.boosts]
         if self.are_vectors_on_disk:
-            self.are_vectors_on_disk = vector.is_plain and vector.radius is None and not params.get(EXACT)
+            ranks_by_distance = vector.is_plain or vector.grouping is not None
+            self.are_vectors_on_disk = ranks_by_distance and vector.radius is None and not params.get(EXACT)
         self.params, self.is_background, self.shape = params, BACKGROUND in params, f"{vector.metric}{params}"
-        self._request = VectorSearch(vector.queries, vector.k, Metric(vector.metric), params)
+        k = vector.k if vector.grouping is None else choose_first_k(vector.k, vector.grouping)
+        self._request = VectorSearch(vector.queries, k, Metric(vector.metric), params)
         self._larger_is_better = self._request.metric.larger_is_better
         self._selection = self.new_selection()
-        if vector.k >= SHARED_K_MIN and len(self.readers) > 1:  # Any parameter asks for a depth of its own.
+        if k >= SHARED_K_MIN and len(self.readers) > 1:  # Any parameter asks for a depth of its own.
             self._shares_k = params.keys() <= {BACKGROUND} and vector.queries.dtype is _FLOAT32
 
     def use_statistics(self, statistics: FilteredPlan[QueryResult], result: QueryResult) -> None:
@@ -121,32 +127,32 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         assert weighted is not None
         self.vector, self.params = weighted, with_range(weighted)
         self.shape = f"{weighted.metric}{self.params}"
-        self._request = VectorSearch(weighted.queries, weighted.k, self._request.metric, self.params)
+        self._request = VectorSearch(weighted.queries, self._request.k, self._request.metric, self.params)
 
     def abandon(self) -> None:
         super().abandon()
-        self._candidates, self._estimates, self._sources = {}, {}, {}
+        self._candidates, self._estimates, self._sources, self._unmasked = {}, {}, {}, {}
 
     # --- each segment -----------------------------------------------------------------------------------------------
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
         reader, vector, request = self.readers[position], self.vector, self._request
         mask = yield from self._selection.select(reader, budget)
-        grouping = vector.grouping
-        if grouping is not None and grouping.among is not None:
-            mask = yield row_groups_us(reader, grouping), partial(rows_among, reader, grouping, grouping.among, mask)
         if (mask is not None and not mask.count) or (source := self._find_source(position, mask)) is None:
             return
-        hit_count = min(vector.k * (1 if grouping is None else grouping.size), source.passing) * len(vector.queries)
-        if hit_count > SMALL_ROWS and vector.radius is None and grouping is None:  # Otherwise there may be far fewer.
+        if vector.grouping is not None:
+            yield from self._search_for_groups(source, mask, vector.grouping, budget)
+            return
+        hit_count = min(vector.k, source.passing) * len(vector.queries)
+        if hit_count > SMALL_ROWS and vector.radius is None:  # Otherwise there may be far fewer.
             field_bytes = sum(map(reader.value_bytes, self.read.output_field_ids))
             check_response_size(self.read, hit_count * (HIT_BYTES + field_bytes))
         count_max = self.masking.thresholds.candidates_max
-        if grouping or vector.boosting or vector.segment_chain or hit_count > count_max:
+        if vector.boosting or vector.segment_chain or hit_count > count_max:
             self.parts[position] = yield from self._search_alone(source, hit_count)
         else:
             if self._shares_k:
                 request = yield from self._reduce_to_share(source)
-            if self.are_vectors_on_disk and source.scorer.codes is not None:
+            if self._is_estimated(source):
                 self._estimates[position] = source, (yield from self._estimate(source, request))
                 self._held_count += hit_count
             else:
@@ -160,6 +166,30 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self.parts[position] = yield from self._collect()
         if position in self.parts:
             yield from self.bound_memory(position)
+
+    def _search_for_groups(
+        self, source: Source, mask: RowMask | None, grouping: Grouping, budget: LoopBudget
+    ) -> Steps[None]:
+        """Leave the first candidates of the rows in `mask` for `_collect_groups`, unless all would be too many."""
+        position, reader, request = source.position, self.readers[source.position], self._request
+        if grouping.among is not None:
+            self._unmasked[position] = source
+            among = yield row_groups_us(reader, grouping), partial(rows_among, reader, grouping, grouping.among, mask)
+            if not among.count or (restricted := self._find_source(position, among)) is None:
+                return
+            source = restricted
+        self._sources[position] = source
+        if len(self.readers) * request.k * len(request.queries) > collector.ENTRIES_MAX:
+            return
+        if self._shares_k:
+            request = yield from self._reduce_to_share(source)
+        if self._is_estimated(source):
+            self._estimates[source.position] = source, (yield from self._estimate(source, request))
+        else:
+            self._candidates[source.position] = yield from self._find_candidates(source, request, budget)
+
+    def _is_estimated(self, source: Source) -> bool:
+        return self.are_vectors_on_disk and source.scorer.codes is not None
 
     def _reduce_to_share(self, source: Source) -> Steps[VectorSearch]:
         """Wait until all segments have counted their passing rows, and return the search for this one's share of k."""
@@ -176,7 +206,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
         Collecting some of them early would make the hits depend on the order in which the segments finish.
         """
-        k, sources = self.vector.k, self._sources
+        k, sources = self._request.k, self._sources
         passing = sum(source.passing for source in sources.values())
         depths = dict.fromkeys(sources, k)
         for position, source in sources.items():
@@ -211,9 +241,12 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         passing = scorer.planner.row_count if mask is None else mask.count
         return Source(position, scorer, mask, passing) if passing else None
 
-    def _find_candidates(self, source: Source, request: VectorSearch) -> Steps[Candidates]:
-        nearest = yield from self._score(source, request, _NO_BUDGET)
-        return locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys)
+    def _find_candidates(
+        self, source: Source, request: VectorSearch, budget: LoopBudget = _NO_BUDGET
+    ) -> Steps[Candidates]:
+        nearest = yield from self._score(source, request, budget)
+        k = 0 if self.vector.grouping is None else source.passing  # Any row may start a group.
+        return locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys, k)
 
     def _score(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
         """Return the source's `request.k` nearest rows, and one more if a tie would have to be broken by key."""
@@ -281,13 +314,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def _search_alone(self, source: Source, hit_count: int) -> Steps[Hits]:
         """Return the hits of one segment, in chunks of queries. Raises RequestError if it has too many."""
         vector = self.vector
-        search: Callable[[Source, VectorQuery], Steps[Hits]] = self._search_rows
-        if vector.grouping is not None:
-            search = self._search_groups if source.scorer.lists is None else self._search_owners
         field_bytes = sum(map(self.readers[source.position].value_bytes, self.read.output_field_ids))
         parts, size_bytes = list[Hits](), 0.0
         for queries in query_chunks(vector.queries, hit_count // len(vector.queries) * (SORTING_BYTES + field_bytes)):
-            parts.append((yield from search(source, replace(vector, queries=queries))))
+            parts.append((yield from self._search_rows(source, replace(vector, queries=queries))))
             if hit_count > SMALL_ROWS:
                 size_bytes += len(parts[-1].scores) * (HIT_BYTES + field_bytes)
                 check_response_size(self.read, size_bytes)
@@ -318,49 +348,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         hits = apply_chain(hits, vector.segment_chain, turned=not larger)
         return merge_hits([hits], len(hits.counts), vector.k, larger or vector.segment_chain.writes_score)
 
-    def _search_groups(self, source: Source, vector: VectorQuery) -> Steps[Hits]:
-        """Return the segment's top k groups."""
-        assert vector.grouping is not None
-        metric = self._request.metric
-
-        def find_nearest(queries: Rows, k: int, mask: RowMask | None) -> Steps[BestRows]:
-            request = VectorSearch(vector.queries[queries], k, metric, self.params)
-            return self._find_nearest(replace(source, mask=mask), request, _NO_BUDGET)
-
-        reader, larger = self.readers[source.position], self._larger_is_better
-        search = GroupedSearch(reader, vector, vector.grouping, source.mask, larger, find_nearest)
-        return search.steps((), self.visibility.timestamp, source.position)
-
-    def _search_owners(self, source: Source, vector: VectorQuery) -> Steps[Hits]:
-        """Return the k rows with the best elements, each with its best elements.
-
-        Fetch more and more of the nearest elements until there are enough rows (full ones, in a strict search).
-        """
-        grouping, passing = vector.grouping, source.passing
-        assert grouping is not None
-        k = min(max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * vector.k * grouping.size), passing)
-        while True:
-            request = VectorSearch(vector.queries, k, self._request.metric, self.params)
-            nearest = yield from self._find_nearest(source, request, _NO_BUDGET)
-            found = locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys)
-            hits: Hits = yield estimate_choice_us(self.readers, [found], k), partial(self._group_by_row, vector, found)
-            if k == passing:
-                return hits
-            queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
-            groups = np.zeros(len(hits.counts), np.int64)
-            np.maximum.at(groups, queries, group_positions(hits) + 1)
-            is_full = hits.counts == vector.k * grouping.size if grouping.is_strict else groups == vector.k
-            if (is_full | (nearest.rows[:, -1] < 0)).all():
-                return hits
-            k = min(GROWTH * k, passing)
-
-    def _group_by_row(self, vector: VectorQuery, found: Candidates) -> Hits:
-        """Group the nearest elements by row. Runs on any thread."""
-        if found.frontier is not None:  # An unseen element with the same score may have a smaller key.
-            found = replace(found, locations=np.where(found.scores == found.frontier[:, None], -1, found.locations))
-        hits, _ = choose_hits(self.readers, [found], found.depth, self._larger_is_better)
-        return merge_searched([replace(hits, groups=hits.keys)], vector)
-
     # --- the collector ----------------------------------------------------------------------------------------------
     def combine(self, parts: Sequence[Hits]) -> Hits:
         return merge_searched(parts, replace(self.vector, node_chain=None))
@@ -368,7 +355,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def merge(self) -> Steps[None]:
         vector, found = self.vector, self._candidates
         is_alone = len(found) == 1 and not self.parts and not self._estimates
-        if is_alone and found[min(found)].frontier is None and not self.readers[min(found)].may_repeat_keys:
+        if vector.grouping is not None and self._sources:
+            with stage("reduce", parts=len(self._sources)):
+                hits = yield from self._collect_groups()
+        elif is_alone and found[min(found)].frontier is None and not self.readers[min(found)].may_repeat_keys:
             hits = _as_hits(found.popitem()[1])
         elif found or self._estimates or self.parts:
             with stage("reduce", parts=len(found) + len(self._estimates) + len(self.parts)):
@@ -392,6 +382,44 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         found, estimates = list(map(self._candidates.__getitem__, sorted(self._candidates))), self._estimates
         self._candidates, self._estimates, self._held_count = {}, {}, 0
         return self._rescore_and_choose(found, estimates) if estimates else self._choose(found, self._request)
+
+    def _collect_groups(self) -> Steps[Hits]:
+        """Return the best groups of all sources."""
+        sources = [self._sources[position] for position in sorted(self._sources)]
+        self._searched_row_count = sum(self.readers[source.position].row_count for source in sources)
+        rescored = [source for source in sources if self._is_estimated(source)]
+        alone = [source for source in sources if not self._is_estimated(source)]
+        units = [Unit([source], has_ties=not self.readers[source.position].may_repeat_keys) for source in alone]
+        if rescored:
+            units.append(Unit(rescored, has_ties=True))
+        if not (self._candidates or self._estimates):
+            return (yield from self._collect_groups_in_turns(units))
+        first = [self._candidates.pop(source.position) for source in alone]
+        if rescored:
+            estimates = [self._estimates.pop(source.position)[1] for source in rescored]
+            first.append((yield from self._rescore(rescored, estimates, self._request)))
+        return (yield from self._new_collector(self.vector, units).collect(first))
+
+    def _collect_groups_in_turns(self, units: Sequence[Unit]) -> Steps[Hits]:
+        """Search the units for a few queries at a time. Raises RequestError if the hits are too many."""
+        passing = [sum(source.passing for source in unit.sources) for unit in units]
+        depths = [choose_depth(self._request.k, count / sum(passing)) for count in passing]
+        field_bytes = sum(map(self.readers[0].value_bytes, self.read.output_field_ids))
+        parts, size_bytes, step = [], 0.0, max(1, collector.ENTRIES_MAX // sum(depths))
+        for start in range(0, len(self.vector.queries), step):
+            vector = replace(self.vector, queries=self.vector.queries[start : start + step])
+            pairs = zip(units, depths, strict=True)
+            searches = [self._search_sources(unit.sources, vector.queries, depth) for unit, depth in pairs]
+            first = yield from run_together(searches)
+            parts.append((yield from self._new_collector(vector, units).collect(first)))
+            size_bytes += len(parts[-1].scores) * (HIT_BYTES + field_bytes)
+            check_response_size(self.read, size_bytes)
+        return parts[0] if len(parts) == 1 else (yield merging_us(parts), partial(of_all_chunks, parts))
+
+    def _new_collector(self, vector: VectorQuery, units: Sequence[Unit]) -> collector.GroupCollector:
+        unmasked = [self._unmasked[position] for position in sorted(self._unmasked)]
+        larger = self._larger_is_better
+        return collector.GroupCollector(self.readers, vector, units, unmasked, self._search_sources, larger)
 
     def _rescore_and_choose(
         self, found: list[Candidates], estimates: dict[int, tuple[Source, EstimatedRows]]
@@ -433,12 +461,20 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def _search_again(self, shallow: Candidates, request: VectorSearch) -> Steps[Candidates]:
         """Return the candidates of the same sources for another search."""
-        if not shallow.are_rescored:
-            return (yield from self._find_candidates(shallow.sources[0], request))
-        estimates = []
-        for source in shallow.sources:
-            estimates.append((yield from self._estimate(source, request)))  # noqa: PERF401 (it yields)
-        return (yield from self._rescore(shallow.sources, estimates, request))
+        if shallow.are_rescored:
+            return self._estimate_and_rescore(shallow.sources, request)
+        return self._find_candidates(shallow.sources[0], request)
+
+    def _search_sources(self, sources: Sequence[Source], queries: np.ndarray, depth: int) -> Steps[Candidates]:
+        """Return the candidates of one source, or of several whose estimates are rescored together."""
+        request = self._request.for_queries(queries, depth)
+        if self._is_estimated(sources[0]):
+            return self._estimate_and_rescore(sources, request)
+        return self._find_candidates(sources[0], request)
+
+    def _estimate_and_rescore(self, sources: Sequence[Source], request: VectorSearch) -> Steps[Candidates]:
+        estimates = yield from run_together([self._estimate(source, request) for source in sources])
+        return (yield from self._rescore(sources, estimates, request))
 
     def _fetch(self, hits: Hits) -> Steps[Hits]:
         """Return the hits with the output fields, and with their keys. Raises RequestError if they are too large."""

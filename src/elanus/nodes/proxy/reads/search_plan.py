@@ -152,7 +152,8 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     def grouped(self, grouping: Grouping) -> SearchPlan:
         """Return a copy of the plan with this grouping."""
-        return msgspec.structs.replace(self, vector=msgspec.structs.replace(self.vector, grouping=grouping))
+        vector = msgspec.structs.replace(self.vector, grouping=grouping, refusal="")
+        return msgspec.structs.replace(self, vector=vector)
 
 
 def search_plan(entry: CollectionEntry, request: SearchRequest, *, is_part: bool = False) -> SearchPlan:
@@ -263,7 +264,7 @@ def _vector_query(
         radius=radius,
         range_filter=range_filter,
         grouping=grouping,
-        refusal=refusal,
+        refusal=refusal if grouping is None else "",  # Each round raises the width to its depth.
         may_walk=bool(field.dimension) and not _is_exhaustive(index, checked),
     )
 

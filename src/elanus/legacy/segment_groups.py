@@ -1,17 +1,7 @@
-"""Grouped search of one segment: fetch more and more of the nearest rows until there are enough groups.
+"""The grouped search of one segment, from before `GroupCollector` grouped the candidates of all.
 
-Each round fetches the k nearest rows for the queries that still lack groups. A query is done when its rows hold
-`vector.k` groups (full ones, in a strict search), or when no rows remain: either all eligible rows were fetched, or the
-search returned fewer than k because the rest are out of range. The nearest k rows determine the best groups. No unseen
-row is better than a seen one, so once there are enough groups no unseen row can start a better one, and a full group
-already has its best members. Ties are broken by key, so if rows are not in key order, rows that tie with the last one
-count as unseen.
-
-If the field has few values, or nearly all rows near a query share one value, this alone would rank every row. So once a
-query has all members of a group that the result can hold, its next round excludes that group and finds the nearest rows
-of the others. Queries that exclude the same groups are searched as one batch. While there would be many batches, one
-deeper round for all queries is cheaper. k grows by the factor `GROWTH` each round, up to the number of remaining rows,
-at which point every query is done.
+Each round fetches the k nearest rows for the queries that still lack groups, without the groups that they have in full.
+k grows by the factor `GROWTH` each round, up to the number of remaining rows, at which point every query is done.
 """
 
 from __future__ import annotations

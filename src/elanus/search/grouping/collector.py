@@ -1,0 +1,288 @@
+"""The collector of a grouped search: it groups the candidates of all segments, and asks for more where they may count.
+
+Each segment first gives its share of the nearest rows, and each `Round` then names the deeper searches. A round depends
+only on those before it, so the hits do not depend on the order in which segments finish. The key and the group of a
+candidate are read once, for all segments together.
+
+Searches mask out groups. Of equal keys only the best counts, and a mask could hide it in another group. So the
+collector looks up the keys of its hits, scores such duplicates, and repeats the rounds with them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple, TypeAlias
+
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.base.runtime.offload import HIT_US
+from elanus.index.contract import RowMask
+from elanus.model.columns import Column, Rows, concatenate
+from elanus.model.reads import Hits, VectorQuery
+from elanus.search.candidates import Candidates, Source
+from elanus.search.grouping.keys import find_groups, group_values, make_lenient, row_groups, row_groups_us
+from elanus.search.grouping.reduce import group_codes
+from elanus.search.grouping.rounds import (
+    DeeperSearch,
+    Entries,
+    GroupFilter,
+    GroupSearch,
+    Round,
+    Unit,
+    concatenate_entries,
+)
+from elanus.search.locations import LOCATIONS_ID, ROW_BITS, ROW_MASK, VISIT_US, LocatedRows
+from elanus.search.plan.drivers import Steps, run_together
+from elanus.segment.reader import SegmentReader
+
+ENTRIES_MAX: Final = 1 << 19
+"""Limit on the candidates of one round, unless a single query needs more. More queries take turns."""
+
+SearchSources: TypeAlias = Callable[[Sequence[Source], np.ndarray, int], Steps[Candidates]]
+"""Searches the sources of a unit for these queries, to a depth. The result has a frontier unless no row is left."""
+
+
+class _Outcome(NamedTuple):
+    """The hits of the queries that a round has settled, and the entries of the others with their searches.
+
+    None of them counts if there are `duplicates`: for a query, a source of unseen rows with the keys of its hits.
+    """
+
+    hits: Entries
+    entries: Entries
+    searches: list[DeeperSearch]
+    duplicates: list[tuple[int, Source]]
+
+
+class GroupCollector:
+    """Finds the best `vector.k` groups of each of `vector.queries` among the rows of `units`. It runs once.
+
+    If the units have only the rows of some groups (`Grouping.among`), `unmasked` has all sources in full.
+    """
+
+    def __init__(
+        self,
+        readers: Sequence[SegmentReader],
+        vector: VectorQuery,
+        units: Sequence[Unit],
+        unmasked: Sequence[Source],
+        search_sources: SearchSources,
+        larger_is_better: bool,
+    ) -> None:
+        assert vector.grouping is not None
+        self._readers, self._queries, self._grouping = readers, vector.queries, vector.grouping
+        self._search_sources = search_sources
+        self._finds_elements = units[0].sources[0].scorer.lists is not None
+        unit_of = np.zeros(len(readers), np.int64)
+        for number, unit in enumerate(units):
+            for source in unit.sources:
+                unit_of[source.position] = number
+        self._search = GroupSearch(
+            grouping=vector.grouping,
+            limit=vector.k,
+            query_count=len(vector.queries),
+            larger_is_better=larger_is_better,
+            units=units,
+            unit_of=unit_of,
+            may_exclude=not self._finds_elements,  # A mask of all elements costs more than one row's would.
+        )
+        self._needs_keys = True
+        self._masked = {source.position: source for source in unmasked}
+        """The sources, by position, of which a mask has hidden rows."""
+
+    def collect(self, first: Sequence[Candidates]) -> Steps[Hits]:
+        """Return the groups, with locations in place of fields, given the first candidates of each unit."""
+        is_alone = len(first) == 1 and len(self._masked) <= 1
+        self._needs_keys = not is_alone or first[0].are_rescored or not self._search.units[0].has_ties
+        queries = np.arange(len(self._queries))
+        parts = yield from self._settle((yield from self._read([(queries, candidates) for candidates in first])))
+        hits: Hits = yield HIT_US * sum(len(part.scores) for part in parts), partial(self._as_hits, parts)
+        return hits
+
+    # --- rounds -----------------------------------------------------------------------------------------------------
+    def _settle(self, first: Entries) -> Steps[list[Entries]]:
+        """Return the hits, in parts of some queries each."""
+        parts, waiting = [], [first]
+        while waiting:
+            entries = waiting.pop()
+            is_sorted = entries is first and not self._needs_keys
+            cost_us = HIT_US * len(entries.scores) + VISIT_US * len(self._masked)
+            outcome: _Outcome = yield cost_us, partial(self._run_round, entries, is_sorted)
+            if outcome.duplicates:
+                first = concatenate_entries([first, (yield from self._score_duplicates(outcome.duplicates))])
+                waiting.append(first.take(np.isin(first.queries, entries.queries).nonzero()[0]))
+                continue
+            hits, entries, searches, _ = outcome
+            parts.append(hits)
+            is_large = sum(search.depth * len(search.queries) for search in searches) > ENTRIES_MAX
+            if is_large and entries.queries.min() < entries.queries.max():
+                waiting += yield cost_us, partial(_halve, entries)
+            elif searches:
+                waiting.append((yield from self._deepen(entries, searches)))
+        return parts
+
+    def _run_round(self, entries: Entries, is_sorted: bool) -> _Outcome:
+        round_ = Round(self._search, entries, is_sorted=is_sorted)
+        hits = entries.take(round_.hits)
+        duplicates = self._find_hidden_duplicates(entries, hits)
+        searches = [] if duplicates else round_.plan_searches()
+        if not searches:
+            return _Outcome(hits, entries, searches, duplicates)
+        is_open = np.zeros(len(self._queries), np.bool_)
+        is_open[np.concatenate([search.queries for search in searches])] = True
+        kept = is_open[entries.queries].nonzero()[0]
+        if len(kept) < len(entries.queries):
+            entries = entries.take(kept)
+            searches = [search._replace(frontiers=kept.searchsorted(search.frontiers)) for search in searches]
+        return _Outcome(hits.take((~is_open[hits.queries]).nonzero()[0]), entries, searches, duplicates)
+
+    def _deepen(self, entries: Entries, searches: Sequence[DeeperSearch]) -> Steps[Entries]:
+        """Return the entries with the candidates of the deeper searches, which have the new frontiers."""
+        results = yield from run_together(list(map(self._search_deeper, searches)))
+        searched = [(search.queries, deeper) for search, deeper in zip(searches, results, strict=True) if deeper]
+        depths = entries.depths.copy()
+        depths[np.concatenate([search.frontiers for search in searches])] = 0
+        parts = [entries._replace(depths=depths)]
+        if not searched:
+            return parts[0]
+        parts.append((yield from self._read(searched)))
+        joined: Entries = yield HIT_US * len(depths), partial(concatenate_entries, parts)
+        return joined
+
+    def _search_deeper(self, search: DeeperSearch) -> Steps[Candidates | None]:
+        """Return the candidates of a search, or None if its mask leaves no row."""
+        sources = self._search.units[search.unit].sources
+        if search.groups is not None:
+            self._masked = {source.position: source for source in sources} | self._masked
+            cost_us = sum(row_groups_us(self._readers[source.position], self._grouping) for source in sources)
+            sources = yield cost_us, partial(self._mask_sources, sources, search.groups)
+        if not sources:
+            return None
+        return (yield from self._search_sources(sources, self._queries[search.queries], search.depth))
+
+    # --- masks ------------------------------------------------------------------------------------------------------
+    def _mask_sources(self, sources: Sequence[Source], groups: GroupFilter) -> list[Source]:
+        """Return the sources with only the rows that pass the filter, without those that have none."""
+        masks = [self._build_mask(source, groups) for source in sources]
+        pairs = zip(sources, masks, strict=True)
+        return [replace(source, mask=mask, passing=mask.count) for source, mask in pairs if mask.count]
+
+    def _build_mask(self, source: Source, groups: GroupFilter) -> RowMask:
+        reader = self._readers[source.position]
+        known = row_groups(reader, self._grouping)
+        members = groups.locations[groups.locations >> ROW_BITS == source.position] & ROW_MASK
+        passes = np.zeros(len(known.examples), np.bool_)
+        passes[known.codes[members]] = True
+        if groups.values is None:
+            passes = ~passes
+        elif np.count_nonzero(passes) < len(groups.values):  # It may have unseen rows of the other groups.
+            passes = find_groups(reader, self._grouping, known, groups.values)
+        mask = RowMask.of(passes[known.codes])
+        if source.scorer.lists is not None:
+            mask = source.scorer.lists.elements_in(mask) or mask
+        return mask if source.mask is None else source.mask.intersect(mask.keep)
+
+    def _find_hidden_duplicates(self, entries: Entries, hits: Entries) -> list[tuple[int, Source]]:
+        """Return, for a query, the rows of a masked source that have a hit's key, another group, and no entry."""
+        duplicates: list[tuple[int, Source]] = []
+        if hits.keys is None or self._finds_elements:  # Elements are grouped by their key.
+            return duplicates
+        for position, source in self._masked.items():
+            owners, rows = self._find_in_other_groups(source, hits, hits.keys)
+            for query in set(hits.queries[owners].tolist()):
+                own = np.unique(rows[hits.queries[owners] == query])
+                unseen = own[~np.isin(own | position << ROW_BITS, entries.locations[entries.queries == query])]
+                if len(unseen):
+                    mask = RowMask.of_rows(unseen, self._readers[position].row_count)
+                    duplicates.append((query, replace(source, mask=mask, passing=mask.count)))
+        return duplicates
+
+    def _find_in_other_groups(self, source: Source, hits: Entries, keys: Column) -> tuple[Rows, Rows]:
+        """Return the pairs of a hit and a row of the source that has its key, but not its group."""
+        reader = self._readers[source.position]
+        owners, rows = reader.find(keys.values)
+        rows = rows.astype(np.int64, copy=False)
+        is_other = hits.locations[owners] != (rows | source.position << ROW_BITS)
+        if source.mask is not None:
+            is_other &= source.mask.contains(rows)
+        owners, rows = owners[is_other], rows[is_other]
+        if not len(rows):
+            return owners, rows
+        groups = group_values(reader, make_lenient(self._grouping), rows)
+        codes = group_codes(concatenate([hits.groups.take(owners), groups]))
+        is_other = codes[: len(rows)] != codes[len(rows) :]
+        return owners[is_other], rows[is_other]
+
+    def _score_duplicates(self, duplicates: Sequence[tuple[int, Source]]) -> Steps[Entries]:
+        queries = [np.array([query]) for query, _ in duplicates]
+        searches = [
+            self._search_sources([source], self._queries[[query]], source.passing) for query, source in duplicates
+        ]
+        results = yield from run_together(searches)
+        return (yield from self._read(list(zip(queries, results, strict=True))))
+
+    # --- keys and groups --------------------------------------------------------------------------------------------
+    def _read(self, searched: Sequence[tuple[Rows, Candidates]]) -> Steps[Entries]:
+        """Return the candidates of these queries as entries. The first segment stands for all in what that costs."""
+        reader, count = self._readers[0], sum(candidates.scores.size for _, candidates in searched)
+        field_ids = (reader.primary_id, self._grouping.field_id, *self._grouping.further_field_ids)
+        visit_us = VISIT_US + reader.decode_us(field_ids, count // len(searched))
+        entries: Entries = yield HIT_US * count + visit_us * len(searched), partial(self._read_entries, searched)
+        return entries
+
+    def _read_entries(self, searched: Sequence[tuple[Rows, Candidates]]) -> Entries:
+        columns = zip(*[self._flatten(queries, candidates) for queries, candidates in searched], strict=True)
+        queries, scores, locations, depths, *elements = map(np.concatenate, columns)
+        distinct, inverse = locations, None
+        if len(self._queries) > 1:  # The queries of a batch may share most of their rows.
+            distinct, inverse = np.unique(locations, return_inverse=True)
+        located = LocatedRows(self._readers, distinct)
+        groups = located.compute(lambda reader, rows: group_values(reader, self._grouping, rows))
+        keys = self._take_keys(located) if self._needs_keys else None
+        if inverse is not None:
+            groups, keys = groups.take(inverse), None if keys is None else keys.take(inverse)
+        return Entries(queries, scores, locations, depths, elements[0] if elements else None, groups, keys)
+
+    def _flatten(self, queries: Rows, candidates: Candidates) -> list[np.ndarray]:
+        """Return the queries, scores, locations and depths of the candidates, and their elements if they have any."""
+        is_row = candidates.locations >= 0
+        depths = np.zeros(is_row.shape, np.int64)
+        if candidates.frontier is not None:
+            lines = (~np.isnan(candidates.frontier)).nonzero()[0]
+            last: Rows | int = -1
+            if candidates.are_rescored:  # They are in no order.
+                costs = -candidates.scores if self._search.larger_is_better else candidates.scores
+                last = np.where(is_row, costs, -np.inf)[lines].argmax(axis=1)
+            depths[lines, last] = candidates.depth
+        matrices = [candidates.scores, candidates.locations, depths]
+        if candidates.elements is not None:
+            matrices.append(candidates.elements)
+        return [queries[is_row.nonzero()[0]], *[matrix[is_row] for matrix in matrices]]
+
+    def _take_keys(self, located: LocatedRows) -> Column:
+        (keys,) = located.take((self._readers[0].primary_id,)).values()
+        return keys
+
+    def _as_hits(self, parts: Sequence[Entries]) -> Hits:
+        parts = [part for part in parts if len(part.scores)] or parts[:1]
+        hits = parts[0]
+        if len(parts) > 1:
+            hits = concatenate_entries(parts)
+            hits = hits.take(hits.queries.argsort(kind="stable"))
+        return Hits(
+            counts=np.bincount(hits.queries, minlength=len(self._queries)),
+            keys=self._take_keys(LocatedRows(self._readers, hits.locations)) if hits.keys is None else hits.keys,
+            scores=hits.scores,
+            fields={LOCATIONS_ID: Column(hits.locations)},
+            groups=hits.groups,
+            elements=hits.elements,
+        )
+
+
+def _halve(entries: Entries) -> list[Entries]:
+    """Split the entries of two or more queries into those of the later half of them, and those of the earlier."""
+    queries = np.unique(entries.queries)
+    is_later = entries.queries >= queries[len(queries) // 2]
+    return [entries.take(is_later.nonzero()[0]), entries.take((~is_later).nonzero()[0])]

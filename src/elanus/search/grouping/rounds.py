@@ -1,0 +1,262 @@
+"""One round of a grouped search: group the candidates so far, and choose the searches that could change the result.
+
+The last candidate of a search is its *frontier*: no unseen row of its unit comes before it in the order of the hits. A
+unit is searched deeper for a query
+
+- while its frontier is before the best hit of the k-th group, since an unseen row could start a better group;
+- then, in a strict search, while it is before the worst member, since an unseen row could be a better one. Such a
+  search is restricted to the incomplete groups, which most segments do not have;
+- or, in any other search, if it has a member of a short group and has given fewer rows than it would alone.
+
+If a field has few values, or nearly all rows near a query share one, this alone would rank every row. So deep searches
+exclude the groups that are *complete*: full, with all members before every frontier. Queries with the same unit, depth
+and groups are searched as one batch.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from elanus.index.contract import Bools, Floats
+from elanus.model.columns import Column, Rows, concatenate
+from elanus.model.reads import Grouping
+from elanus.search.candidates import Source
+from elanus.search.grouping.reduce import group_codes, grouped_rows, is_among
+from elanus.search.locations import ROW_BITS
+from elanus.search.merging.reduce import drop_repeated_keys, hit_ranks, rank_keys
+
+GROWTH: Final = 4
+"""Factor by which the depth grows in each round."""
+FIRST_K_MIN: Final = 64
+FIRST_ROWS_PER_HIT: Final = 2
+"""Rows that all segments together give in the first round, per requested hit."""
+BATCHES_MAX: Final = 16
+"""Limit on the batches of one unit in a round, as long as a search without masks is cheap."""
+DEEP_SHARE: Final = 16
+"""A search is close to ranking every row once it fetches one row in this many."""
+
+
+def choose_first_k(limit: int, grouping: Grouping) -> int:
+    """Return the number of nearest rows in which `limit` groups are sought at first."""
+    return max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * limit * grouping.size)
+
+
+class Unit(NamedTuple):
+    """What one search covers: one source, or all whose estimates are rescored together.
+
+    With `has_ties`, its candidates include each row that ties with the frontier and has a smaller key.
+    """
+
+    sources: Sequence[Source]
+    has_ties: bool
+
+
+class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
+    """A search for the best `limit` groups of `query_count` queries. `unit_of` has the unit of each segment."""
+
+    grouping: Grouping
+    limit: int
+    query_count: int
+    larger_is_better: bool
+    units: Sequence[Unit]
+    unit_of: Rows
+    may_exclude: bool
+
+
+class Entries(NamedTuple):
+    """Candidates as columns. `depths` is 0, except at a frontier, where it is the depth of the search that it ends.
+
+    `keys` is None if the locations are in key order and no key repeats.
+    """
+
+    queries: Rows
+    scores: Floats
+    locations: Rows
+    depths: Rows
+    elements: Rows | None
+    groups: Column
+    keys: Column | None
+
+    def take(self, entries: Rows) -> Entries:
+        """Return the entries at these indexes."""
+        columns: list[Any] = [None if column is None else column.take(entries) for column in self]
+        return Entries(*columns)
+
+
+def concatenate_entries(parts: Sequence[Entries]) -> Entries:
+    """Concatenate one or more sets of entries."""
+    joined: list[Any] = []
+    for columns in zip(*parts, strict=True):
+        if columns[0] is None:
+            joined.append(None)
+        else:
+            joined.append(concatenate(columns) if isinstance(columns[0], Column) else np.concatenate(columns))
+    return Entries(*joined)
+
+
+class GroupFilter(NamedTuple):
+    """The groups that have the rows at `locations`. A search excludes them or, given their `values`, all others."""
+
+    locations: Rows
+    values: Column | None
+
+
+class DeeperSearch(NamedTuple):
+    """A search of one unit. It replaces the entries `frontiers` as the frontiers of its queries."""
+
+    unit: int
+    queries: Rows
+    depth: int
+    groups: GroupFilter | None
+    frontiers: Rows
+
+
+class _Batch(NamedTuple):
+    """What the queries of one search share. The groups with these `codes` are excluded, or else all others."""
+
+    unit: int
+    depth: int
+    codes: tuple[int, ...] = ()
+    is_restricted: bool = False
+
+
+class Round:
+    """The groups of some entries. `hits` are the entries of the result so far, group by group.
+
+    An entry's *place* is its index in the order of query, score and key. `is_sorted` says that the entries are in that
+    order, without repeated keys.
+    """
+
+    def __init__(self, search: GroupSearch, entries: Entries, *, is_sorted: bool) -> None:
+        self._search, self._entries = search, entries
+        self._order = self._places = distinct = np.arange(len(entries.scores))
+        if not is_sorted:
+            ranks = hit_ranks(entries.locations if entries.keys is None else rank_keys(entries.keys), entries.elements)
+            costs = -entries.scores if search.larger_is_better else entries.scores
+            self._order = np.lexsort((ranks, costs, entries.queries))
+            self._places = np.empty_like(self._order)
+            self._places[self._order] = distinct
+            distinct = drop_repeated_keys(self._order, entries.queries, ranks)
+        if search.grouping.among is not None:
+            distinct = distinct[is_among(entries.groups, search.grouping.among)[distinct]]
+        self._codes = group_codes(entries.groups)
+        self.hits, members = grouped_rows(distinct, entries.queries, self._codes, search.limit, search.grouping.size)
+        self._is_first = members == 0
+        self._firsts = self.hits[self._is_first]
+        """The best hit of each group."""
+        self._group_counts = np.bincount(entries.queries[self._firsts], minlength=search.query_count)
+        self._group_stops = self._group_counts.cumsum()
+
+    def plan_searches(self) -> list[DeeperSearch]:
+        """Return the searches that could change the hits."""
+        search, entries = self._search, self._entries
+        frontiers = entries.depths.nonzero()[0]
+        if not len(frontiers):
+            return []
+        queries, units = entries.queries[frontiers], self._find_units(frontiers)
+        reaches, never = self._find_reaches(frontiers, units), len(self._order)
+        last_starts, has_all = np.full(search.query_count, never), self._group_counts == search.limit
+        last_starts[has_all] = self._places[self._firsts[self._group_stops[has_all] - 1]]
+        is_open = reaches < last_starts[queries]
+        size = search.grouping.size
+        if size == 1 and not is_open.any():
+            return []
+        lacks_groups = np.zeros(search.query_count, np.bool_)
+        lacks_groups[queries[is_open]] = True
+        sizes = np.bincount(self._is_first.cumsum() - 1)
+        ends = np.where(sizes == size, self._places[self.hits[sizes.cumsum() - 1]], never)
+        owners = entries.queries[self._firsts]
+        if size > 1 and search.grouping.is_strict:
+            worst_members = np.zeros(search.query_count, np.int64)
+            np.maximum.at(worst_members, owners, ends)
+            is_open |= ~lacks_groups[queries] & (reaches < worst_members[queries])
+        elif size > 1:
+            is_open |= ~lacks_groups[queries] & self._find_shallow(frontiers, units, (sizes < size).repeat(sizes))
+        if not is_open.any():
+            return []
+        horizons = np.full(search.query_count, never)
+        np.minimum.at(horizons, queries, reaches)
+        is_complete = ends <= horizons[owners]
+        batches: dict[_Batch, list[int]] = {}
+        for frontier, unit in zip(frontiers[is_open].tolist(), units[is_open].tolist(), strict=True):
+            batches.setdefault(self._choose_batch(frontier, unit, lacks_groups, is_complete), []).append(frontier)
+        return self._build_searches(self._drop_costly_masks(batches))
+
+    def _find_units(self, entries: Rows) -> Rows:
+        return self._search.unit_of[self._entries.locations[entries] >> ROW_BITS]
+
+    def _find_reaches(self, frontiers: Rows, units: Rows) -> Rows:
+        """Return, for each frontier, the last place up to which its unit has given all rows."""
+        reaches, has_ties = self._places[frontiers], [unit.has_ties for unit in self._search.units]
+        if all(has_ties):
+            return reaches
+        scores, queries = self._entries.scores[self._order], self._entries.queries[self._order]
+        starts_tie = np.ones(len(scores), np.bool_)
+        starts_tie[1:] = (scores[1:] != scores[:-1]) | (queries[1:] != queries[:-1])
+        tie_starts = starts_tie.nonzero()[0]
+        before_tie = tie_starts[tie_starts.searchsorted(reaches, "right") - 1] - 1
+        return np.where(np.array(has_ties)[units], reaches, before_tie)
+
+    def _find_shallow(self, frontiers: Rows, units: Rows, is_in_short_group: Bools) -> Bools:
+        """Return which frontiers are of a unit with one of these hits, and a depth below the first k a source."""
+        search, entries = self._search, self._entries
+        source_counts = np.array([len(unit.sources) for unit in search.units])
+        is_shallow = entries.depths[frontiers] < choose_first_k(search.limit, search.grouping) * source_counts[units]
+        members = self.hits[is_in_short_group]
+        has_member = np.zeros((search.query_count, len(search.units)), np.bool_)
+        has_member[entries.queries[members], self._find_units(members)] = True
+        return np.asarray(is_shallow & has_member[entries.queries[frontiers], units])
+
+    def _choose_batch(self, frontier: int, unit: int, lacks_groups: Bools, is_complete: Bools) -> _Batch:
+        """Return how to go on from a frontier, given which queries may lack groups, and which groups are complete."""
+        search, query = self._search, self._entries.queries.item(frontier)
+        first_k, depth = choose_first_k(search.limit, search.grouping), GROWTH * self._entries.depths.item(frontier)
+        masked_depth = max(depth, GROWTH * first_k)
+        count, stop = self._group_counts.item(query), self._group_stops.item(query)
+        codes, is_complete = self._codes[self._firsts[stop - count : stop]], is_complete[stop - count : stop]
+        if lacks_groups[query]:
+            is_deep = depth > first_k or GROWTH * count < search.limit
+            if search.may_exclude and is_deep:
+                return _Batch(unit, masked_depth, tuple(sorted(codes[is_complete].tolist())))
+            return _Batch(unit, depth)
+        if search.grouping.is_strict:
+            return _Batch(unit, masked_depth, tuple(sorted(codes[~is_complete].tolist())), is_restricted=True)
+        return _Batch(unit, first_k if len(search.units[unit].sources) == 1 else depth)
+
+    def _drop_costly_masks(self, batches: dict[_Batch, list[int]]) -> dict[_Batch, list[int]]:
+        """Join the batches of a unit that has many, while one search without a mask costs less than their masks."""
+        search, batch_counts = self._search, Counter(batch.unit for batch in batches)
+        cheap_depth = GROWTH * choose_first_k(search.limit, search.grouping)
+        joined: dict[_Batch, list[int]] = {}
+        for batch, frontiers in batches.items():
+            passing = sum(source.passing for source in search.units[batch.unit].sources)
+            is_deep = batch.depth * DEEP_SHARE >= passing or (batch.is_restricted and batch.depth > cheap_depth)
+            is_kept = is_deep or batch_counts[batch.unit] <= BATCHES_MAX
+            joined.setdefault(batch if is_kept else _Batch(batch.unit, batch.depth), []).extend(frontiers)
+        return joined
+
+    def _build_searches(self, batches: dict[_Batch, list[int]]) -> list[DeeperSearch]:
+        searches, filters = [], dict[object, GroupFilter]()
+        ordered_queries = self._entries.queries[self._order]
+        for batch, listed in batches.items():
+            frontiers = np.array(listed)
+            queries = self._entries.queries[frontiers]
+            key = (batch.codes, batch.is_restricted, queries.tobytes())  # Units with the same queries share a filter.
+            if batch.codes and key not in filters:
+                bounds = ordered_queries.searchsorted(queries), ordered_queries.searchsorted(queries, "right")
+                own = np.concatenate([self._order[start:stop] for start, stop in zip(*bounds, strict=True)])
+                filters[key] = self._build_filter(batch, own[np.isin(self._codes[own], batch.codes)])
+            searches.append(DeeperSearch(batch.unit, queries, batch.depth, filters.get(key), frontiers))
+        return searches
+
+    def _build_filter(self, batch: _Batch, members: Rows) -> GroupFilter:
+        """Return the filter for the groups of a batch, given their entries."""
+        values = None
+        if batch.is_restricted:
+            values = self._entries.groups.take(members[np.unique(self._codes[members], return_index=True)[1]])
+        return GroupFilter(self._entries.locations[members], values)

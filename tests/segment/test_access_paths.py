@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -95,6 +96,29 @@ def check_answered() -> None:
 
 def test_paths_answer_each_kind_of_predicate() -> None:
     check_answered()
+
+
+LISTS = {
+    "i8": ([-128, 2, 44, 127], [-129, -128, 1, 127, 128, 300, 258]),
+    "i64": ([-(2**63), 2**53, 2**53 + 1, 2**63 - 1], [-(2**63), 0, 1, 2, 2**53 + 1, 2**63 - 1]),
+    "d": ([-0.0, 0.1, 2.0, 1e300], [0, 0.1, 0.3, 2, 5, 7.5]),
+    "s": (["", "a", "a ", "é"], ["", "a ", "b", "c", "e", "é"]),
+}
+
+
+@pytest.mark.parametrize("field", LISTS)
+def test_a_long_list_matches_only_equal_values(field: str) -> None:
+    """A constant outside the column's range must not wrap around to a stored value."""
+    values, constants = LISTS[field]
+    rows = [_ROW | {field: value} for value in values * 2]
+    text = f"{field} in {json.dumps(constants, ensure_ascii=False)}"
+    assert check(text, rows, [row[field] in constants for row in rows]).used_count
+
+
+def test_a_long_list_is_rounded_like_a_float_column() -> None:
+    rows = [_ROW | {"f": value, "ai": [int(value)]} for value in (0.1, 0.2, 3.0)]
+    assert check("f in [0.1, 0.3, 0.7, 3, 1e300]", rows, [True, False, True]).used_count
+    assert check("array_contains_any(ai, [1, 2, 3, 3, 4, 4294967296])", rows, [False, False, True]).used_count
 
 
 def test_a_read_sees_no_row_by_which_a_later_one_extended_the_path() -> None:

@@ -38,6 +38,8 @@ INDEX_TYPE: Final = "SORTED_IN_MEMORY"
 """The method that EXPLAIN names."""
 CONSTANTS_MAX: Final = 256
 """A scan probes a longer list faster than one search for each member."""
+BISECTED_MAX: Final = 4
+"""Up to this many constants, one search for each costs less than making an array of them."""
 STRING_RUN_ROWS_MAX: Final = 1 << 14
 """Sorting this many Python objects holds the GIL for a few milliseconds."""
 SCAN_CREDIT_US: Final = 500.0
@@ -173,12 +175,35 @@ def _find_spans(runs: Sequence[_Run], leaf: Compare | Between | InSet | Contains
 
 def _find_equal(runs: Sequence[_Run], constants: Sequence[Any]) -> list[Rows]:
     spans = []
+    needles = _as_needles(constants, runs[0].values.dtype) if runs and len(constants) > BISECTED_MAX else None
     for values, rows in runs:
-        for constant in constants:
-            start = bisect_left(values, constant)
-            if start < len(values) and values[start] == constant:
-                spans.append(rows[start : bisect_right(values, constant, start)])
+        if needles is None:
+            for constant in constants:
+                start = bisect_left(values, constant)
+                if start < len(values) and values[start] == constant:
+                    spans.append(rows[start : bisect_right(values, constant, start)])
+        else:
+            starts, stops = values.searchsorted(needles), values.searchsorted(needles, "right")
+            has_rows = starts < stops
+            spans += map(rows.__getitem__, map(slice, starts[has_rows].tolist(), stops[has_rows].tolist()))
     return spans
+
+
+def _as_needles(constants: Sequence[Any], dtype: np.dtype[Any]) -> np.ndarray | None:
+    """Return the constants that a column of this dtype can hold, in that dtype, or None if they are of another kind.
+
+    With any other dtype, `searchsorted` would convert the whole column.
+    """
+    if dtype.kind == "O":
+        return np.array(constants, dtype)
+    needles = np.array(constants)
+    if dtype.kind == "f" and needles.dtype.kind in "if":
+        with np.errstate(over="ignore"):
+            return needles.astype(np.float64).astype(dtype)  # As a single constant is rounded.
+    if dtype.kind == needles.dtype.kind == "i":
+        narrowed = needles.astype(dtype)
+        return np.asarray(narrowed[narrowed == needles])
+    return None
 
 
 def _look_up_all(spans_by_value: list[list[Rows]], row_count: int, known: Any) -> Lookup:
@@ -207,7 +232,7 @@ def _list_rows(spans: Sequence[Rows], row_count: int, may_repeat: bool) -> Rows:
 
 def _build_mask(spans: Sequence[Rows], row_count: int) -> Mask:
     mask = np.zeros(row_count, np.bool_)
-    for rows in spans:
+    for rows in spans if len(spans) <= BISECTED_MAX else [np.concatenate(spans)]:
         mask[rows[rows < row_count]] = True  # A later read may have extended the path.
     return mask
 

@@ -57,6 +57,8 @@ COLUMN_GRAPHS: Final = 6
 """From this version, a graph holds only links and codes for every dense type and with nulls, in format version 7."""
 COMPUTES_ON_PATHS: Final = 6
 """From this version, every node obeys the JSON paths in a read's groups, aggregates and function chains."""
+JOINS_INPUTS: Final = 7
+"""From this version, every node obeys a function's `extra_input_fields`, and reads its record in format version 8."""
 REPORTS_FITNESS: Final = 5
 """A node that supports this version publishes the results of its checks, whatever version is active."""
 

@@ -5,5 +5,7 @@ reads with the model (`state`, `filters`). To cover a new feature, add a functio
 
 A long read is a query that is repeated at its timestamp after later operations.
 
-Not modelled: BM25 scores, struct arrays, and a collection's TTL that expires only some of its rows.
+BM25 scores are compared with those of a second collection (`joined_text`).
+
+Not modelled: struct arrays, and a collection's TTL that expires only some of its rows.
 """

@@ -25,6 +25,8 @@ class Config:
     settings: dict[str, str]
     properties: dict[str, str]
     thresholds: Thresholds
+    has_function: bool = False
+    """Whether a BM25 function reads several fields."""
 
     @property
     def has_automatic_keys(self) -> bool:
@@ -66,6 +68,7 @@ def choose_config(seed: int) -> Config:
         settings=settings,
         properties={"history.seconds": "86400"} if rng.random() < 0.75 else {},
         thresholds=draw_thresholds(rng),
+        has_function=seed % 4 == 3,
     )
     if seed % 7 == 3:  # The collection exceeds the limit by itself, so it keeps becoming dormant.
         return replace(config, shard_count=2, settings=settings | {"segment.open_shards_max": "1"})

@@ -15,6 +15,7 @@ from pymilvus import DataType, MilvusException
 
 import elanus
 from tests.model.filters import EVERY_ROW
+from tests.model.joined_text import check_scores
 from tests.model.reads import (
     begin_long_read,
     check_concurrent_searches,
@@ -26,7 +27,7 @@ from tests.model.reads import (
     drain,
 )
 from tests.model.session import NAME, Past, Session, is_refused
-from tests.model.state import EXPIRED, FIELDS, Row, State, newest_by_key
+from tests.model.state import EXPIRED, EXTRA_INPUTS, FIELDS, Row, State, newest_by_key
 from tests.support.waiting import wait_until
 
 Operation = Callable[[Session], None]
@@ -58,7 +59,8 @@ def insert(session: Session, count: int = 0, partition: str = "") -> None:
 
 
 @operation(12)
-def upsert(session: Session) -> None:
+def upsert(session: Session, changed: str = "") -> None:
+    """With `changed`, it is a partial update of that field."""
     state, config, partition = session.state, session.config, session.choose_partition()
     scope = partition or "_default"
     if config.keys == "unique" or (config.keys == "stable" and not partition):
@@ -66,11 +68,12 @@ def upsert(session: Session) -> None:
     stored = session.sample(newest_by_key(state.select(EVERY_ROW.matches, partition=scope)))
     if not stored:
         return
-    kind = session.rng.choice(("whole", "partial", "conditional"))
+    kind = "partial" if changed else session.rng.choice(("whole", "partial", "conditional"))
     sent = [session.new_row() | {"id": row["id"]} for row in stored]
     options = {"partition_name": partition, **session.acting_as()}
     if kind != "whole":
         names = ["id", *session.rng.sample(FIELDS[1:], 2)] if kind == "partial" else ["id", "version", "text"]
+        names = ["id", changed] if changed else names
         sent = [{name: row[name] for name in names} for row in sent]
         options["partial_update"] = True
     pairs = list(zip(stored, sent, strict=True))
@@ -453,6 +456,17 @@ def erase(session: Session) -> None:
         with pytest.raises(MilvusException, match="not available"):
             elanus.read(session.client, NAME, as_of=time, **session.acting_as())
     session.readable = []
+
+
+def change_extra_inputs(session: Session) -> None:
+    """End a run with a function: its scores follow partial updates of each extra input, an import and a restart."""
+    check_scores(session)
+    for name in EXTRA_INPUTS:
+        upsert(session, changed=name)
+    check_scores(session)
+    (bulk_import if _can_import(session) else replacing_import)(session)
+    _restart(session)
+    check_scores(session)
 
 
 # --- restarts -------------------------------------------------------------------------------------------------------

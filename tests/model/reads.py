@@ -79,9 +79,10 @@ def check_concurrent_searches(session: Session) -> None:
     """Send searches at once, which the server merges, with one that is invalid and one that its client gives up."""
     conditions = REPEATED, session.choose_filter()
     with ThreadPoolExecutor(CONCURRENT_SEARCHES) as threads:
-        invalid = threads.submit(session.client.search, NAME, [[1.0] * 99], REPEATED.text, **session.acting_as())
+        options = {"anns_field": session.vector_field, **session.acting_as()}
+        invalid = threads.submit(session.client.search, NAME, [[1.0] * 99], REPEATED.text, **options)
         vector = random_values(session.rng, 0)["vector"]
-        threads.submit(session.client.search, NAME, [vector], REPEATED.text, timeout=0.001, **session.acting_as())
+        threads.submit(session.client.search, NAME, [vector], REPEATED.text, timeout=0.001, **options)
         checks = []
         for _ in range(4 * CONCURRENT_SEARCHES):
             condition, vector = session.rng.choice(conditions), random_values(session.rng, 0)["vector"]
@@ -102,8 +103,9 @@ def _compare_hits(session: Session, condition: Filter, principal: str, vector: l
     state, client, limit = session.state.loaded(), session.client, 12
     options = {"limit": limit, "output_fields": state.field_names, **session.acting_as(principal)}
     if kind == "plain":
-        (hits,) = client.search(NAME, [vector], condition.text, **options)
+        (hits,) = client.search(NAME, [vector], condition.text, anns_field=session.vector_field, **options)
     elif kind == "iterator":
+        options["anns_field"] = session.vector_field
         hits = drain(client.search_iterator(NAME, [vector], batch_size=5, filter=condition.text, **options))
     else:
         request = AnnSearchRequest([vector], "vector", {}, limit, condition.text)

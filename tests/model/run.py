@@ -26,7 +26,8 @@ def run_model(home: Path, seed: int, step_count: int, config: Config) -> None:
         session.create_collection()
         operations.create_partition(session)
         operations.insert(session, config.row_count)
-        for number, step in enumerate([*steps, operations.load, operations.export]):
+        last_steps = [operations.change_extra_inputs] if config.has_function else []
+        for number, step in enumerate([*steps, operations.load, *last_steps, operations.export]):
             print(f"{number}: {step.__name__} ({len(session.state.rows)} rows)", flush=True)
             session.mark_time()
             step(session)

@@ -10,12 +10,12 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 import pytest
-from pymilvus import DataType, MilvusException
+from pymilvus import DataType, Function, FunctionType, MilvusException
 
 from tests.model.config import Config
 from tests.model.deployment import Deployment
 from tests.model.filters import Filter, random_filter
-from tests.model.state import DIMENSION, EXPIRED, OWNERS, Row, State, random_values
+from tests.model.state import DIMENSION, EXPIRED, EXTRA_INPUTS, OWNERS, WORDS, Row, State, random_values
 
 NAME = "rows"
 ACTIONS = ["query", "query_iterator", "search", "search_iterator", "hybrid_search", "insert", "upsert", "delete"]
@@ -77,6 +77,14 @@ class Session:
             schema.add_field("expires", DataType.TIMESTAMPTZ, nullable=True)
             properties["ttl_field"] = "expires"
         indexes = client.prepare_index_params("vector", index_type=config.index_type, metric_type="L2")
+        if config.has_function:
+            strings = {"element_type": DataType.VARCHAR, "max_length": 20, "max_capacity": 4}
+            schema.add_field("tags", DataType.ARRAY, nullable=True, **strings)
+            schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+            params = {"extra_input_fields": ",".join(EXTRA_INPUTS)}
+            schema.add_function(Function("count", FunctionType.BM25, ["text"], ["terms"], params=params))
+            indexes.add_index("terms", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
+            self.state = replace(self.state, indexed=self.state.indexed | {"terms"})
         client.create_collection(
             NAME,
             schema=schema,
@@ -98,6 +106,9 @@ class Session:
         row = random_values(self.rng, serial)
         if not self.config.has_automatic_keys:
             row["id"] = f"{'é' * 60}{serial}" if self.config.has_text_keys else serial - 100
+        if self.config.has_function:
+            row["tags"] = self.rng.choice((None, [], self.rng.sample(WORDS, 2)))
+            row["document"]["labels"] = [self.rng.choice(WORDS), serial, f'"n{serial % 50}"\n']
         if self.config.has_ttl_field:
             row["expires"] = self.rng.choice((None, None, "2200-01-01T00:00:00Z", EXPIRED))
         return row
@@ -114,6 +125,11 @@ class Session:
 
     def choose_principal(self) -> str:
         return self.rng.choice(("", "", *OWNERS)) if self.config.has_policies else ""
+
+    @property
+    def vector_field(self) -> str:
+        """What a search for vectors has to name."""
+        return "vector" if self.config.has_function else ""
 
     def acting_as(self, principal: str = "") -> dict[str, Any]:
         if not self.config.has_policies:

@@ -16,6 +16,8 @@ WORDS = ("red", "green", "kite", "hawk", "sea", "oak")
 EXPIRED = "2001-01-01T00:00:00Z"
 FIELDS = ("id", "vector", "owner", "version", "number", "text", "document", "list", "note")
 """`note` is a dynamic field."""
+EXTRA_INPUTS = ("owner", "tags", "document")
+"""What a BM25 function reads before `text`. Only a collection with the function has `tags`."""
 
 
 def random_values(rng: random.Random, serial: int) -> Row:

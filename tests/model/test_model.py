@@ -64,6 +64,10 @@ def test_interim_graphs_agree_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 20, config)
 
 
+def test_a_function_of_several_fields_agrees_with_the_joined_text(tmp_path: Path) -> None:
+    run_model(tmp_path, 0, 3, replace(choose_config(0), has_function=True, row_count=200))
+
+
 def test_a_difference_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(State, "delete", lambda state, *_: state)
     with pytest.raises(AssertionError):

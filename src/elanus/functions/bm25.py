@@ -20,11 +20,13 @@ import pyarrow as pa
 
 from elanus.base.array_types import Ints64, Uints32
 from elanus.functions.contract import FieldFunction, Services
+from elanus.functions.joined_text import JoinedText
+from elanus.functions.parameters import lowercase_keys
 from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, pack_sparse_queries
 from elanus.model.channel import HASHED_BYTES_MAX
 from elanus.model.columns import BINARY, Column, FewStrings
 from elanus.model.errors import RequestError
-from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import EXTRA_INPUTS, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import SHORT_CHARACTERS, Analyzer, as_texts
 from elanus.text.fields import analysis_blocks, blank_nulls, field_analyzer, is_analyzed, multi_analyzer_of
@@ -46,8 +48,8 @@ class Bm25:
     """The BM25 function type."""
 
     def check(self, function: FunctionSchema, inputs: Sequence[FieldSchema], outputs: Sequence[FieldSchema]) -> None:
-        """Require one text input with an analyzer, one sparse vector output, and no parameters."""
-        if function.params:
+        """Require one text input with an analyzer, one sparse vector output, and no parameter but extra inputs."""
+        if lowercase_keys(function.params).keys() - {EXTRA_INPUTS}:
             raise RequestError("BM25 function accepts no params")
         text = inputs[0]
         if len(inputs) != 1 or not text.data_type.is_string:
@@ -68,18 +70,22 @@ class Bm25:
         names = {field.name: field for field in schema.fields}
         text, counts = names[function.input_field_names[0]], names[function.output_field_names[0]]
         analyzers = multi_analyzer_of(text)
+        joined = JoinedText([names[name] for name in function.source_names], services)
         if analyzers is None:
-            return TermCounter(text, counts, services)
-        return MultiTermCounter(text, counts, services, analyzers, names[analyzers.by_field])
+            return TermCounter(text, counts, services, joined)
+        return MultiTermCounter(text, counts, services, analyzers, names[analyzers.by_field], joined)
 
 
 class TermCounter:
-    """A BM25 function, which fills the field `counts` from the field `text`."""
+    """A BM25 function, which fills the field `counts` from the field `text`, or from `joined` with its analyzer."""
 
-    def __init__(self, text: FieldSchema, counts: FieldSchema, services: Services) -> None:
+    def __init__(
+        self, text: FieldSchema, counts: FieldSchema, services: Services, joined: JoinedText | None = None
+    ) -> None:
         self._text = text
+        self._joined = joined or JoinedText((text,), services)
         self._compute = services.runtime.compute
-        self.input_ids: tuple[int, ...] = (text.field_id,)
+        self.input_ids: tuple[int, ...] = self._joined.field_ids
         self.output_ids = (counts.field_id,)
 
     @cached_property
@@ -93,7 +99,7 @@ class TermCounter:
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
         """Return the term frequencies of the rows. A null counts as an empty text."""
-        texts = inputs[self._text.field_id]
+        texts = await self._joined.read(inputs)
         if isinstance(texts, FewStrings) and texts.nbytes <= SHORT_CHARACTERS and not self._waits:
             analyzers = self._analyzers_of_rows(inputs, len(texts.items))
             if all(map(_HAS_SHORT_PATH, analyzers)):
@@ -134,12 +140,18 @@ class MultiTermCounter(TermCounter):
     """A `TermCounter` with several analyzers, chosen by another field of the row or a search's `analyzer_name`."""
 
     def __init__(
-        self, text: FieldSchema, counts: FieldSchema, services: Services, analyzer: MultiAnalyzer, language: FieldSchema
+        self,
+        text: FieldSchema,
+        counts: FieldSchema,
+        services: Services,
+        analyzer: MultiAnalyzer,
+        language: FieldSchema,
+        joined: JoinedText | None = None,
     ) -> None:
-        super().__init__(text, counts, services)
+        super().__init__(text, counts, services, joined)
         self._analyzer = analyzer
         self._language_id = language.field_id
-        self.input_ids = (text.field_id, language.field_id)
+        self.input_ids = (*self.input_ids, language.field_id)
 
     def _analyzer_of(self, params: Mapping[str, str]) -> Analyzer:
         return self._analyzer.analyzer(params.get("analyzer_name"))

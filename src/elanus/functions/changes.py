@@ -14,7 +14,7 @@ import msgspec
 from elanus.functions.schema import check_names, with_outputs_marked
 from elanus.model.errors import RequestError
 from elanus.model.requests import ChangeFunctionRequest
-from elanus.model.schema import FIRST_USER_FIELD_ID, CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import EXTRA_INPUTS, FIRST_USER_FIELD_ID, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import FunctionType
 
 
@@ -63,7 +63,11 @@ def _without(schema: CollectionSchema, name: str, indexed: Collection[int]) -> C
 def _alter(schema: CollectionSchema, name: str, function: FunctionSchema) -> CollectionSchema:
     """Alter a function's description and parameters. Its fields cannot change, and rows are not recomputed."""
     old = function_named(schema, name)
-    new = msgspec.structs.replace(function, function_id=old.function_id)
+    new = msgspec.structs.replace(function, function_id=old.function_id, dropped_input_count=old.dropped_input_count)
+    if new.extra_input_names != old.extra_input_names:
+        raise RequestError(
+            f"{EXTRA_INPUTS} of function {name} cannot be altered: drop the function and add another one"
+        )
     unchanged = msgspec.structs.replace(new, description=old.description, params=old.params)
     if unchanged != old:
         raise RequestError(

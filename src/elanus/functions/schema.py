@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from elanus.functions.joined_text import check_extra_inputs
 from elanus.functions.registry import KINDS
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
@@ -74,6 +75,7 @@ def check_function(schema: CollectionSchema, function: FunctionSchema) -> None:
         if field.nullable:
             raise RequestError(f"function output field cannot be nullable: {subject}")
     kind.check(function, inputs, outputs)
+    check_extra_inputs(schema, function)
 
 
 def _fields(schema: CollectionSchema, role: str, names: Sequence[str]) -> list[FieldSchema]:

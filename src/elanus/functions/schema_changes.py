@@ -17,7 +17,14 @@ from elanus.functions.schema import with_outputs_marked
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.index import IndexDefinition
 from elanus.model.properties import DEFAULT_TIMEZONE
-from elanus.model.schema import FIRST_USER_FIELD_ID, TTL_FIELD_PROPERTY, CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import (
+    EXTRA_INPUTS,
+    FIRST_USER_FIELD_ID,
+    TTL_FIELD_PROPERTY,
+    CollectionSchema,
+    FieldSchema,
+    FunctionSchema,
+)
 from elanus.model.schema_changes import (
     AddFunctionField,
     AddIndexedField,
@@ -28,6 +35,7 @@ from elanus.model.schema_changes import (
     SchemaChange,
 )
 from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
+from elanus.model.types import FunctionType
 from elanus.rows.names import SYSTEM_FIELD_NAMES
 from elanus.rows.schema import check_schema
 from elanus.rows.structs import counting_subfield
@@ -154,7 +162,22 @@ def _without_field(schema: CollectionSchema, change: DropField, properties: Mapp
     if field is None:
         raise BadParameterError(f"field not found: {change.name or change.field_id}")
     _check_role(schema, field, properties)
-    return schema.without({field.field_id})
+    functions = tuple(_without_extra_input(function, field.name) for function in schema.functions)
+    return msgspec.structs.replace(schema, functions=functions).without({field.field_id})
+
+
+def _without_extra_input(function: FunctionSchema, name: str) -> FunctionSchema:
+    """Return the function without this extra input. Its new fingerprint has the stored terms computed again."""
+    if name not in function.extra_input_names:
+        return function
+    if function.function_type != FunctionType.BM25:
+        raise BadParameterError(
+            f"field is referenced by function {function.name} in {EXTRA_INPUTS}, and its embeddings would keep the "
+            "field's meaning: drop the function first"
+        )
+    others = [other for other in function.extra_input_names if other != name]
+    params = {EXTRA_INPUTS: ",".join(others)} if others else {}
+    return msgspec.structs.replace(function, params=params, dropped_input_count=function.dropped_input_count + 1)
 
 
 def _check_role(schema: CollectionSchema, field: FieldSchema, properties: Mapping[str, str]) -> None:

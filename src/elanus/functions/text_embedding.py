@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.functions.contract import FieldFunction, Services
+from elanus.functions.joined_text import JoinedText
 from elanus.functions.providers.models import PROBE_TEXT, Embedder, embedding_provider, requested_dimension
 from elanus.model.columns import NUMPY_DTYPES, Column, put_rows
 from elanus.model.errors import RequestError
@@ -34,24 +35,30 @@ class TextEmbedding:
         requested_dimension(function.params, outputs[0])
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
-        text, vector = (
-            next(field for field in schema.fields if field.name == name)
-            for name in (*function.input_field_names, *function.output_field_names)
-        )
-        return EmbeddedText(function, text, vector, services)
+        names = {field.name: field for field in schema.fields}
+        *extra_inputs, text = (names[name] for name in function.source_names)
+        return EmbeddedText(function, text, names[function.output_field_names[0]], services, extra_inputs)
 
 
 class EmbeddedText:
-    """A text embedding function, which fills the field `vector` from the field `text`.
+    """A text embedding function, which fills the field `vector` from the `extra_inputs` and the field `text`.
 
     The model is resolved on first use, so an unusable model does not affect clients that supply their own vectors.
     """
 
-    def __init__(self, function: FunctionSchema, text: FieldSchema, vector: FieldSchema, services: Services) -> None:
+    def __init__(
+        self,
+        function: FunctionSchema,
+        text: FieldSchema,
+        vector: FieldSchema,
+        services: Services,
+        extra_inputs: Sequence[FieldSchema] = (),
+    ) -> None:
         self._params = function.params
         self._vector = vector
         self._models = services.models
-        self.input_ids = (text.field_id,)
+        self._joined = JoinedText((*extra_inputs, text), services)
+        self.input_ids = self._joined.field_ids
         self.output_ids = (vector.field_id,)
 
     @cached_property
@@ -63,13 +70,13 @@ class EmbeddedText:
         await self._embedder.embed(pa.array([PROBE_TEXT], pa.large_string()))
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
-        texts = inputs[self.input_ids[0]].values
+        texts = (await self._joined.read(inputs)).values
         _refuse_empty(texts, "input data", "row")
         return {self.output_ids[0]: Column(await self._embedder.embed(texts))}
 
     async def outputs_or_nulls(self, inputs: Mapping[int, Column]) -> Column:
         """Return the output column, with a null for each text that is empty or that the provider refuses."""
-        texts = inputs[self.input_ids[0]].values
+        texts = (await self._joined.read(inputs)).values
         rows = np.flatnonzero(np.asarray(pc.binary_length(texts)))
         nulls = Column(
             np.zeros((len(texts), self._vector.dimension), NUMPY_DTYPES[self._vector.data_type]),

@@ -17,6 +17,7 @@ import msgspec
 from elanus.base.errors import CorruptedError
 from elanus.meta.records import (
     DELETION_VECTORS_VERSION,
+    EXTRA_INPUTS_VERSION,
     AccessRecord,
     Collection,
     Database,
@@ -30,6 +31,7 @@ from elanus.model.segment import COMMIT_TIMESTAMP_FORMAT, FileRef, Manifest
 from elanus.model.timestamp import physical_ms
 
 FORMAT_VERSION: Final = 1
+_NEWEST_VERSION: Final = max(COMMIT_TIMESTAMP_FORMAT, EXTRA_INPUTS_VERSION)
 BACKUPS_PREFIX: Final = "backup/"
 BACKUP_ENDING: Final = ".moment"
 PRUNING_ENDING: Final = ".pruning"
@@ -128,9 +130,9 @@ def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManife
         version, kind, fields = _ENVELOPE.decode(data)
         if kind != _KIND:
             raise CorruptedError(f"{where}: not a backup manifest")
-        if version > COMMIT_TIMESTAMP_FORMAT:
+        if version > _NEWEST_VERSION:
             raise NewerFormatError(
-                f"{where}: format {version} is too new; this Elanus reads up to format {COMMIT_TIMESTAMP_FORMAT}"
+                f"{where}: format {version} is too new; this Elanus reads up to format {_NEWEST_VERSION}"
             )
         return msgspec.msgpack.decode(fields, type=BackupManifest)
     except msgspec.MsgspecError as error:

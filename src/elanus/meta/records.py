@@ -45,6 +45,8 @@ DELETION_VECTORS_VERSION: Final = 3
 """The format of a manifest that has deletion vectors. An older release would ignore them and show the deleted rows."""
 POOLING_VERSION: Final = 5
 """Of a collection whose function records its pooling, which an earlier release would ignore."""
+EXTRA_INPUTS_VERSION: Final = 8
+"""Of a collection whose function reads, or has read, extra input fields, which an earlier release would ignore."""
 ROW_POLICIES_VERSION: Final = 3
 """The format of a collection with row-level security. An older release would ignore it and serve every row."""
 CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
@@ -365,6 +367,8 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     @property
     def format_version(self) -> int:
         """The oldest format version whose readers obey all of this record."""
+        if any(function.has_joined_outputs for function in self.schema.functions):
+            return EXTRA_INPUTS_VERSION
         if any(pooling.is_recorded(function.params) for function in self.schema.functions):
             return POOLING_VERSION
         return ROW_POLICIES_VERSION if self.has_row_security else FORMAT_VERSION
@@ -884,7 +888,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Manifest: "manifest",
     CatalogCheckpoint: "catalog_snapshot",
 }
-_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: COMMIT_TIMESTAMP_FORMAT, Collection: POOLING_VERSION}
+_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: COMMIT_TIMESTAMP_FORMAT, Collection: EXTRA_INPUTS_VERSION}
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 

@@ -20,7 +20,15 @@ from elanus.model.errors import BadParameterError
 from elanus.model.history import HISTORY_PROPERTY, check_history
 from elanus.model.index import MMAP, WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
 from elanus.model.recall import TARGET_RECALL, parse_target
-from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, TTL_FIELD_PROPERTY, TTL_PROPERTY
+from elanus.model.schema import (
+    ANALYZER_PARAMS,
+    CONSISTENCY_PROPERTY,
+    DYNAMIC_FIELD_PROPERTY,
+    ENABLE_ANALYZER,
+    MULTI_ANALYZER_PARAMS,
+    TTL_FIELD_PROPERTY,
+    TTL_PROPERTY,
+)
 from elanus.model.types import ConsistencyLevel
 
 AUTO_COMPACTION_PROPERTY: Final = "collection.autocompaction.enabled"
@@ -317,6 +325,10 @@ def _declare_schema() -> Iterator[Property]:
     # Their bounds depend on the field.
     yield Property(LENGTH_PROPERTY, Level.FIELD, _parse_text, None, "The most bytes of a string.")
     yield Property(CAPACITY_PROPERTY, Level.FIELD, _parse_text, None, "The most elements of an array.")
+    unused = "unless the field has text match, or is the input of a BM25 or MinHash function"
+    yield Property(ENABLE_ANALYZER, Level.FIELD, _parse_boolean, None, f"Gives a text field an analyzer, {unused}.")
+    yield Property(ANALYZER_PARAMS, Level.FIELD, _parse_text, None, "That analyzer, as JSON.")
+    yield Property(MULTI_ANALYZER_PARAMS, Level.FIELD, _parse_text, None, "An analyzer for each language, as JSON.")
 
 
 def _declare_storage() -> Iterator[Property]:

@@ -13,7 +13,7 @@ import msgspec
 import numpy as np
 
 from elanus.model.columns import Column
-from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.schema import ANALYZER_PROPERTIES, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import CompactionStatus, ConsistencyLevel, DataType, IndexStatus, LoadStatus, SegmentStatus
 
 ALL_PARTITIONS_PARAMETER: Final = "all_partitions"
@@ -93,6 +93,11 @@ class AlterPropertiesRequest(CollectionRequest, frozen=True, kw_only=True):
     delete_keys: tuple[str, ...] = ()
     field: str = ""
     index_name: str = ""
+
+    @property
+    def changes_analyzer(self) -> bool:
+        """Whether it alters the analyzer of a field."""
+        return bool(self.field) and self.changes_any(ANALYZER_PROPERTIES)
 
     def changes_any(self, keys: tuple[str, ...]) -> bool:
         """Return whether it sets or deletes one of these properties."""

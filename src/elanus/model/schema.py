@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from typing import Any, Final
 
@@ -20,8 +21,17 @@ TTL_PROPERTY: Final = "collection.ttl.seconds"
 """The collection property for a collection-wide TTL."""
 TTL_FIELD_PROPERTY: Final = "ttl_field"
 """The collection property that names the field holding each row's expiry time."""
+ENABLE_ANALYZER: Final = "enable_analyzer"
+ANALYZER_PARAMS: Final = "analyzer_params"
+MULTI_ANALYZER_PARAMS: Final = "multi_analyzer_params"
+ANALYZER_PROPERTIES: Final = (ENABLE_ANALYZER, ANALYZER_PARAMS, MULTI_ANALYZER_PARAMS)
+"""The type parameters by which a client gives a field its analyzer."""
 ANALYZER_FILES: Final = "analyzer_files"
 """The type parameter in which the server stores the file resources of a field's analyzers. Clients never see it."""
+EXTRA_INPUTS: Final = "extra_input_fields"
+"""The parameter of a BM25 or embedding function that names the fields which it reads before its input."""
+_LISTED_NAME: Final = re.compile(r"""[^\s,"'\[\]]+""")
+"""Clients spell a list with commas, as JSON or as Python."""
 DEFAULT_DATABASE: Final = "default"
 DEFAULT_PARTITION: Final = "_default"
 
@@ -116,7 +126,8 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 class FunctionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     """A function that computes fields of each row from other fields, or reranks hits.
 
-    `function_type` is a `types.FunctionType` value, but clients may send unknown numbers.
+    `function_type` is a `types.FunctionType` value, but clients may send unknown numbers. `dropped_input_count`
+    counts the extra inputs that were dropped. Stored outputs keep their terms until they are backfilled.
     """
 
     function_id: int
@@ -126,6 +137,23 @@ class FunctionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     input_field_names: tuple[str, ...] = ()
     output_field_names: tuple[str, ...] = ()
     params: dict[str, str] = {}
+    dropped_input_count: int = 0
+
+    @property
+    def extra_input_names(self) -> tuple[str, ...]:
+        """The fields that the parameter `EXTRA_INPUTS` names."""
+        listed = ",".join(value for key, value in self.params.items() if key.lower() == EXTRA_INPUTS)
+        return tuple(_LISTED_NAME.findall(listed))
+
+    @property
+    def source_names(self) -> tuple[str, ...]:
+        """The fields whose strings it joins, in their order. The last is its main input."""
+        return (*self.extra_input_names, *self.input_field_names)
+
+    @property
+    def has_joined_outputs(self) -> bool:
+        """Whether stored outputs may stem from other fields than its main input."""
+        return bool(self.extra_input_names or self.dropped_input_count)
 
 
 class StructSchema(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -201,6 +229,15 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def field(self, name: str) -> FieldSchema | None:
         return next((field for field in self.fields if field.name == name), None)
+
+    def function_of(self, output_name: str) -> FunctionSchema | None:
+        """Return the function that fills a field."""
+        return next((function for function in self.functions if output_name in function.output_field_names), None)
+
+    def may_hold_dropped_terms(self, field: FieldSchema) -> bool:
+        """Return whether a field's stored values may have terms of a dropped field, and so must not be copied."""
+        function = self.function_of(field.name)
+        return function is not None and function.dropped_input_count > 0
 
     def field_by_id(self, field_id: int) -> FieldSchema | None:
         return next((field for field in self.fields if field.field_id == field_id), None)

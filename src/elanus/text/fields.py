@@ -10,7 +10,8 @@ import pyarrow.compute as pc
 
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
-from elanus.model.schema import ANALYZER_FILES, CollectionSchema, FieldSchema
+from elanus.model.schema import ANALYZER_FILES, CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.segment import SegmentEntry
 from elanus.model.types import DataType, FunctionType
 from elanus.text.analyzer import ANALYZERS_MAX, Analyzer, make_analyzer
 from elanus.text.errors import AnalyzerError
@@ -72,7 +73,8 @@ def analysis_blocks(field: FieldSchema) -> bool:
 def analyzer_fingerprints(schema: CollectionSchema) -> dict[int, str]:
     """Return the analyzer's version for each function output field that is computed from terms, by field id.
 
-    A remote tokenizer has no known version, and neither has an analyzer whose package is missing.
+    A remote tokenizer has no known version, and neither has an analyzer whose package is missing. The
+    drop of an extra input changes the terms as well, so it changes the fingerprint.
     """
     fields = {field.name: field for field in schema.fields}
     fingerprints = {}
@@ -83,9 +85,25 @@ def analyzer_fingerprints(schema: CollectionSchema) -> dict[int, str]:
         output = fields[function.output_field_names[0]]
         with suppress(AnalyzerError):
             analyzer = multi_analyzer_of(text) or field_analyzer(text)
-            if not analyzer.is_remote:
-                fingerprints[output.field_id] = analyzer.version
+            version = "" if analyzer.is_remote else analyzer.version
+            if fingerprint := version + _drop_marker(function):
+                fingerprints[output.field_id] = fingerprint
     return fingerprints
+
+
+def _drop_marker(function: FunctionSchema) -> str:
+    return f"/dropped {function.dropped_input_count}" if function.dropped_input_count else ""
+
+
+def may_have_dropped_terms(entry: SegmentEntry, schema: CollectionSchema) -> bool:
+    """Return whether a segment is not yet known to be free of the terms of every dropped extra input."""
+    for field in filter(schema.may_hold_dropped_terms, schema.fields):
+        function = schema.function_of(field.name)
+        assert function is not None
+        is_verified = entry.analyzers.get(field.field_id, "").endswith(_drop_marker(function))
+        if not is_verified or entry.lacks_output(field.field_id):
+            return True
+    return False
 
 
 def is_matched_by_plugin(field: FieldSchema) -> bool:
@@ -134,6 +152,27 @@ def check_text_fields(schema: CollectionSchema) -> None:
             _check_analyzer(field, schema)
         except AnalyzerError as error:
             raise BadParameterError(f"field {field.name}: {error.message}") from error
+
+
+def check_analyzer_unused(schema: CollectionSchema, name: str) -> None:
+    """Raise BadParameterError unless this is a text field from whose analyzer nothing stored is derived."""
+    field = schema.field(name)
+    if field is None or not field.data_type.is_string:
+        raise BadParameterError(f"can not alter analyzer params for non-string field {name}")
+    if is_matched(field):
+        raise BadParameterError(f"can not alter analyzer params for field {name} after text match is enabled")
+    for function in schema.functions:
+        if name in function.input_field_names and _uses_analyzer(function):
+            raise BadParameterError(
+                f"can not alter analyzer params for field {name}, which is the input of function {function.name}: "
+                "drop the function first"
+            )
+
+
+def _uses_analyzer(function: FunctionSchema) -> bool:
+    if function.function_type == FunctionType.MINHASH:
+        return all(key.lower() != "token_level" or level != "char" for key, level in function.params.items())
+    return function.function_type == FunctionType.BM25
 
 
 def _check_analyzer(field: FieldSchema, schema: CollectionSchema) -> None:

@@ -69,7 +69,7 @@ def find_shared_match_index(
     if not gets_compressed_postings(entry, definition) or entry.lacks_output(field_id) or field_id in entry.skipped:
         return None
     functions = [function for function in schema.functions if definition.field_name in function.output_field_names]
-    inputs = [name for function in functions for name in function.input_field_names]
+    inputs = [name for function in functions if not function.has_joined_outputs for name in function.input_field_names]
     return next((index for index in word_indexes(schema) if index.field_name in inputs), None)
 
 

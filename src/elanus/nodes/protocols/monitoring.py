@@ -137,6 +137,11 @@ class Monitoring(Protocol):
         ...
 
     @reads
+    async def accepts_extra_inputs(self) -> bool:
+        """Return whether a new function may have `extra_input_fields`: not while an upgrade can be rolled back."""
+        ...
+
+    @reads
     async def segment_list(self, request: CollectionRequest) -> SegmentList: ...
     @reads
     async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:

@@ -128,7 +128,7 @@ class Proxy(Frontend, ProxyCache):
             self.file_resources,
             self._admission,
             DatabaseDdl(coordinator),
-            CollectionDdl(coordinator, cache, services, flusher, self.file_resources),
+            CollectionDdl(coordinator, cache, services, flusher, self.file_resources, routes.protocol),
             PartitionDdl(coordinator, cache),
             IndexDdl(coordinator, cache),
             AccessCalls(runtime, coordinator),

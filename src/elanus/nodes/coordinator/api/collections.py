@@ -46,11 +46,12 @@ from elanus.model.schema import (
     DEFAULT_DATABASE,
     DEFAULT_PARTITION,
     DYNAMIC_FIELD_PROPERTY,
+    EXTRA_INPUTS,
     CollectionSchema,
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.schema_limits import HIGHEST_LIMITS
-from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
+from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, JOINS_INPUTS
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
@@ -74,6 +75,7 @@ from elanus.nodes.coordinator.metadata.ddl_intents import (
     TruncateCollection,
 )
 from elanus.nodes.protocols.contracts import CollectionView
+from elanus.text.fields import check_analyzer_unused
 
 PARTITION_KEY_PARTITIONS: Final = 16
 
@@ -132,6 +134,7 @@ class CollectionDdl(Service):
                 await self.leader.confirm()
                 return
             check_spelling(request.properties.keys())
+            self._check_protocol(request.schema)
             count = leader.catalog.collection_count(database.database_id) + 1
             limit = read_property(database.properties, MAX_COLLECTIONS)
             if limit is not None and count > limit:
@@ -143,6 +146,11 @@ class CollectionDdl(Service):
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, CreateCollection(collection))
             await self.ddl.announce(collection.collection_id)
+
+    def _check_protocol(self, schema: CollectionSchema) -> None:
+        """Refuse what a proxy of the previous release has passed on unchecked, and would ignore."""
+        if any(function.extra_input_names for function in schema.functions):
+            self.leader.context.protocol.require(JOINS_INPUTS, EXTRA_INPUTS)
 
     async def _new_collection(self, request: CreateCollectionRequest, database_id: int) -> Collection:
         leader = self.leader
@@ -316,6 +324,7 @@ class CollectionDdl(Service):
     ) -> None:
         """Change the schema's fields. Every shard must apply the change before rows use the new schema."""
         leader = self.leader
+        self._check_protocol(schema)
         if drops_field(record.schema, schema):
             check_unprotected(record, "drop a field")
             check_policy_fields(record, schema)
@@ -347,6 +356,8 @@ class CollectionDdl(Service):
         await leader.reconcile(record.collection_id)
 
     async def _alter_field(self, record: Collection, request: AlterPropertiesRequest) -> None:
+        if request.changes_analyzer:  # A function may have been added since the proxy looked.
+            check_analyzer_unused(record.schema, request.field)
         await self.ddl.replace(record.collection_id, schema=with_altered_field(record.schema, request))
 
     async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]:

@@ -31,6 +31,7 @@ from elanus.nodes.coordinator.jobs.runner import RequestedJob
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.contracts import Streaming
 from elanus.objects import paths
+from elanus.text.fields import may_have_dropped_terms
 
 POLL_S: Final = 0.05
 POLL_S_MAX: Final = 1.0
@@ -248,6 +249,8 @@ class RowErasureJob(ErasureJob):
             _check_failure(background.merge_failure(self.collection_id))
             return "the rewrite of segments"
         for manifest in manifests:
+            if any(may_have_dropped_terms(entry, collection.schema) for entry in manifest.segments):
+                return "the backfill of a function"
             if any(file.after < self._flushed_through[manifest.vchannel] for file in manifest.deletes):
                 return "the end of a bulk import" if manifest.imports else "the resolution of deletes"
             if has_dropped(manifest, LiveDefinitions(collection.schema, collection.built_indexes)):

@@ -2,6 +2,7 @@
 
 A data node analyzes a segment's texts again unless its entry has the analyzer's current fingerprint. A new segment has
 those that all its writes carried. A write lacks one if it kept stored or supplied terms, or came from an older release.
+The drop of a function's extra input changes the fingerprint too, so the same tasks remove that field's terms.
 Compactions keep fingerprints, so a row is verified at most about once per version.
 """
 

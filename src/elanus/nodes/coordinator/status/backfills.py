@@ -57,7 +57,7 @@ class BackfillStatus:
             if rows := sum(entry.row_count for entry in self._entries if self._is_outdated(entry, field.field_id)):
                 yield self._warning(
                     "terms_outdated",
-                    f"{rows:,} rows of {field.name} have the terms of another version of their analyzer",
+                    f"{rows:,} rows of {field.name} have the terms of another version of their analyzer or function",
                     "They are being rebuilt in the background. Until then, searches may miss some of these rows.",
                 )
             if skipped := [one for entry in self._entries if (one := entry.skipped.get(field.field_id))]:

@@ -34,11 +34,13 @@ from elanus.model.requests import (
     FlushRequest,
     RenameCollectionRequest,
 )
-from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
+from elanus.model.schema import DEFAULT_DATABASE, EXTRA_INPUTS, CollectionSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.nodes.cluster.protocol_version import JOINS_INPUTS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
+from elanus.nodes.proxy.ddl.analyzers import resolve_analyzer_change
 from elanus.nodes.proxy.ddl.creation import checked_creation
 from elanus.nodes.proxy.ddl.file_resources import FileResources
 from elanus.nodes.proxy.ddl.indexes import checked_change
@@ -70,7 +72,9 @@ class CollectionDdl:
         services: Services,
         flusher: Flusher,
         files: FileResources,
+        protocol: ClusterProtocol | None = None,
     ) -> None:
+        self._protocol = protocol or ClusterProtocol()
         self._files = files
         self._coordinator = coordinator
         self._cache = cache
@@ -113,8 +117,13 @@ class CollectionDdl:
         return await pin_revision(function, existing, self._services.models)
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
+        if any(function.extra_input_names for function in schema.functions):
+            self._protocol.require(JOINS_INPUTS, EXTRA_INPUTS)  # A coordinator of the previous release would store it.
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):
             await SchemaFunctions(schema, self._services).try_out()
+
+    async def accepts_extra_inputs(self) -> bool:
+        return self._protocol.active >= JOINS_INPUTS
 
     async def _properties_of(self, database: str) -> Mapping[str, str]:
         """Return a database's properties; empty if it does not exist."""
@@ -151,6 +160,8 @@ class CollectionDdl:
         if request.field:
             check_field_alteration(request, entry)
         check_change(request, entry)
+        if request.changes_analyzer:
+            request = await resolve_analyzer_change(request, entry.schema, self._files)
         if not request.field and not request.index_name:
             check_isolation_change(entry, request.properties, request.delete_keys)
             is_new = is_enabled(request.properties, UNIQUE_KEYS_PROPERTY) and not entry.has_unique_keys
@@ -198,9 +209,9 @@ class CollectionDdl:
             request = msgspec.structs.replace(request, change=pinned)
         checked = checked_change(entry, request)
         schema = changed_schema(entry.schema, checked.change, properties, entry.limits)
-        comes = isinstance(checked.change, AddFunctionField)
-        if comes:
+        if isinstance(checked.change, AddFunctionField):
             await self._try_functions(schema, properties)
         await self._coordinator.change_schema(resolve_database(checked))
-        if comes:  # as in `change_function`
+        # A function that is new, or has lost an extra input, needs a backfill; see `change_function`.
+        if any(function not in entry.schema.functions for function in schema.functions):
             await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))

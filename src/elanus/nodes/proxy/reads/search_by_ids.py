@@ -27,9 +27,9 @@ _LISTED_MAX = 64
 
 
 def query_source_field(entry: CollectionEntry, plan: SearchPlan) -> FieldSchema:
-    """Return the field that supplies the queries: the searched field, or its input text for BM25."""
-    function = entry.functions.filling(plan.field.field_id) if plan.field.holds_terms else None
-    return plan.field if function is None else next(f for f in entry.schema.fields if f.field_id in function.input_ids)
+    """Return the field that supplies the queries: the searched field, or its main input for BM25."""
+    function = entry.schema.function_of(plan.field.name) if plan.field.holds_terms else None
+    return plan.field if function is None else entry.fields[function.input_field_names[0]]
 
 
 def read_of_ids(

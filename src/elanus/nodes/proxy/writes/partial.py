@@ -353,6 +353,8 @@ class Patch:
 
     def _stays(self, output: FieldSchema) -> bool:
         """Return whether the patch leaves all inputs of this output's function unchanged."""
+        if self.entry.schema.may_hold_dropped_terms(output):
+            return False
         function = self.entry.functions.filling(output.field_id)
         return function is not None and self.changed_field_ids().isdisjoint(function.input_ids)
 

@@ -19,6 +19,8 @@ def shared_fields(source: CollectionEntry, target: CollectionEntry) -> dict[str,
         other = source.fields.get(field.name)
         if other is None or (field.is_function_output and not _has_same_function(source, target, field.name)):
             continue
+        if source.schema.may_hold_dropped_terms(other):
+            continue
         if not _holds(field, other) and source.collection_id != target.collection_id:
             raise _mismatch(source, target, f"its field {field.name} has another type, or wider limits")
         field_ids[field.name] = other.field_id

@@ -21,7 +21,7 @@ import { viewerOf } from "./principal.js";
  * @property {boolean} [partitionKey]
  * @property {boolean} [clusteringKey]
  * @property {any} [defaultValue]
- * @property {{kind: string, input: string}} [source] The function that computes it.
+ * @property {{kind: string, input: string, inputs: string[]}} [source] The function that computes it. `input` is the main one.
  */
 /**
  * @typedef {object} Collection
@@ -35,9 +35,16 @@ import { viewerOf } from "./principal.js";
  */
 
 const FUNCTIONS = ["", "BM25", "embedding", "rerank", "MinHash"];
+const INPUTS_SHOWN = 4;
 
 /** @param {{key: string, value: string}[]} [pairs] */
 export const fromPairs = (pairs = []) => Object.fromEntries(pairs.map(({ key, value }) => [key, value]));
+
+/** @param {{inputFieldNames: string[], params?: {key: string, value: string}[]}} described A function. */
+function inputsOf({ inputFieldNames, params }) {
+  const extra = params?.find(({ key }) => key.toLowerCase() === "extra_input_fields")?.value ?? "";
+  return [...(extra.match(/[^\s,"'[\]]+/g) ?? []), ...inputFieldNames];
+}
 
 /**
  * Fetch a collection's schema.
@@ -51,7 +58,7 @@ export async function describe(target, signal) {
   const functions = described.functions;
   const fields = [...described.fields, ...described.structFields].map((field) => {
     const found = functions.find((one) => one.outputFieldNames.includes(field.name));
-    const source = found && { kind: FUNCTIONS[found.type], input: found.inputFieldNames[0] };
+    const source = found && { kind: FUNCTIONS[found.type], input: found.inputFieldNames[0], inputs: inputsOf(found) };
     return { ...field, params: fromPairs(field.params), source };
   });
   const key = fields.find((field) => field.primaryKey);
@@ -74,6 +81,12 @@ export const isDense = (field) => isVector(field) && !/^(Sparse|Array)/.test(fie
 export const isSortable = (field) => isNumber(field) || /^(VarChar|Bool|Timestamptz)$/.test(field.type);
 /** @param {Field} field The term weights of BM25 cannot be read. */
 export const isReadable = (field) => field.source?.kind !== "BM25";
+
+/** @param {NonNullable<Field["source"]>} source Return a label such as `BM25 of title, plot`. */
+export function sourceLabel({ kind, input, inputs }) {
+  const names = inputs.length > INPUTS_SHOWN ? `${input} and ${inputs.length - 1} more` : inputs.join(", ");
+  return `${kind} of ${names}`;
+}
 
 /** @param {Field} field Return whether an insert gives its value. */
 export const isWritable = (field) => !field.source && !(field.primaryKey && field.autoId);

@@ -9,7 +9,7 @@ import { plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { count } from "../../lib/format.js";
-import { fromPairs, typeLabel } from "../../lib/schema.js";
+import { fromPairs, sourceLabel, typeLabel } from "../../lib/schema.js";
 import { fieldEditor } from "./field_editor.js";
 import { undoNote } from "./history.js";
 import { indexCard } from "./indexes.js";
@@ -87,7 +87,7 @@ function attributes(field) {
     field.partitionKey && badge("Partition key"),
     field.clusteringKey && badge("Clustering key"),
     field.nullable && badge("Nullable"),
-    field.source && badge(`${field.source.kind} of ${field.source.input}`, "accent"),
+    field.source && h("span", { title: field.source.inputs.join(", ") }, badge(sourceLabel(field.source), "accent")),
   ];
 }
 

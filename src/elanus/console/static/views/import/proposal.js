@@ -7,7 +7,7 @@ import { h } from "../../lib/dom.js";
 
 /**
  * @typedef {{type: string, from?: string, key?: boolean, auto?: boolean, nullable?: boolean, dim?: number, element?: string}} FieldProposal
- * @typedef {{collection: string, fields: Record<string, FieldProposal>, words: string, embed: string, analyzer: string}} Proposal
+ * @typedef {{collection: string, fields: Record<string, FieldProposal>, words: string, embed: string, analyzer: string, extra_words: Record<string, string[]>}} Proposal
  * @typedef {object} Review
  * @property {Proposal} proposal
  * @property {Record<string, string[]>} examples
@@ -33,6 +33,7 @@ const SCALARS = [
   "JSON",
   "GEOMETRY",
 ];
+const WITH_STRINGS = ["VARCHAR", "TEXT", "JSON", "ARRAY"];
 const DENSE = ["FLOAT_VECTOR", "FLOAT16_VECTOR", "BFLOAT16_VECTOR", "INT8_VECTOR"];
 
 /**
@@ -63,7 +64,10 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
   const words = select([["", "None"], ...texts], proposal.words);
   const embed = select([["", "None"], ...texts], proposal.embed);
   const analyzer = select(analyzers, proposal.analyzer, { disabled: !proposal.words });
+  const joined = [...(proposal.extra_words[proposal.words] ?? []), proposal.words];
+  const joins = h("input", { type: "checkbox", checked: true });
   words.onchange = () => {
+    joins.disabled = !words.value;
     analyzer.value = suggestedAnalyzers[words.value] ?? "standard";
     analyzer.disabled = !words.value;
   };
@@ -104,8 +108,12 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
     });
     const edited = Object.fromEntries(entries);
     if (Object.keys(edited).length < entries.length) throw new Error("Two fields have the same name.");
+    const withText = kept.filter((row) => joined.includes(row.original) && WITH_STRINGS.includes(row.type.value));
+    const extras = withText.filter((row) => row.original !== words.value).map((row) => renamed(row.original));
+    const isJoined = joins.checked && renamed(words.value) && extras.length > 0;
     return {
       ...proposal,
+      extra_words: isJoined ? { [renamed(words.value)]: extras } : {},
       collection: name.value.trim(),
       fields: edited,
       words: renamed(words.value),
@@ -114,5 +122,10 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
     };
   }
 
-  return { element: h("div", "card", h("div", "card-body form-row", settings), fields), value };
+  const joinLabel =
+    joined.length > 1 && h("label", "checkbox", joins, `Find a row by any word of ${joined.join(", ")}`);
+  return {
+    element: h("div", "card", h("div", "card-body stack", h("div", "form-row", settings), joinLabel), fields),
+    value,
+  };
 }

@@ -1,4 +1,4 @@
-/** The overview: health, traffic, memory, disk and jobs. */
+/** The overview: collections, health, traffic, memory, disk and jobs. */
 
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Status} from "../../lib/status.js" */
@@ -14,6 +14,7 @@ import { fetchStatus, traffic } from "../../lib/status.js";
 import { poll } from "../../lib/tasks.js";
 import { welcome } from "../collections/welcome.js";
 import { clusterDiagram } from "./cluster.js";
+import { collectionsCard } from "./collections.js";
 
 const POLL_MS = 2000;
 const JOBS_SHOWN = 8;
@@ -30,6 +31,9 @@ export async function render(context) {
   const health = h("div", { role: "status" });
   const problem = h("div");
   const start = welcome(context);
+  const warnings = h("div", "stack");
+  const collections = collectionsCard(context.signal);
+  await collections.refresh(first);
   const live = h("div", "stack");
   /** @param {Status} status */
   const show = (status) => {
@@ -37,6 +41,8 @@ export async function render(context) {
     if (health.textContent !== text) fill(health, stateBadge(text, tone));
     start.hidden = status.totals.collections > 0 || status.health === "unavailable";
     fill(problem);
+    warnings.hidden = !status.warnings.length;
+    fill(warnings, status.warnings.map(warningNotice));
     fill(live, sections(status));
   };
   show(first);
@@ -45,29 +51,38 @@ export async function render(context) {
     fill(health, stateBadge("No connection", "bad"));
     fill(problem, notice("bad", h("strong", "", "These figures are out of date"), h("p", "", messageOf(error))));
   };
-  poll(context.signal, POLL_MS, async () => show(await fetchOverview(context.signal)), onError);
+  const refresh = async () => {
+    const status = await fetchOverview(context.signal);
+    show(status);
+    await collections.refresh(status);
+  };
+  poll(context.signal, POLL_MS, refresh, onError);
   const subtitle = `${MODES[first.mode]} · Elanus ${server.version}`;
-  return h("div", "page", pageHeader("Overview", subtitle, health), problem, start, live);
+  return h(
+    "div",
+    "page",
+    pageHeader("Overview", subtitle, health),
+    problem,
+    warnings,
+    start,
+    collections.element,
+    live,
+  );
+}
+
+/** @param {Status["warnings"][number]} warning */
+function warningNotice({ severity, message, advice }) {
+  return notice(severity === "critical" ? "bad" : "warn", h("strong", "", message), h("p", "", advice));
 }
 
 /** @param {Status} status */
 function sections(status) {
-  const warnings = status.warnings.map(({ severity, message, advice }) =>
-    notice(severity === "critical" ? "bad" : "warn", h("strong", "", message), h("p", "", advice)),
-  );
   if (!status.monitors) {
     const hint = notice("info", "Traffic, memory and nodes are shown to users with the MonitorServer privilege.");
-    return [...warnings, totals(status), jobs(status), hint];
+    return [totals(status), jobs(status), hint];
   }
   const resources = h("div", "columns", memory(status), disk(status));
-  return [
-    ...warnings,
-    totals(status),
-    status.mode === "cluster" && clusterDiagram(status),
-    charts(),
-    resources,
-    jobs(status),
-  ];
+  return [totals(status), status.mode === "cluster" && clusterDiagram(status), charts(), resources, jobs(status)];
 }
 
 /** @param {Status} status */

@@ -6,6 +6,7 @@ import { filterBox } from "../../components/filter_box.js";
 import { icon } from "../../components/icons.js";
 import { fill, h, uniqueId } from "../../lib/dom.js";
 import { sentenceCase } from "../../lib/format.js";
+import { sourceLabel } from "../../lib/schema.js";
 import { fieldsFor, LIMIT_MAX, readSearch } from "./request.js";
 
 /**
@@ -101,7 +102,13 @@ function settingRow(source, by, setting, letter, onChange) {
     const value = setting.weights[setting.fields.indexOf(name)] ?? 1;
     const weight = h("input", { type: "range", min: 0, max: 1, step: 0.05, value, "aria-label": `Weight of ${name}` });
     const shown = h("span", "weight");
-    const label = h("label", "checkbox", chosen, name, made?.kind === "BM25" && h("small", "", "BM25"));
+    const label = h(
+      "label",
+      "checkbox",
+      chosen,
+      name,
+      made && h("small", { title: made.inputs.join(", ") }, sourceLabel(made)),
+    );
     return { name, chosen, weight, shown, element: h("div", "choice", label, weight, shown) };
   });
   /** @type {[string, string][]} */

@@ -67,7 +67,10 @@ export function rowSummary({ key, title, main, short, arePassages }, row, onOpen
     .map((field) => h("span", "", field.name, " ", h("b", "", plainText(row[field.name], 40))));
   return {
     title: titleOf(label),
-    body: [!isInTitle && passage ? h("p", "", passage) : null, facts.length > 0 && h("small", "hit-facts", facts)],
+    body: [
+      !isInTitle && passage ? h("p", "hit-text", passage) : null,
+      facts.length > 0 && h("small", "hit-facts", facts),
+    ],
   };
 }
 
@@ -80,7 +83,7 @@ function passageText(row, fragments) {
   let text = String(row.text);
   for (const fragment of fragments) text = text.replace(withoutMarks(fragment), () => fragment);
   const headingEnd = withoutMarks(text).startsWith(`${row.heading}\n\n`) ? text.indexOf("\n\n") + 2 : 0;
-  return h("p", "", marked(plainText(text.slice(headingEnd), PASSAGE_CHARACTERS)));
+  return h("p", "hit-text", marked(plainText(text.slice(headingEnd), PASSAGE_CHARACTERS)));
 }
 
 /** @param {string} text */

@@ -506,3 +506,43 @@ def test_text_with_marks_gets_the_unicode_analyzer_if_the_server_has_it(
     monkeypatch.setattr(new_collection, "make_collection", like_milvus)
     assert "so standard is used" in load("hindi", "--into", "notes")[1]
     assert len(stored(client)) == 2
+
+
+def test_included_files_are_plain_text_and_stay(load: Import, client: MilvusClient) -> None:
+    code = "def descale(kettle):\n    return kettle\n"
+    names = ("a.py", "ignored.py", ".hidden.py", "node_modules/b.js", "c.min.js")
+    write_files({f"notes/{name}": code for name in names} | {"notes/.gitignore": "ignored.py", "notes/d.py": "\0\1"})
+    assert "pass --include PATTERN" in load("notes")[1]
+    known = stored(client)
+    assert "Left out d.py: not text." in load("notes", "--include", "*")[1]
+    included = sorted([*known, ("notes", "a.py", 1, f"a\n\n{code.strip()}")])
+    assert stored(client) == included
+    assert "keeps 1 passage of files that are left out" in load("notes")[1]
+    assert "1 unchanged; 0 to delete" in load("notes/a.py", "--documents", "--into", "notes")[0]
+    assert stored(client) == included
+    load("notes", "--exclude", "*.py")
+    assert stored(client) == known
+
+
+def test_positions_follow_edits(load: Import, client: MilvusClient) -> None:
+    def read_in_order() -> list[tuple[int, str]]:
+        rows = client.query("notes", "path == 'a.ipynb'", ["position", "heading"], consistency_level="Strong")
+        return sorted((row["position"], row["heading"].split()[-1]) for row in rows)
+
+    for titles in ("Oak Ash Elm", "Fir Oak Ash Elm", "Elm Oak"):
+        cells = [{"cell_type": "markdown", "source": f"## {title}\n\nIt is a tree."} for title in titles.split()]
+        write_files({"notes/a.ipynb": json.dumps({"cells": cells, "nbformat": 4})})
+        load("notes")
+        assert read_in_order() == list(enumerate(titles.split(), 1))
+        assert "0 to embed, 0 moved" in load("notes")[0]
+
+
+def test_a_users_own_position_is_not_written(load: Import, client: MilvusClient) -> None:
+    load("notes")
+    client.alter_collection_field("notes", "position", {"field.description": "my own"})
+    keys = client.query("notes", "", ["id"], limit=99, consistency_level="Strong")
+    client.upsert("notes", [{"id": row["id"], "position": 77} for row in keys], partial_update=True)
+    write_files({"notes/kite.md": KITE.replace("## Food", "## Nest\n\nIn trees.\n\n## Food", 1)})
+    load("notes")
+    rows = client.query("notes", "", ["position"], limit=99, consistency_level="Strong")
+    assert Counter(row["position"] for row in rows) == {77: len(keys), None: 1}

@@ -40,7 +40,9 @@ class ImportJob:
         self._batches: Callable[[], Any] = tuple
         self._requests: Iterator[bytes] = iter(())
 
-    def read_file(self, provided: dict[str, Any], schema: bytes | None) -> ImportPlan:
+    def read_file(
+        self, provided: dict[str, Any], schema: bytes | None, accepts_extra_inputs: bool = True
+    ) -> ImportPlan:
         """Check every row. `schema` is that of an existing target. Raises ElanusError if the file is unusable."""
         body = msgspec.convert(provided, FileBody)
         sources = [self._open(body)]
@@ -55,6 +57,7 @@ class ImportJob:
         existing = None if schema is None else decode(schema, CollectionSchema)
         if existing is not None:
             proposal = proposals.adapt_proposal(existing, proposal, keeps_names=not sources[0].is_text)
+        proposal, left_out = proposals.fit_extra_words(proposal, is_accepted=accepts_extra_inputs)
         proposals.require_columns(proposal, found, existing)
         is_proved = schema is None and body.proposal is None and proposals.has_proved(found, proposal, sources)
         checked = RowCheck(found.row_count) if is_proved else check_rows(sources, proposal, lambda _: None)
@@ -69,7 +72,8 @@ class ImportJob:
                 sources,
                 is_there=schema is not None,
                 schema=existing,
-            ),
+            )
+            + left_out,
             row_count=checked.row_count,
             fault_count=checked.fault_count,
             faults=list(checked.faults),
@@ -118,7 +122,8 @@ def collection_body(proposal: Proposal) -> b.CreateCollectionBody:
         fields.append(b.FieldBody(field_name=terms, data_type="SparseFloatVector"))
         indexes.append(b.IndexBody(field_name=terms, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25"))
         names = {"input_field_names": [name], "output_field_names": [terms]}
-        functions.append(b.FunctionBody(name=f"count_{terms}", type="BM25", params={}, description="", **names))
+        params = proposal.term_parameters(name)
+        functions.append(b.FunctionBody(name=f"count_{terms}", type="BM25", params=params, description="", **names))
     if proposal.embed:
         dimension, model = {"dim": MODEL_DIMENSION}, proposal.model_parameters
         fields.append(b.FieldBody(field_name=EMBEDDED, data_type="FloatVector", element_type_params=dimension))
@@ -147,6 +152,7 @@ def _field_body(name: str, field: FieldProposal, text_search: dict[str, Any]) ->
         auto_id=field.auto,
         nullable=field.nullable,
         element_nullable=field.element_nullable,
+        description=field.description,
     )
 
 

@@ -9,7 +9,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from elanus.exchange.client import MilvusServer, call_errors, describe_error
-from elanus.exchange.copying import ROW_SECURITY_FAULT, TEMPORARY_PREFIX, CopyError
+from elanus.exchange.copying import (
+    ROW_SECURITY_FAULT,
+    TEMPORARY_PREFIX,
+    CopyError,
+    describe_lost_inputs,
+    describe_refused_inputs,
+)
 from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled, normalize_denials
 from elanus.wire.proto.messages import messages
 
@@ -53,8 +59,8 @@ class AccessPlan(NamedTuple):
     users: Mapping[str, Sequence[str]] = {}
 
 
-def plan_database(source: Any, name: str, *, keeps_auto_id: bool) -> DatabasePlan:
-    """Describe the database of the client `source`. `keeps_auto_id`: see `copying.accepts_automatic_keys`."""
+def plan_database(source: Any, name: str, *, keeps_auto_id: bool, keeps_extra_inputs: bool = True) -> DatabasePlan:
+    """Describe the database of the client `source`. The flags say what the target accepts."""
     collections = []
     for collection in sorted(source.list_collections()):
         if collection.startswith(TEMPORARY_PREFIX):
@@ -62,6 +68,10 @@ def plan_database(source: Any, name: str, *, keeps_auto_id: bool) -> DatabasePla
         try:
             described = source.describe_collection(collection)
             notes = list(_find_losses(described, bool(source.list_indexes(collection)), keeps_auto_id))
+            if not keeps_extra_inputs:
+                schema, _ = MilvusServer(source).describe(collection)
+                refusal = describe_refused_inputs(schema)
+                notes += [f"cannot move: it {refusal}"] if refusal else describe_lost_inputs(schema)
             row_count = int(source.get_collection_stats(collection)["row_count"])
         except call_errors() as error:
             collections.append(CollectionPlan(collection, 0, (), [f"cannot be described: {describe_error(error)}"]))

@@ -22,10 +22,13 @@ from elanus.model.types import DataType
 from elanus.wire.convert.schemas import decode_schema
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import SERVICE, messages
+from elanus.wire.proto.own_options import ACCEPTS_EXTRA_INPUTS
 
 ATTEMPTS_MAX: Final = 78
 PAUSE_S: Final = 0.01
 PAUSE_S_MAX: Final = 3.0
+NO_EXTRA_INPUTS: Final = "the target is not Elanus 0.7 or later, or its upgrade can still be rolled back"
+"""Why a server does not accept extra inputs."""
 _RATE_LIMIT: Final = 8
 _NEVER_SENT: Final = "failed to connect to all addresses"
 """gRPC's message when no connection could be made, which proves that the request was not sent."""
@@ -106,11 +109,18 @@ class MilvusServer:
 
     def is_elanus(self) -> bool:
         """Return whether the server is Elanus, later than 0.3."""
+        return bool(self._read_server_info().git_commit.startswith("elanus "))
+
+    def accepts_extra_inputs(self) -> bool:
+        """Return whether a new function may have `extra_input_fields`."""
+        return ACCEPTS_EXTRA_INPUTS in self._read_server_info().reserved
+
+    def _read_server_info(self) -> Any:
         try:
-            reply = messages().ConnectResponse.FromString(self.call("Connect", b""))
+            reply = self.call("Connect", b"")
         except call_errors():  # Older servers lack the call, and any other fault recurs in the next one.
-            return False
-        return bool(reply.server_info.git_commit.startswith("elanus "))
+            reply = b""
+        return messages().ConnectResponse.FromString(reply).server_info
 
     def remember_write(self, collection: str, timestamp: int) -> None:
         """Record a write timestamp so that the client's Session-level reads see the write."""

@@ -16,6 +16,7 @@ from elanus.exchange.stored_state import without_hidden_keys
 from elanus.exchange.table_detection import RowFault, TableChunk
 from elanus.exchange.value_parsing import ParseConventions, ParsedColumn, convert, documents, flag_rows, trim
 from elanus.exchange.vector_inference import holds_numbers
+from elanus.functions.joined_text import join_texts
 from elanus.model.columns import Mask
 from elanus.model.schema import DYNAMIC_FIELD_NAME
 from elanus.model.types import DataType
@@ -24,6 +25,7 @@ from elanus.rows.schema import INTEGER_RANGES
 from elanus.rows.spark_vectors import without_zeros
 
 _VALUE_SHOWN: Final = 60
+_NO_TEXT: Final = "there is no text to embed"
 _KEYS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _ELEMENT_RANGES: Final = {
     DataType.FLOAT16_VECTOR: (-65504, 65504),
@@ -70,7 +72,7 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
             parsed = _all_valid(array)  # keep strings, even if they look like timestamps
         else:
             parsed = _convert_typed(field, array, proposal.spelling)
-        problems = _problems(field, array, parsed, needs_text=name == proposal.embed)
+        problems = _problems(field, array, parsed, needs_text=name == proposal.embed and not proposal.extra_embed)
         if name == DYNAMIC_FIELD_NAME:
             problems = (*problems, (~_are_objects(parsed.values), "not a JSON object"))
         is_plain_text = field.data_type.is_string and not field.nullable
@@ -80,7 +82,14 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
             faults += [_fault(file, chunk, source, position, problem) for position in np.flatnonzero(found).tolist()]
             is_valid &= ~is_wrong
     batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
-    batch = _with_undeclared(batch if is_valid.all() else batch.filter(pa.array(is_valid)), proposal)
+    batch = batch if is_valid.all() else batch.filter(pa.array(is_valid))
+    if proposal.extra_embed and (is_empty := _lack_text(batch, proposal)).any():
+        positions = np.flatnonzero(is_valid)[is_empty].tolist()
+        source = proposal.fields[proposal.embed].source or proposal.embed
+        faults += [_fault(file, chunk, source, position, _NO_TEXT) for position in positions]
+        is_valid[positions] = False
+        batch = batch.filter(pa.array(~is_empty))
+    batch = _with_undeclared(batch, proposal)
     if any(field.undeclared for field in proposal.fields.values()):
         is_long = _is(pc.greater, pc.binary_length(batch[DYNAMIC_FIELD_NAME]), JSON_BYTES_MAX)
         problem = f"the columns of the dynamic field are longer than {JSON_BYTES_MAX} bytes together"
@@ -88,6 +97,18 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
         faults += [_fault(file, chunk, DYNAMIC_FIELD_NAME, position, problem) for position in positions]
         batch = batch.filter(pa.array(~is_long)) if positions else batch
     return CoercedChunk(batch, tuple(faults))
+
+
+def _lack_text(batch: pa.RecordBatch, proposal: Proposal) -> Mask:
+    """Return which rows have no string in any input of the embedding."""
+    is_empty = np.ones(batch.num_rows, np.bool_)
+    for name in (*proposal.extra_embed, proposal.embed):
+        values, data_type = batch[name], proposal.fields[name].data_type
+        if not pa.types.is_null(values.type):
+            is_written_out = data_type is DataType.ARRAY and not is_list(values.type)
+            texts = join_texts([DataType.JSON if is_written_out else data_type], [values])
+            is_empty &= _is(pc.equal, pc.binary_length(texts), 0)
+    return is_empty
 
 
 def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatch:
@@ -129,7 +150,7 @@ def _problems(
     is_absent = np.asarray(values.is_null()) & parsed.is_valid
     found: list[tuple[Mask, str]] = [(~parsed.is_valid, f"not a valid {kind.label}")]
     if needs_text:
-        found.append((is_absent, "there is no text to embed"))
+        found.append((is_absent, _NO_TEXT))
     elif not field.nullable and (field.key or not kind.is_string):
         found.append((is_absent, "the vector is missing" if kind.is_vector else "a value is required"))
     if pa.types.is_null(values.type):

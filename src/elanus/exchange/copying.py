@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.client import MilvusServer, call_errors, key_values
+from elanus.exchange.client import NO_EXTRA_INPUTS, MilvusServer, call_errors, key_values
 from elanus.exchange.reading import read
 from elanus.exchange.stored_state import (
     declared_limits,
@@ -35,8 +35,8 @@ from elanus.model.properties import (
     SUPPLIED_OUTPUTS_PROPERTY,
     is_enabled,
 )
-from elanus.model.schema import DEFAULT_PARTITION, DYNAMIC_FIELD_NAME, CollectionSchema
-from elanus.model.types import DataType
+from elanus.model.schema import DEFAULT_PARTITION, DYNAMIC_FIELD_NAME, EXTRA_INPUTS, CollectionSchema
+from elanus.model.types import DataType, FunctionType
 from elanus.quotas.rates import RATE_LIMIT_PROPERTIES
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.own_options import LONG_KEYS, ON, SHORT_KEYS
@@ -79,6 +79,22 @@ def accepts_automatic_keys(client: Any) -> bool:
     return version is None or [int(number) for number in version.groups()] >= _AUTOMATIC_KEYS_VERSION
 
 
+def describe_refused_inputs(schema: CollectionSchema) -> str:
+    """Return why a target without extra inputs cannot take the collection, or an empty string if it can."""
+    names = [function.name for function in embedding_functions(schema).values() if function.extra_input_names]
+    return f"has {EXTRA_INPUTS} in the embedding function {names[0]}, and {NO_EXTRA_INPUTS}" if names else ""
+
+
+def describe_lost_inputs(schema: CollectionSchema) -> list[str]:
+    """Return what each function loses on a target without extra inputs."""
+    return [
+        f"the function {function.name} reads only {function.input_field_names[0]}, without its {EXTRA_INPUTS} "
+        f"{', '.join(function.extra_input_names)}, since {NO_EXTRA_INPUTS}"
+        for function in schema.functions
+        if function.extra_input_names
+    ]
+
+
 class CollectionCopy:
     """The copy of one collection between two pymilvus clients.
 
@@ -100,12 +116,18 @@ class CollectionCopy:
         """Empty if a partition key routes the rows."""
         self._takes_stored_state = MilvusServer(target).is_elanus()
         self._embeddings = list(embedding_functions(self._schema)) if self._takes_stored_state else []
+        has_extra_inputs = any(function.extra_input_names for function in self._schema.functions)
+        self._loses_extra_inputs = has_extra_inputs and not MilvusServer(target).accepts_extra_inputs()
         self.notes: list[str] = []
 
     def run(self, progress: Progress) -> RowCounts:
         """Copy the collection, or compare its rows if the target has it. Raises CopyError or MilvusException."""
         if is_enabled(self._properties, ROW_SECURITY_PROPERTY):
             raise CopyError(f"{self._name} {ROW_SECURITY_FAULT}")
+        if self._loses_extra_inputs:
+            if refusal := describe_refused_inputs(self._schema):
+                raise CopyError(f"{self._name} {refusal}")
+            self.notes += describe_lost_inputs(self._schema)
         counts = self._compare(progress) if self._target.has_collection(self._new_name) else self._copy(progress)
         if last := {key: value for key, value in self._properties.items() if key in _SET_LAST}:
             self._target.alter_collection_properties(self._new_name, last)
@@ -140,6 +162,9 @@ class CollectionCopy:
         fields = [field for field in described.schema.fields if not field.is_dynamic]  # The server adds that one.
         described.schema.ClearField("fields")
         described.schema.fields.extend(fields)
+        for function in described.schema.functions if self._loses_extra_inputs else ():
+            if function.type == FunctionType.BM25:
+                function.ClearField("params")
         properties = {pair.key: pair.value for pair in described.properties if pair.key not in _SET_LAST}
         permissions = [SUPPLIED_OUTPUTS_PROPERTY, SKIP_FUNCTION_CHECK_PROPERTY] if self._embeddings else []
         if self._schema.primary.auto_id and accepts_automatic_keys(self._target):

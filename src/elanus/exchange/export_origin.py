@@ -10,7 +10,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.exchange.stored_state import embedding_functions
+from elanus.exchange.stored_state import single_input_embeddings
 from elanus.functions.parameters import lowercase_keys
 from elanus.model.schema import CollectionSchema, FunctionSchema
 from elanus.rows.parquet import open_parquet
@@ -50,7 +50,7 @@ def start_digests(schema: CollectionSchema, columns: Sequence[str]) -> dict[str,
     """Return a digest for each embedding that is among the columns together with its text."""
     return {
         name: EmbeddingDigest(function)
-        for name, function in embedding_functions(schema).items()
+        for name, function in single_input_embeddings(schema).items()
         if {name, *function.input_field_names} <= set(columns)
     }
 
@@ -72,7 +72,7 @@ def matching_embeddings(
     origin: ExportOrigin, chunks: Iterable[Mapping[str, pa.Array]], schema: CollectionSchema
 ) -> set[str]:
     """Return the columns of an export that this collection's functions would compute from its texts."""
-    digests = {name: EmbeddingDigest(function) for name, function in embedding_functions(schema).items()}
+    digests = {name: EmbeddingDigest(function) for name, function in single_input_embeddings(schema).items()}
     digests = {name: digest for name, digest in digests.items() if name in origin.embeddings}
     for columns in chunks if digests else ():
         for name, digest in list(digests.items()):

@@ -56,10 +56,11 @@ _UNSUPPORTED: Final = re.compile(
 
 
 class TextFileOptions(NamedTuple):
-    """The user's options for text files. Empty values are detected."""
+    """The user's options for text files and workbooks. Empty values are detected."""
 
     encoding: str = ""
     separator: str = ""
+    sheet: str = ""
 
 
 class TableSource(NamedTuple):
@@ -178,6 +179,8 @@ def open_source(path: str, choices: TextFileOptions, first_id: int = 0) -> Table
 def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
     notes: list[str] = []
     name = path.lower().removesuffix(".gz")
+    if choices.sheet and os.path.exists(path) and not name.endswith(_SHEETS):
+        raise UnreadableError(f"{path} has no sheets: --sheet is for {', '.join(_SHEETS)} files")
     if (batches := stored_table(path)) is not None:
         return _typed_source(path, batches, notes)
     if not os.path.exists(path):
@@ -199,7 +202,7 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         source = _typed_source(path, partial(_objects, path, are_lines, choices.encoding, notes), notes)
         return source._replace(is_json=True)
     if name.endswith(_SHEETS):
-        sheet = read_sheet(path, notes)
+        sheet = read_sheet(path, notes, choices.sheet)
         return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
     dialect = find_dialect(path, choices.encoding, choices.separator)
     notes = (

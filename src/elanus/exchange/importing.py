@@ -84,7 +84,8 @@ def _create_collection(client: Any, proposal: Proposal, model_dimension: int) ->
             indexes.add_index(name, index_type="AUTOINDEX", metric_type=field.metric or metric_for(field.data_type))
     for name, terms in proposal.term_fields.items():
         schema.add_field(terms, kinds.SPARSE_FLOAT_VECTOR)
-        schema.add_function(pymilvus.Function(f"count_{terms}", pymilvus.FunctionType.BM25, [name], [terms]))
+        kind, params = pymilvus.FunctionType.BM25, proposal.term_parameters(name)
+        schema.add_function(pymilvus.Function(f"count_{terms}", kind, [name], [terms], params=params))
         indexes.add_index(terms, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
     if proposal.embed:
         schema.add_field(EMBEDDED, kinds.FLOAT_VECTOR, dim=model_dimension)
@@ -104,6 +105,8 @@ def _parameters(field: FieldProposal) -> dict[str, Any]:
         found["element_nullable"] = True
     if field.dim:
         found["dim"] = field.dim
+    if field.description:
+        found["description"] = field.description
     return found
 
 

@@ -10,7 +10,7 @@ import os
 import re
 import tomllib
 import unicodedata
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -20,12 +20,14 @@ import pyarrow.compute as pc
 from elanus.base.errors import ElanusError
 from elanus.base.limits import FIELD_COUNT_MAX, JSON_BYTES_MAX
 from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice, measure_wordiness
+from elanus.exchange.client import NO_EXTRA_INPUTS
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.json_tables import list_names
 from elanus.exchange.table_detection import UNNAMED, RowFault
 from elanus.exchange.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
 from elanus.exchange.value_parsing import DateOrder, ParseConventions
-from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
+from elanus.functions.joined_text import holds_strings
+from elanus.model.schema import DYNAMIC_FIELD_NAME, EXTRA_INPUTS, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.names import FIRST_CHARACTER, KEYWORDS
 
@@ -37,6 +39,8 @@ EMBEDDED: Final = "embedding"
 WORDS: Final = "words"
 _BARE: Final = re.compile(r"[\w-]+", re.ASCII)
 """A TOML key that needs no quotes."""
+_JSON_STRING: Final = re.compile(r'"((?:[^"\\]|\\.)*+)"?(\s*:)?')
+"""A string of a document that may be cut off, and the colon after a key."""
 PLACEHOLDER: Final = "no_vector"
 """Name of the placeholder vector for a table without one. Milvus requires a vector field in every collection."""
 
@@ -66,6 +70,13 @@ class FieldProposal(
     max_length: int = TEXT_BYTES_MAX
     max_capacity: int = 4096
     metric: str = ""
+    description: str = ""
+
+    @property
+    def holds_strings(self) -> bool:
+        """Whether a function can read it as an extra input."""
+        element_type = _type_named(self.element) if self.data_type is DataType.ARRAY else DataType.NONE
+        return holds_strings(self.data_type, element_type) and not (self.undeclared or self.auto)
 
     @property
     def data_type(self) -> DataType:
@@ -89,6 +100,14 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     search_prompt: str = ""
     more_words: dict[str, str] = {}
     """Further text fields to index, each with its analyzer."""
+    extra_words: dict[str, tuple[str, ...]] = {}
+    """For an indexed text field, the other fields whose words count as its own."""
+    extra_embed: tuple[str, ...] = ()
+    """The fields whose strings are embedded before those of `embed`."""
+
+    def term_parameters(self, name: str) -> dict[str, str]:
+        """Return the parameters of the BM25 function that reads this text field."""
+        return _list_extra_inputs(self.extra_words.get(name, ()))
 
     @property
     def analyzers(self) -> dict[str, str]:
@@ -108,7 +127,12 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The parameters of the embedding function."""
         prompts = {"ingestion_prompt": self.ingestion_prompt, "search_prompt": self.search_prompt}
         prompts = {name: prompt for name, prompt in prompts.items() if prompt}
-        return {"provider": "local", "model_name": self.model or MODEL, **prompts}
+        return {
+            "provider": "local",
+            "model_name": self.model or MODEL,
+            **prompts,
+            **_list_extra_inputs(self.extra_embed),
+        }
 
     @property
     def spelling(self) -> ParseConventions:
@@ -119,6 +143,10 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def key(self) -> tuple[str, FieldProposal]:
         """The name and proposal of the primary key field."""
         return next((name, field) for name, field in self.fields.items() if field.key)
+
+
+def _list_extra_inputs(names: Sequence[str]) -> dict[str, str]:
+    return {EXTRA_INPUTS: ",".join(names)} if names else {}
 
 
 def _type_named(name: str) -> DataType:
@@ -154,7 +182,35 @@ def convert_proposal(members: Mapping[str, Any]) -> Proposal:
     keys = [name for name, field in found.fields.items() if field.key]
     if len(keys) != 1:
         raise ProposalError(f"one field is the key, and here there are {len(keys)}")
+    if found.extra_embed and not found.embed:
+        raise ProposalError("the import schema has extra_embed without embed, which names the main text field")
+    for name in found.extra_embed:
+        if name not in found.fields or not found.fields[name].holds_strings or name == found.embed:
+            raise ProposalError(f"extra_embed names {name}, which is not another field with text")
     return found
+
+
+def fit_extra_words(proposal: Proposal, *, is_accepted: bool) -> tuple[Proposal, list[str]]:
+    """Return the proposal with the `extra_words` that apply, and notes on the others.
+
+    Those of a default proposal must not keep a user from removing a field or changing its type. `is_accepted` says
+    whether the server accepts extra inputs; without that, ProposalError is raised for `extra_embed`.
+    """
+    if proposal.extra_embed and not is_accepted:
+        raise ProposalError(f"several columns cannot be embedded together, since {NO_EXTRA_INPUTS}: embed one")
+    extra_words, notes = {}, []
+    for main, names in proposal.extra_words.items():
+        others = {name for name, field in proposal.fields.items() if field.holds_strings and name != main}
+        reason = "it reads only other fields with text"
+        if main not in proposal.analyzers:
+            others, reason = set(), f"extra_words lists them for {main}, which is not indexed"
+        elif not is_accepted:
+            others, reason = set(), f"{NO_EXTRA_INPUTS}; it reads {main} alone"
+        if kept := tuple(dict.fromkeys(name for name in names if name in others)):
+            extra_words[main] = kept
+        if left_out := [name for name in names if name not in others]:
+            notes.append(f"full-text search leaves out {list_names(left_out)}, since {reason}")
+    return msgspec.structs.replace(proposal, extra_words=extra_words), notes
 
 
 def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], notes: Sequence[str] = ()) -> str:
@@ -162,7 +218,8 @@ def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], n
     lines = [f"# {_one_line(note)}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
     roles = {"words": proposal.words, "analyzer": proposal.words and proposal.analyzer, "embed": proposal.embed}
-    roles |= {name: getattr(proposal, name) for name in ("more_words", "model", "ingestion_prompt", "search_prompt")}
+    optional = ("extra_embed", "extra_words", "more_words", "model", "ingestion_prompt", "search_prompt")
+    roles |= {name: getattr(proposal, name) for name in optional}
     lines += [f"{name} = {_toml(value)}" for name, value in (plain | {k: v for k, v in roles.items() if v}).items()]
     lines += ["", "[fields]"]
     heads = {
@@ -269,12 +326,16 @@ def collection_name(paths: Sequence[str]) -> str:
 
 
 class TextColumns(NamedTuple):
-    """The user's choice of the column to embed, the column for full-text search and its analyzer; empty for none."""
+    """The user's choice of the column to embed, the column for full-text search and its analyzer; empty for none.
+
+    Each choice of a column may be a list with commas, whose last is the main one. `extra_embed` comes before `embed`.
+    """
 
     embed: str = ""
     words: str = ""
     analyzer: str = ""
     more_words: tuple[str, ...] = ()
+    extra_embed: tuple[str, ...] = ()
 
 
 def propose(
@@ -313,11 +374,16 @@ def propose(
         fields = {key: msgspec.structs.replace(fields[key], key=True), **{k: v for k, v in fields.items() if k != key}}
     else:
         fields = {_free("id", fields): FieldProposal("INT64", key=True, auto=True), **fields}
-    embedded = _text_field(texts.embed, "embed", names, fields) if texts.embed else ""
-    named = filter(None, (texts.words, *texts.more_words))
-    indexed = [_text_field(column, "index for full-text search", names, fields) for column in named]
-    words, *more_words = dict.fromkeys(indexed or [""])
-    if not embedded and not words and not any(field.data_type.is_vector for field in fields.values()):
+    embedded, extra_embed = "", tuple[str, ...]()
+    if texts.embed:
+        embedded, extra_embed = _input_fields((*texts.extra_embed, texts.embed), "embed", names, fields)
+    indexed: dict[str, tuple[str, ...]] = {}
+    for choice in filter(None, (texts.words, *texts.more_words)):
+        main, extras = _input_fields((choice,), "index for full-text search", names, fields)
+        indexed[main] = tuple(dict.fromkeys((*indexed.get(main, ()), *extras)))
+    words, *more_words = indexed or [""]
+    is_default = not embedded and not words and not any(field.data_type.is_vector for field in fields.values())
+    if is_default:
         words = _choose_text_field(columns, names, fields)
         if not words:
             fields[_free(PLACEHOLDER, fields)] = FieldProposal("FLOAT_VECTOR", dim=2)
@@ -329,9 +395,20 @@ def propose(
     analyzers = {name: texts.analyzer or choose_analyzer(samples[name]) for name in (words, *more_words) if name}
     analyzer = analyzers.pop(words, STANDARD)
     proposal = Proposal(
-        collection, fields, spelling.decimal, spelling.dates, words, embedded, analyzer, more_words=analyzers
+        collection,
+        fields,
+        spelling.decimal,
+        spelling.dates,
+        words,
+        embedded,
+        analyzer,
+        more_words=analyzers,
+        extra_words={main: extras for main, extras in indexed.items() if extras},
+        extra_embed=extra_embed,
     )
     proposal = _limit_fields(proposal, found, keeps_names=not any(source.is_text for source in sources))
+    if is_default and words and (extras := _choose_extra_words(proposal, found)):
+        proposal = msgspec.structs.replace(proposal, extra_words={words: extras})
     return convert_proposal(msgspec.to_builtins(proposal))
 
 
@@ -346,7 +423,7 @@ def _limit_fields(proposal: Proposal, found: SurveyResult, *, keeps_names: bool)
     `keeps_names` is that of `adapt_proposal`, so that a later import uses the same keys.
     """
     surveys = _surveys(proposal, found)
-    inputs = {*proposal.analyzers, proposal.embed}
+    inputs = {*proposal.analyzers, proposal.embed, *proposal.extra_embed}.union(*proposal.extra_words.values())
     movable = [
         name
         for name, field in reversed(proposal.fields.items())
@@ -475,11 +552,15 @@ def notes_on(
         inferred = column.found(proposal.spelling)
         is_overruled = inferred.data_type is DataType.VARCHAR and not field.data_type.is_string
         notes += [inferred.note] if inferred.note and not is_overruled else []
-        is_filled = field.data_type.is_string and not (field.nullable or field.key or name == proposal.embed)
+        needs_text = name == proposal.embed and not proposal.extra_embed
+        is_filled = field.data_type.is_string and not (field.nullable or field.key or needs_text)
         if is_filled and column.has_nulls:
             notes.append(f"{name} is not nullable, so its missing values become empty strings")
         if analyzer := proposal.analyzers.get(name):
             notes.append(f"{describe_choice(name, analyzer, column.sample)}; --words chooses the columns")
+    if proposal.more_words:
+        joined = ",".join(reversed(proposal.analyzers))
+        notes.append(f"each of these columns is ranked by itself; for one ranking over all, pass --words {joined}")
     return notes
 
 
@@ -537,13 +618,57 @@ def _free(name: str, fields: Collection[str]) -> str:
     return name
 
 
+def _input_fields(
+    choices: Sequence[str], purpose: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]
+) -> tuple[str, tuple[str, ...]]:
+    """Return the main and the extra input fields for these lists of columns. `names` has the field of each column."""
+    *extra_columns, main_column = (column for choice in choices for column in _split_columns(choice, {*names, *fields}))
+    with_strings = [name for name, field in fields.items() if field.holds_strings]
+    for column in extra_columns:
+        if names.get(column, column) not in with_strings:
+            raise ProposalError(
+                f"there is no column {column} with text to {purpose}; such columns: {', '.join(with_strings) or 'none'}"
+            )
+    main = _text_field(main_column, purpose, names, fields)
+    extras = (names.get(column, column) for column in extra_columns)
+    return main, tuple(dict.fromkeys(name for name in extras if name != main))
+
+
+def _split_columns(choice: str, known: Collection[str]) -> Iterator[str]:
+    """Yield the names in a list with commas. The longest known name matches first, since it may have commas itself."""
+    parts = choice.split(",")
+    while parts:
+        for count in range(len(parts), 0, -1):
+            name = ",".join(parts[:count])
+            name = name if name in known else name.strip()
+            if name in known:
+                break
+        yield name
+        del parts[:count]
+
+
+def _choose_extra_words(proposal: Proposal, found: SurveyResult) -> tuple[str, ...]:
+    """Return the fields besides the key and `words` that have a word outside URLs."""
+    chosen = []
+    for name, column in _surveys(proposal, found).items():
+        field, texts = proposal.fields[name], column.sample
+        if not field.holds_strings or field.key or name == proposal.words:
+            continue
+        if not field.data_type.is_string:
+            texts = [string for text in texts for string, colon in _JSON_STRING.findall(text) if not colon]
+        if measure_wordiness(texts).distinct_count:
+            chosen.append(name)
+    return tuple(chosen)
+
+
 def _text_field(column: str, purpose: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]) -> str:
     name = names.get(column, column)
     if name not in fields or not fields[name].data_type.is_string:
         texts = [one for one, field in fields.items() if field.data_type.is_string]
-        raise ProposalError(
-            f"there is no text column {column} to {purpose}; text columns: {', '.join(texts) or 'none'}"
-        )
+        message = f"there is no text column {column} to {purpose}; text columns: {', '.join(texts) or 'none'}"
+        if texts and name in fields and fields[name].holds_strings:
+            message += f". A list or JSON column can come before one of them, as in {name},{texts[0]}"
+        raise ProposalError(message)
     return name
 
 
@@ -606,7 +731,16 @@ def adapt_proposal(
             )
             changed = {name: value for name, value in limits.items() if value != getattr(guess, name)}
             fields[field.name] = msgspec.structs.replace(fields[field.name], **changed)
-    return msgspec.structs.replace(guessed, collection=schema.name, fields=fields, words="", more_words={}, embed="")
+    return msgspec.structs.replace(
+        guessed,
+        collection=schema.name,
+        fields=fields,
+        words="",
+        more_words={},
+        embed="",
+        extra_words={},
+        extra_embed=(),
+    )
 
 
 def _match_fields(

@@ -30,6 +30,11 @@ def embedding_functions(schema: CollectionSchema) -> dict[str, FunctionSchema]:
     }
 
 
+def single_input_embeddings(schema: CollectionSchema) -> dict[str, FunctionSchema]:
+    """Return the `embedding_functions` without extra inputs, for which equal texts mean equal vectors."""
+    return {name: function for name, function in embedding_functions(schema).items() if not function.extra_input_names}
+
+
 def without_hidden_keys(batch: pa.RecordBatch, field_names: Collection[str]) -> tuple[pa.RecordBatch, set[str]]:
     """Remove the dynamic keys that have a field's name, and return their names too. No client shows them."""
     if DYNAMIC_FIELD_NAME not in batch.schema.names:

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
+import msgspec
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
@@ -27,6 +28,7 @@ from elanus.rows.schema import INTEGER_RANGES
 
 EXAMPLES: Final = 3
 SAMPLE_TEXTS_MAX, _SAMPLE_TEXTS_PER_CHUNK, _SAMPLE_CHARACTERS = 1024, 128, 200
+_SAMPLE_DOCUMENT_BYTES: Final = 2048
 KEY_NAME: Final = re.compile(r"_?(id|key|pk|uuid|guid)|.*(_id|Id|ID|_key| id)", re.ASCII)
 """Column names that suggest a primary key."""
 _DECIMALS: Final = (".", ",")
@@ -99,7 +101,7 @@ class ColumnSurvey:
         self.is_verbatim = False
         """The column is from a CSV file in the format of `elanus export`."""
         self.sample: list[str] = []
-        """The beginnings of some texts, from which their language is guessed."""
+        """The beginnings of some texts, from which their language is guessed. Lists and documents are JSON."""
         self.vectors = VectorSurvey(name)
         self.integer_times = IntegerTimes(name)
         self._quantity_count = 0
@@ -134,6 +136,7 @@ class ColumnSurvey:
         if not is_text:
             self.types.add(array.type)
             self.integer_times.see(present)
+            self._sample_documents(present)
             numbers = present.flatten() if pa.types.is_large_list(array.type) else present
             if pa.types.is_large_binary(numbers.type) or pa.types.is_string(numbers.type):
                 self.longest = max(self.longest, pc.max(pc.binary_length(numbers)).as_py() or 0)
@@ -153,10 +156,16 @@ class ColumnSurvey:
                 self.are_whole &= _are_whole(present.cast(pa.large_string()).cast(pa.float64()))
         self.count += len(present)
 
+    def _sample_documents(self, present: pa.Array) -> None:
+        is_document = pa.types.is_large_binary(present.type)
+        if len(self.sample) < SAMPLE_TEXTS_MAX and (is_document or _has_nested_strings(present.type)):
+            values = _spread(present).to_pylist()
+            documents = values if is_document else (msgspec.json.encode(value, enc_hook=str) for value in values)
+            self.sample += [document[:_SAMPLE_DOCUMENT_BYTES].decode(errors="ignore") for document in documents]
+
     def _see_texts(self, present: pa.Array, lines: npt.NDArray[np.int64]) -> None:
         if len(self.sample) < SAMPLE_TEXTS_MAX:
-            spread = present[:: -(-len(present) // _SAMPLE_TEXTS_PER_CHUNK)]
-            self.sample += pc.utf8_slice_codeunits(spread, 0, _SAMPLE_CHARACTERS).to_pylist()
+            self.sample += pc.utf8_slice_codeunits(_spread(present), 0, _SAMPLE_CHARACTERS).to_pylist()
         if self._first_error_cell is None:
             position = pc.index(pc.match_substring_regex(present, ERROR_CELL), True).as_py()
             if position >= 0:
@@ -293,6 +302,16 @@ class ColumnSurvey:
         if element not in _ELEMENTS or self.is_beyond or max(self.widths, default=0) > 4096:
             return ColumnType(DataType.JSON)
         return ColumnType(DataType.ARRAY, element=element)
+
+
+def _spread(values: pa.Array) -> pa.Array:
+    """Return a chunk's share of the sample."""
+    return values[:: -(-len(values) // _SAMPLE_TEXTS_PER_CHUNK)]
+
+
+def _has_nested_strings(kind: pa.DataType) -> bool:
+    children = (kind.field(index).type for index in range(kind.num_fields))
+    return any(child in (pa.string(), pa.large_string()) or _has_nested_strings(child) for child in children)
 
 
 def _are_whole(floats: pa.Array) -> bool:

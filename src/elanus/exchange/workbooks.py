@@ -1,4 +1,4 @@
-"""Reads the main sheet of a workbook as rows of strings."""
+"""Reads one sheet of a workbook as rows of strings."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ _ZERO_PADDED: Final = re.compile(r"0[0 -]*0")
 _EXACT_MAX: Final = 1 << 53
 
 
-def read_sheet(path: str, notes: list[str]) -> Block:
-    """Read the sheet with the most values, and append to `notes` what was not read. Raises UnreadableError."""
+def read_sheet(path: str, notes: list[str], sheet: str = "") -> Block:
+    """Read a sheet, by default that with the most values. Append to `notes` what was not read.
+
+    `sheet` is a name, or else a number from 1. Raises UnreadableError.
+    """
     try:
         from python_calamine import CalamineError, CalamineWorkbook
     except ImportError:
@@ -33,12 +36,24 @@ def read_sheet(path: str, notes: list[str]) -> Block:
     filled = [name for name, size in sizes.items() if size]
     if not filled:
         raise UnreadableError(f"{path}: there is no table in it")
-    chosen = max(filled, key=sizes.__getitem__)
-    if len(filled) > 1:
-        notes.append(f"only the sheet {chosen} is read, not {', '.join(name for name in filled if name != chosen)}")
+    chosen = _find_sheet(path, list(sheets), sheet) if sheet else max(filled, key=sizes.__getitem__)
+    others = ", ".join(name for name in filled if name != chosen)
+    if chosen not in filled:
+        raise UnreadableError(f"{path}: the sheet {chosen} is empty; the sheets with values are {others}")
+    if others and not sheet:
+        notes.append(f"only the sheet {chosen} is read, not {others}; --sheet chooses another")
     rows = [[_cell(value) for value in row] for row in sheets[chosen]]
     notes += _apply_formats(path, chosen, rows)
     return Block(np.arange(1, len(rows) + 1), rows)
+
+
+def _find_sheet(path: str, names: list[str], wanted: str) -> str:
+    by_spelling = {str(number): name for number, name in enumerate(names, 1)}
+    by_spelling |= {name.strip().casefold(): name for name in names}
+    name = wanted if wanted in names else by_spelling.get(wanted.strip().casefold())
+    if name is None:
+        raise UnreadableError(f"{path} has no sheet {wanted}; its sheets are {', '.join(names)}")
+    return name
 
 
 def _cell(value: Any) -> str:

@@ -20,18 +20,20 @@ from elanus import __version__
 from elanus.app.commands.import_kind import ImportJob, find_table_option
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
+from elanus.app.commands.next_step import describe_next_step
 from elanus.app.commands.terminal import confirm_import, count_of, escape_controls, print_note, progress_bar
 from elanus.app.config.local_paths import model_reference
 from elanus.base.errors import ElanusError
 from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice, is_english
-from elanus.exchange.client import call_errors, describe_error
+from elanus.exchange.client import MilvusServer, call_errors, describe_error
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.documents.listing import Listing, require_documents
+from elanus.exchange.documents.listing import INCLUDE_ADVICE, Listing, require_documents
 from elanus.exchange.documents.parser_process import DocumentParser
 from elanus.exchange.documents.sections import Document
 from elanus.exchange.documents.sync import (
     DIGEST_FIELD,
     FIELDS,
+    POSITION_FIELD,
     Changes,
     FormerFolders,
     PassageStore,
@@ -46,7 +48,7 @@ from elanus.exchange.json_tables import list_names
 from elanus.exchange.proposal import MODEL, Proposal, convert_proposal
 from elanus.exchange.supplied_fields import Support
 from elanus.functions.parameters import lowercase_keys
-from elanus.model.passages import DIGEST, TEXT, has_passages
+from elanus.model.passages import DIGEST, POSITION, TEXT, has_passages
 from elanus.model.schema import CollectionSchema
 
 MULTILINGUAL_MODEL: Final = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
@@ -131,7 +133,7 @@ class _Import:
         self._folders = [stored_name(listing.root) for listing in listings]
         self._parser = parser
         self._is_model_optional = bool(model) and not job.args.model
-        fields = FIELDS | {DIGEST: DIGEST_FIELD}
+        fields = FIELDS | {POSITION: POSITION_FIELD, DIGEST: DIGEST_FIELD}
         analyzer = job.args.analyzer or STANDARD
         proposal = Proposal(job.collection, fields, words=TEXT, embed=TEXT, analyzer=analyzer, model=model)
         self._proposal = convert_proposal(msgspec.to_builtins(proposal))
@@ -160,8 +162,7 @@ class _Import:
                 return
             self._write(store or self._create_store(), changes)
         flush_and_index(self._job.client, name, waits=not args.no_wait)
-        database = f" --database {shlex.quote(args.database)}" if args.database else ""
-        print_note(f'Search them with: elanus search {name} "WORDS" --from {shlex.quote(args.to)}{database}')
+        print_note(describe_next_step(args, MilvusServer(self._job.client).describe(name)[0]))
 
     def _load_budget(self) -> TokenBudget:
         if self._job.schema is not None:
@@ -249,7 +250,7 @@ class _Import:
                 _note(sentence)
         if others := sum((listing.other_extensions for listing in listings), Counter[str]()):
             kinds = list_names([extension for extension, _ in others.most_common()])
-            _note(f"Left out {count_of(others.total(), 'file')} of other types: {kinds}.")
+            _note(f"Left out {count_of(others.total(), 'file')} of other types: {kinds}. {INCLUDE_ADVICE}")
         if not changes.passage_count:
             raise ElanusError(
                 f"no document in {', '.join(args.files)} has text that can be read, so nothing was changed"

@@ -26,7 +26,8 @@ WHY_NOT: Final = "Run a search, and say why it does not return the row with a pr
 
 def add(commands: Any) -> None:
     command = commands.add_parser("search", description=SEARCH)
-    add_collection(command)
+    command.add_argument("collection", metavar="NAME", help="the collection").required = False  # The error lists them.
+    add_store(command)
     _add_read(command)
     command.add_argument("--rerank", action="store_true", help="order the best hits by a local model, which is slower")
     command.add_argument(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
@@ -24,9 +25,9 @@ from elanus.model.schema import CollectionSchema
 
 _TABLE_OPTIONS: Final = (
     *("table", "schema", "embed", "words", "metric", "skip_bad", "separator", "decimal", "dates", "shards"),
-    "keep_keys",
+    *("keep_keys", "sheet"),
 )
-_DOCUMENT_OPTIONS: Final = ("documents", "exclude", "moved_from")
+_DOCUMENT_OPTIONS: Final = ("documents", "include", "exclude", "moved_from")
 _NEVER_TABLES: Final = (".pdf", ".html", ".htm", ".xhtml")
 _PLAIN_TEXT: Final = (".txt", ".text")
 """Many tables have these extensions, so a single file with one says nothing about its kind."""
@@ -79,7 +80,13 @@ class ImportJob:
     def listings(self) -> dict[str, Listing]:
         """The documents at each path."""
         exclude = getattr(self.args, "exclude", None) or ()
-        return {path: scan_documents(path, self.local_store, exclude) for path in self.args.files}
+        return {path: scan_documents(path, self.local_store, exclude, self._include(path)) for path in self.args.files}
+
+    def _include(self, path: str) -> Sequence[str]:
+        """Return the patterns of the other files to read at a path. With `--documents`, a named file is always read."""
+        if getattr(self.args, "documents", False) and os.path.isfile(path):
+            return ("*",)
+        return getattr(self.args, "include", None) or ()
 
 
 class KindChoice(NamedTuple):

@@ -44,5 +44,10 @@ def format_hint(wrong_name: str, names: Sequence[str], plural: str) -> str:
     by_lower_case = {name.lower(): name for name in names}
     if nearest := get_close_matches(wrong_name.lower(), by_lower_case, SUGGESTED_NAMES_MAX):
         return escape_controls(f"; did you mean {' or '.join(by_lower_case[name] for name in nearest)}?")
+    return format_names(names, plural)
+
+
+def format_names(names: Sequence[str], plural: str) -> str:
+    """Return a clause with the first of `names`, or an empty string if there are none."""
     rest = f" and {len(names) - LISTED_NAMES_MAX:,} more" if len(names) > LISTED_NAMES_MAX else ""
-    return escape_controls(f"; the {plural} are {', '.join(names[:LISTED_NAMES_MAX])}{rest}")
+    return escape_controls(f"; the {plural} are {', '.join(names[:LISTED_NAMES_MAX])}{rest}") if names else ""

@@ -9,11 +9,13 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from elanus.app.commands.explain_args import RERANKER
+from elanus.app.commands.name_hints import format_names
 from elanus.app.commands.read_request import Body, build_body, list_text_sources, plan_text_search, route_of, take_words
 from elanus.app.commands.route_session import RouteSession, open_session
 from elanus.app.commands.score_fusion import can_add_scores, name_scores, post_text_search, search_adding_scores
@@ -21,6 +23,7 @@ from elanus.app.commands.terminal import count_of, escape_controls, print_note
 from elanus.base.errors import ElanusError
 from elanus.model.passages import DIGEST, TEXT, has_passages
 from elanus.model.schema import CollectionSchema
+from elanus.model.types import DataType
 
 CELL_CHARACTERS_MAX: Final = 60
 VALUE_CHARACTERS_MAX: Final = 600
@@ -36,11 +39,11 @@ Row = dict[str, Any]
 
 
 def run_search(args: argparse.Namespace) -> None:
-    """Run `elanus search`. Raises ElanusError if the options name no query."""
+    """Run `elanus search`. Raises ElanusError if the options name no collection or no query."""
     take_words(args)
     body = build_body(args)
-    if route_of(body) == "query" or (args.text is not None and not args.text.strip()):
-        raise ElanusError("say what to search for: pass WORDS, --vector or --like")
+    if args.collection is None or route_of(body) == "query" or (args.text is not None and not args.text.strip()):
+        raise ElanusError(_describe_missing_argument(args))
     reranker = args.reranker or (RERANKER if args.rerank else None)
     if reranker and args.text is None:
         raise ElanusError("--rerank compares the hits with words, so it needs a search for words")
@@ -67,7 +70,7 @@ def run_search(args: argparse.Namespace) -> None:
             _format_passage(rank, hit, scores)
             if shows_passages
             else _format_hit(rank, hit, schema.primary.name, scores)
-            for rank, hit in enumerate(hits, 1)
+            for rank, hit in enumerate(_unwrap(hits, schema), 1)
         ]
         _print_lines(["\n\n".join(map("\n".join, blocks))])
 
@@ -88,12 +91,40 @@ def run_query(args: argparse.Namespace) -> None:
         if args.json:
             _print_json(rows)
             return
-        _print_lines(_format_table(rows, [schema.primary.name, *body["outputFields"]]))
+        _print_lines(_format_table(_unwrap(rows, schema), [schema.primary.name, *body["outputFields"]]))
         is_aggregate = body.get("groupByFields") or any("(" in name for name in body["outputFields"])
         if not is_aggregate:
             total = _count_rows(session, body)
             shown = f"{len(rows):,} of " if len(rows) < total else ""
             sys.stdout.write(f"{shown}{count_of(max(total, len(rows)), 'row')}\n")
+
+
+def _describe_missing_argument(args: argparse.Namespace) -> str:
+    """Say what a search lacks. A lone argument that is not the name of a collection was probably meant as WORDS."""
+    names: list[str] = []
+    with suppress(ElanusError), open_session(args) as session:  # The arguments are wrong whether or not it responds.
+        names = sorted(session.post("/v2/vectordb/collections/list", {}))
+        if args.collection is not None and args.collection not in names:
+            names += filter({args.collection}.__contains__, session.post("/v2/vectordb/aliases/list", {}))
+    if args.collection is None or (names and args.collection not in names):
+        listed = format_names(names, "collections")
+        return f"name a collection and say what to search for, as in `elanus search NAME WORDS`{listed}"
+    return "say what to search for: pass WORDS, --vector or --like"
+
+
+def _unwrap(rows: Sequence[Row], schema: CollectionSchema) -> list[Row]:
+    """Return the rows without REST's forms, in which an array has protobuf's wrapper and a document is a string."""
+    types = {field.name: field.data_type for field in schema.fields}
+    return [{name: _unwrap_value(value, types.get(name)) for name, value in row.items()} for row in rows]
+
+
+def _unwrap_value(value: Any, data_type: DataType | None) -> Any:
+    if data_type is DataType.ARRAY and isinstance(value, dict):
+        return [element for typed in (value.get("Data") or {}).values() for element in typed.get("data") or ()]
+    if data_type is DataType.JSON and isinstance(value, str):
+        with suppress(ValueError):  # Other servers may send the value itself.
+            return json.loads(value)
+    return value
 
 
 def _post(session: RouteSession, route: str, body: Body) -> list[Row]:
@@ -109,7 +140,8 @@ def _search_text(session: RouteSession, body: Body, key: str, scores: Collection
 def _describe_no_hits(body: Body, schema: CollectionSchema) -> str:
     """Name the text columns that were searched, since an import may have indexed another than the user thinks."""
     fields = [search.get("annsField") for search in body.get("search", [body])]
-    columns = dict.fromkeys(column for field, column in list_text_sources(schema).items() if field in fields)
+    functions = (schema.function_of(field) for field in list_text_sources(schema) if field in fields)
+    columns = dict.fromkeys(name for function in functions if function for name in function.source_names)
     if not columns:
         return "No hits."
     return f"No hits. Searched the column{'s' * (len(columns) > 1)} {', '.join(columns)}."

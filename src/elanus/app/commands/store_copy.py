@@ -16,7 +16,7 @@ from elanus.app.server.data_directory import is_of_milvus_lite
 from elanus.base.errors import ElanusError
 from elanus.exchange import catalog_copy
 from elanus.exchange.catalog_copy import AccessPlan, CollectionPlan, DatabasePlan
-from elanus.exchange.client import call_errors, describe_error
+from elanus.exchange.client import MilvusServer, call_errors, describe_error
 from elanus.exchange.copying import CollectionCopy, CopyError, Progress, RowCounts, accepts_automatic_keys
 from elanus.model.schema import DEFAULT_DATABASE
 
@@ -55,14 +55,19 @@ class StoreCopy:
         if not named and not self._is_lite:
             with self._source.client() as source:
                 names = sorted(source.list_databases())
-        keeps_auto_id = True
+        keeps_auto_id = keeps_extra_inputs = True
         if self._target.is_server:
             with self._target.client() as target:
                 keeps_auto_id = accepts_automatic_keys(target)
+                keeps_extra_inputs = MilvusServer(target).accepts_extra_inputs()
         plans = []
         for name in names:
             with self._source.client(_spelled(name), opens_milvus_lite=True) as source:
-                plans.append(catalog_copy.plan_database(source, name, keeps_auto_id=keeps_auto_id))
+                plans.append(
+                    catalog_copy.plan_database(
+                        source, name, keeps_auto_id=keeps_auto_id, keeps_extra_inputs=keeps_extra_inputs
+                    )
+                )
         return plans
 
     def _plan_access(self) -> None:

@@ -56,9 +56,17 @@ def _add_import(commands: Any) -> None:
     )
     kind = command.add_mutually_exclusive_group()
     kind.add_argument(
-        "--documents", action="store_true", help="import the documents, even if there are also files of a table"
+        "--documents",
+        action="store_true",
+        help="import the documents, even beside files of a table; a named file of another type is plain text",
     )
     kind.add_argument("--table", action="store_true", help="import a table, even if there are also documents")
+    command.add_argument(
+        "--include",
+        metavar="PATTERN",
+        action="append",
+        help="also read these files, such as '*.py', as plain text: a pattern as in .gitignore; may be repeated",
+    )
     command.add_argument(
         "--exclude",
         metavar="PATTERN",
@@ -73,7 +81,12 @@ def _add_import(commands: Any) -> None:
         "--dry-run", action="store_true", help="only print the changes, or a table's schema in the format of --schema"
     )
     command.add_argument("--schema", metavar="FILE", help="use this schema file, as printed by --dry-run")
-    command.add_argument("--embed", metavar="COLUMN", help="embed this text column with a local model")
+    command.add_argument(
+        "--embed",
+        metavar="COLUMN,…",
+        action="append",
+        help="embed these columns as one text with a local model; the last is the main one",
+    )
     command.add_argument(
         "--model",
         metavar="NAME",
@@ -84,9 +97,12 @@ def _add_import(commands: Any) -> None:
     )
     command.add_argument(
         "--words",
-        metavar="COLUMN",
+        metavar="COLUMN,…",
         action="append",
-        help="index this text column for full-text search (BM25); repeatable",
+        help=(
+            "index these columns as one text for full-text search (BM25); the last is the main one. If repeated, each "
+            "is ranked by itself (default: all columns with words, unless there are vectors)"
+        ),
     )
     command.add_argument(
         "--analyzer",
@@ -113,6 +129,9 @@ def _add_import(commands: Any) -> None:
     )
     command.add_argument("--skip-bad", metavar="FILE", help="write invalid rows to this file and continue")
     command.add_argument("--no-wait", action="store_true", help="return before the rows are indexed")
+    command.add_argument(
+        "--sheet", metavar="NAME", default="", help="a workbook's sheet, by name or number (default: the fullest)"
+    )
     command.add_argument("--encoding", default="", help="encoding of text files, such as cp1252 (default: detected)")
     command.add_argument("--separator", default="", help="field separator (default: detected)")
     command.add_argument("--decimal", choices=(".", ","), help="decimal mark, as in 1.5 or 1,5 (default: detected)")

@@ -24,6 +24,8 @@ from elanus.app.commands.documents import import_documents
 from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.new_collection import create_collection
+from elanus.app.commands.next_step import describe_next_step
+from elanus.app.commands.repeated_import import check_repetition
 from elanus.app.commands.route_session import suggesting_names
 from elanus.app.commands.store_copy import StoreCopy
 from elanus.app.commands.terminal import confirm_import, escape_controls, print_note, progress_bar
@@ -49,6 +51,7 @@ from elanus.exchange.proposal import (
     adapt_proposal,
     collection_name,
     examples_of,
+    fit_extra_words,
     format_proposal,
     has_proved,
     notes_on,
@@ -106,7 +109,7 @@ def run_import(args: argparse.Namespace) -> None:
     if getattr(args, "shards", 0):
         raise ElanusError("--shards is for copying a store; for a table, create the collection first")
     with downloaded(args.files) as locations:
-        options = TextFileOptions(args.encoding, args.separator)
+        options = TextFileOptions(args.encoding, args.separator, getattr(args, "sheet", ""))
         opened = open_sources([locations[path] for path in args.files], options, partial(_declared_fields, args))
         sources = [
             source._replace(path=path) if is_in_bucket(path) else source
@@ -140,8 +143,9 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         proposal = read_proposal(Path(args.schema).read_text(encoding="utf-8-sig"))
     else:
         name = args.into or collection_name(args.files)
-        words, *more_words = args.words if isinstance(args.words, list) else [args.words or ""]
-        texts = TextColumns(args.embed or "", words, args.analyzer, tuple(more_words))
+        words, *more_words = _list_choices(args.words)
+        *extra_embed, embed = _list_choices(args.embed)
+        texts = TextColumns(embed, words, args.analyzer, tuple(more_words), tuple(extra_embed))
         proposal = propose(
             name, found, sources, requested, texts, has_later_types=has_later_types(), metric=args.metric or ""
         )
@@ -151,18 +155,28 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         # Connecting creates a data directory, so a new one waits until there is something to write.
         connect_once = cache(lambda: stack.enter_context(Connection.from_args(args, args.to).client(args.database)))
         schema, supplied = None, SuppliedFields()
-        if ("://" in args.to or os.path.exists(args.to)) and connect_once().has_collection(proposal.collection):
+        has_store = "://" in args.to or os.path.exists(args.to)
+        is_accepted = not has_store or MilvusServer(connect_once()).accepts_extra_inputs()
+        proposal, notes = fit_extra_words(proposal, is_accepted=is_accepted)
+        if has_store and connect_once().has_collection(proposal.collection):
             schema, _ = MilvusServer(connect_once()).describe(proposal.collection)
+            check_repetition(connect_once(), args, proposal, schema)
+            notes = []
             supplied = _plan_supply(connect_once(), args, sources, found, proposal, schema)
             proposal = _adapt(args, sources, proposal, schema, supplied.names)
         if getattr(args, "keep_keys", None) is False and (schema is None or not schema.primary.auto_id):
             raise ElanusError("--new-keys is for an existing collection with automatic keys, see --into")
-        row_count = _review(args, sources, found, proposal, schema, supplied)
+        row_count = _review(args, sources, found, proposal, schema, supplied, notes)
         if args.dry_run:
             return
         if not args.yes and not confirm_import(f"Write {row_count:,} rows to {args.to}?"):
             return
         _import_to(connect_once(), args, sources, proposal, row_count, schema, supplied)
+
+
+def _list_choices(option: str | list[str] | None) -> list[str]:
+    """Return the values of a repeatable option, or one empty string."""
+    return option if isinstance(option, list) else [option or ""]
 
 
 def _plan_supply(
@@ -224,12 +238,12 @@ def _adapt(
     schema: CollectionSchema,
     supplied: Collection[str],
 ) -> Proposal:
-    """Adapt the proposal to the existing collection. Raises ElanusError if an option needs a new one."""
-    for option in ("embed", "words", "analyzer", "metric"):
-        if getattr(args, option):
-            raise ElanusError(f"{proposal.collection} exists already: --{option} is for a new collection, see --into")
+    """Adapt the proposal to the existing collection."""
     is_of_programs = not args.schema and not any(source.is_text for source in sources)
-    return adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied)
+    adapted = adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied)
+    if args.embed:  # A repeated import finds the same rows without a text.
+        return msgspec.structs.replace(adapted, embed=proposal.embed, extra_embed=proposal.extra_embed)
+    return adapted
 
 
 def _review(
@@ -239,6 +253,7 @@ def _review(
     proposal: Proposal,
     schema: CollectionSchema | None,
     supplied: SuppliedFields,
+    server_notes: Sequence[str],
 ) -> int:
     """Print the proposal, check the rows, and return the number of valid ones. `schema` is an existing collection's.
 
@@ -247,7 +262,7 @@ def _review(
     require_columns(proposal, found, schema)
     can_replace = _replaces_rows(proposal, schema, supplied)
     notes = notes_on(proposal, found, sources, is_there=schema is not None, schema=schema, can_replace=can_replace)
-    notes += supplied.notes
+    notes += [*supplied.notes, *server_notes]
     sys.stdout.write(format_proposal(proposal, examples_of(proposal, found), notes))
     sys.stdout.flush()
     if schema is None and not args.schema and has_proved(found, proposal, sources):
@@ -299,6 +314,7 @@ def _import_to(
     if bad.count:
         print_note(f"{bad.count:,} rows are in {args.skip_bad} instead, each with its problem.")
     flush_and_index(client, proposal.collection, waits=not args.no_wait)
+    print_note(describe_next_step(args, MilvusServer(client).describe(proposal.collection)[0]))
 
 
 class _BadRows:

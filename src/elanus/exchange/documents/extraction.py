@@ -1,4 +1,4 @@
-"""Reads a document with the reader for its extension, and decodes those that are text."""
+"""Reads a document with the reader for its extension, or else as plain text, and decodes those that are text."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ PDF_BYTES_MAX: Final = 128 * MIB
 """Also of the other files that hold images besides their text."""
 _DECLARED_CHARSET: Final = re.compile(rb"<(?:meta[^>]+charset|\?xml[^>]+encoding)\s*=\s*[\"']?([\w-]+)", re.IGNORECASE)
 _CHARSET_WITHIN_BYTES: Final = 4096
+_BINARY_WITHIN_BYTES: Final = 8192
 
 
 def read_document(path: Path, encoding: str = "") -> Document:
@@ -70,10 +71,22 @@ def check_file(path: Path) -> int:
         raise UnreadableError(str(error.strerror or error)) from error
     if not stat.S_ISREG(status.st_mode):
         raise UnreadableError("it is not a regular file")
-    bytes_max = DOCUMENT_BYTES_MAX if path.suffix.lower() in _TEXT else PDF_BYTES_MAX
+    bytes_max = PDF_BYTES_MAX if path.suffix.lower() in (".pdf", *_CONVERTERS) else DOCUMENT_BYTES_MAX
     if status.st_size > bytes_max:
         raise UnreadableError(f"it is larger than {bytes_max // MIB} MiB; split it")
     return status.st_size
+
+
+def is_binary(path: Path) -> bool:
+    """Return whether a file begins like no text. One that cannot be read is left to `read_document`, which says why."""
+    if not os.path.isfile(path):
+        return False
+    try:
+        with path.open("rb") as file:
+            head = file.read(_BINARY_WITHIN_BYTES)
+    except OSError:
+        return False
+    return b"\0" in head and not head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE))
 
 
 def _decode(path: Path, requested: str) -> tuple[str, str]:

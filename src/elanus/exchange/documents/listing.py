@@ -15,7 +15,7 @@ from pathspec import GitIgnoreSpec
 
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.converters import OFFICE_ADVICE, OFFICE_EXTENSIONS, has_office_extra
-from elanus.exchange.documents.extraction import EXTENSIONS
+from elanus.exchange.documents.extraction import EXTENSIONS, is_binary
 from elanus.exchange.documents.gitignore import Gitignore, read_gitignore
 from elanus.exchange.json_tables import list_names
 
@@ -25,6 +25,8 @@ _GENERATED_NAMES: Final = frozenset(
 _GENERATED_SUFFIXES: Final = (".egg-info", ".dist-info")
 _GENERATED_MARKERS: Final = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 """Entries by which a virtual environment or a cache is known under any name."""
+_GENERATED_FILE_SUFFIXES: Final = (".min.js", ".min.css", ".js.map", ".css.map", ".lock", "-lock.json", "-lock.yaml")
+INCLUDE_ADVICE: Final = "To read some as plain text, pass --include PATTERN."
 
 
 class Skip(StrEnum):
@@ -33,6 +35,7 @@ class Skip(StrEnum):
     EXCLUDED = "named by --exclude"
     IGNORED = "named by .gitignore"
     GENERATED = "dependencies or generated copies"
+    BINARY = "not text"
     NEEDS_OFFICE = f"unreadable without {OFFICE_ADVICE}"
 
 
@@ -50,6 +53,10 @@ class Listing:
     skipped: dict[str, Skip] = field(default_factory=dict)
     """Documents, and directories with a final '/'."""
     exclusions: GitIgnoreSpec = field(default_factory=lambda: GitIgnoreSpec.from_lines([]))
+    inclusions: GitIgnoreSpec = field(default_factory=lambda: GitIgnoreSpec.from_lines([]))
+    """The files of other types that are read as plain text."""
+    other_paths: list[str] = field(default_factory=list)
+    """The files that are left out for their type. An import with `--include` may have stored them."""
 
     def describe_skipped(self) -> list[str]:
         """Return a sentence for each reason why something is left out."""
@@ -80,29 +87,38 @@ def require_documents(location: str, listing: Listing) -> None:
         sentences = listing.describe_skipped()
         if {Skip.IGNORED, Skip.GENERATED} & set(listing.skipped.values()):
             sentences.append("To import them anyway, pass --exclude '!*'.")
+        if listing.other_extensions:
+            sentences.append(f"It has files of other types. {INCLUDE_ADVICE}")
         raise UnreadableError(f"{refusal}. {' '.join(sentences)}" if sentences else refusal)
 
 
-def scan_documents(location: str, store: Path | None, exclude: Sequence[str] = ()) -> Listing:
+def scan_documents(
+    location: str, store: Path | None, exclude: Sequence[str] = (), include: Sequence[str] = ()
+) -> Listing:
     """List a directory, without hidden files and the data directory `store`, or a single file.
 
-    `exclude` has patterns as in `.gitignore`, which take precedence over all other rules. Links are followed, and each
-    directory is read once. Raises UnreadableError if the location is missing or a pattern is invalid.
+    `exclude` has patterns as in `.gitignore`, which take precedence over all other rules. Those of `include` add
+    files of other types. Links are followed, and each directory is read once. Raises UnreadableError if the location is
+    missing or a pattern is invalid.
     """
     path = Path(location)
     if not path.exists():
         raise UnreadableError(f"{location}: there is no such file or directory")
-    try:
-        exclusions = GitIgnoreSpec.from_lines(pattern.removeprefix("./") for pattern in exclude)
-    except (ValueError, re.error) as error:
-        raise UnreadableError(f"--exclude takes patterns as in .gitignore: {error}") from None
+    exclusions, inclusions = _parse_patterns("--exclude", exclude), _parse_patterns("--include", include)
     if path.is_dir():
-        listing = Listing(path.resolve(), exclusions=exclusions)
+        listing = Listing(path.resolve(), exclusions=exclusions, inclusions=inclusions)
         _walk(listing, store)
     else:
-        listing = Listing(path.parent.resolve(), is_single_file=True, exclusions=exclusions)
+        listing = Listing(path.parent.resolve(), is_single_file=True, exclusions=exclusions, inclusions=inclusions)
         _add_file(listing, path.name, ())
     return listing
+
+
+def _parse_patterns(option: str, patterns: Sequence[str]) -> GitIgnoreSpec:
+    try:
+        return GitIgnoreSpec.from_lines(pattern.removeprefix("./") for pattern in patterns)
+    except (ValueError, re.error) as error:
+        raise UnreadableError(f"{option} takes patterns as in .gitignore: {error}") from None
 
 
 def is_generated(directory: Path) -> bool:
@@ -143,6 +159,7 @@ def _walk(listing: Listing, store: Path | None) -> None:
                 (links if entry.is_symlink() else pending).append((f"{relative}/", ignore_files))
             elif entry.is_symlink() and not os.path.exists(entry) and _extension(relative) not in EXTENSIONS:
                 listing.unreadable_directories[relative] = "it is a broken link"  # perhaps not mounted
+                listing.other_paths.append(relative)
             else:
                 _add_file(listing, relative, ignore_files)
     listing.paths.sort()
@@ -154,6 +171,8 @@ def _find_skip(listing: Listing, path: str, ignore_files: Sequence[_IgnoreFile])
     if is_excluded is not None:
         return Skip.EXCLUDED if is_excluded else None
     if path.endswith("/") and is_generated(listing.root / path):
+        return Skip.GENERATED
+    if path.endswith(_GENERATED_FILE_SUFFIXES) and not listing.is_single_file:
         return Skip.GENERATED
     for directory, patterns in ignore_files:
         is_ignored = patterns.ignores(path.removeprefix(directory))
@@ -169,11 +188,15 @@ def _extension(path: str) -> str:
 def _add_file(listing: Listing, path: str, ignore_files: Sequence[_IgnoreFile]) -> None:
     extension = _extension(path)
     name = path.rpartition("/")[2]
-    if extension not in EXTENSIONS or name.startswith("~$"):  # Office's lock on an open file
+    is_known = extension in EXTENSIONS
+    if not (is_known or listing.inclusions.match_file(path)) or name.startswith("~$"):  # Office's lock on an open file
         listing.other_extensions[extension or name] += 1
+        listing.other_paths.append(path)
     elif reason := _find_skip(listing, path, ignore_files):
         listing.skipped[path] = reason
     elif extension in OFFICE_EXTENSIONS and not has_office_extra():
         listing.skipped[path] = Skip.NEEDS_OFFICE
+    elif not is_known and is_binary(listing.root / path):
+        listing.skipped[path] = Skip.BINARY
     else:
         listing.paths.append(path)

@@ -37,10 +37,10 @@ from elanus.exchange.documents.sections import Document
 from elanus.exchange.documents.token_budget import TokenBudget
 from elanus.exchange.proposal import FieldProposal
 from elanus.exchange.reading import read
-from elanus.exchange.stored_state import embedding_functions
+from elanus.exchange.stored_state import single_input_embeddings
 from elanus.exchange.supplied_fields import Support, probe_options
 from elanus.exchange.writing import write_table
-from elanus.model.passages import DIGEST, TEXT, has_passages
+from elanus.model.passages import DIGEST, POSITION, POSITION_DESCRIPTION, TEXT, has_passages, has_positions
 from elanus.model.schema import CollectionSchema, FunctionSchema
 from elanus.model.types import DataType, FunctionType
 from elanus.wire.proto.own_options import KEEP_OUTPUTS
@@ -57,6 +57,9 @@ FIELDS: Final = {
 }
 DIGEST_FIELD: Final = FieldProposal("VARCHAR", nullable=True, max_length=2 * _KEY_BYTES)
 """Collections of release 0.4.0 lack it."""
+POSITION_FIELD: Final = FieldProposal("INT32", nullable=True, description=POSITION_DESCRIPTION)
+"""Only collections that were created with it have it."""
+_LOCATION_FIELDS: Final = ("page", "line", POSITION)
 _RELEASE_DIGITS: Final = 8
 SAMPLE_PASSAGES: Final = 500
 _FILES_PER_LOOKUP: Final = 256
@@ -117,7 +120,7 @@ class Changes:
         self.undecided = Spool()
         """Like `copied`, with the text's occurrence, until it is known whether the current directory has moved."""
         self.moved = Spool()
-        """Keys with their new page and line."""
+        """Keys with their new page, line and position."""
         self.gone = Spool()
         """Keys."""
         self.digests = Spool()
@@ -179,6 +182,11 @@ class PassageStore:
     def has_digests(self) -> bool:
         """Whether the collection has the field for the files' digests."""
         return self._schema.field(DIGEST) is not None
+
+    @property
+    def location_fields(self) -> tuple[str, ...]:
+        """The fields that say where in its file a passage is, and that the import keeps current."""
+        return tuple(name for name in _LOCATION_FIELDS if name != POSITION or has_positions(self._schema))
 
     def add_digest_field(self) -> None:
         """Add the field that a collection of release 0.4.0 lacks. Raises the server's refusal."""
@@ -252,14 +260,15 @@ class PassageStore:
             self._delete(keys)
 
     def _text_embeddings(self) -> list[str]:
-        functions = embedding_functions(self._schema)
+        functions = single_input_embeddings(self._schema)
         return [name for name, function in functions.items() if TEXT in function.input_field_names]
 
     @property
     def added_fields(self) -> list[str]:
         """The fields that the user has added and fills."""
         outputs = {name for function in self._schema.functions for name in function.output_field_names}
-        return [field.name for field in self._schema.fields if field.name not in {*FIELDS, DIGEST, *outputs}]
+        filled = {*FIELDS, DIGEST, *self.location_fields, *outputs}
+        return [field.name for field in self._schema.fields if field.name not in filled]
 
     def _storable(self, row: Row) -> Row:
         return row if self.has_digests else {name: value for name, value in row.items() if name != DIGEST}
@@ -324,10 +333,6 @@ def _hash_file(path: Path) -> str | None:
             return hashlib.file_digest(file, "sha256").hexdigest()
     except (UnreadableError, OSError):
         return None
-
-
-def _hash_position(row: Row) -> int:
-    return int.from_bytes(_hash([row["id"], row["page"], row["line"]]))
 
 
 @dataclass(slots=True)
@@ -458,6 +463,7 @@ class _Comparison:
         self._former = former
         self._splitting = splitting
         self._has_added_fields = store is not None and bool(store.added_fields)
+        self._location_fields = _LOCATION_FIELDS if store is None else store.location_fields
         self._passage_count = 0
         self._shared_counts: Counter[str] = Counter()
         """How many of the compared passages each former directory has, with the same path and text."""
@@ -479,6 +485,12 @@ class _Comparison:
         start = compute(content_hash, stored.positions_hash)
         return any(digest.startswith(start) for digest in stored.digests if digest)
 
+    def _locate(self, row: Row) -> dict[str, int | None]:
+        return {name: row[name] for name in self._location_fields}
+
+    def _hash_position(self, row: Row) -> int:
+        return int.from_bytes(_hash([row["id"], *self._locate(row).values()]))
+
     def _rows(self, columns: Sequence[str], paths: Sequence[str] | None) -> Iterator[Row]:
         if self._store is not None and (paths is None or paths):
             yield from self._store.rows(self._folder, columns, paths)
@@ -488,10 +500,10 @@ class _Comparison:
         digest_column = [DIGEST] if self._store is not None and self._store.has_digests else []
         paths = list(map(stored_name, self._listing.paths)) if self._listing.is_single_file else None
         files: dict[str, _StoredFile] = defaultdict(_StoredFile)
-        for row in self._rows(("id", "path", "page", "line", *digest_column), paths):
+        for row in self._rows(("id", "path", *self._location_fields, *digest_column), paths):
             file = files[row["path"]]
             file.passage_count += 1
-            file.positions_hash ^= _hash_position(row)
+            file.positions_hash ^= self._hash_position(row)
             file.digests.add(row.get(DIGEST))
         return files
 
@@ -499,8 +511,8 @@ class _Comparison:
         """Add the changes of these files."""
         if files and self._store is not None and (self._has_added_fields or self._former != FormerFolders()):
             files = list(self._preserve_passages(files))
-        stored = self._rows(("id", "page", "line"), [file.path for file in files])
-        positions = {row["id"]: (row["page"], row["line"]) for row in stored}
+        stored = self._rows(("id", *self._location_fields), [file.path for file in files])
+        positions = {row["id"]: self._locate(row) for row in stored}
         rows = [pair for file in files for pair in self._build_rows(file)]
         sought = [row[TEXT] for row, _ in rows if row["id"] not in positions or self._former.named]
         keys_by_text, former_folders = self._find_sources(sought)
@@ -579,11 +591,13 @@ class _Comparison:
         rows = []
         occurrences: Counter[str] = Counter()
         positions_hash = 0
-        for passage in file.passages:
+        for position, passage in enumerate(file.passages, 1):
             occurrences[passage.text] += 1
             key = _key(self._folder, file.path, passage.text, occurrences[passage.text])
             row = {"id": key, "folder": self._folder, "path": file.path, **passage._asdict(), DIGEST: None}
-            positions_hash ^= _hash_position(row)
+            if POSITION in self._location_fields:
+                row[POSITION] = position
+            positions_hash ^= self._hash_position(row)
             rows.append((row, occurrences[passage.text]))
         if rows and file.content_hash is not None:
             rows[0][0][DIGEST] = self.digest(file.content_hash, positions_hash)
@@ -605,11 +619,11 @@ class _Comparison:
         stored = self._rows(("id", "path", "heading", TEXT), [file.path for file in files])
         return {_identify_body(row): row["id"] for row in stored if row["id"] not in keys}
 
-    def _update(self, row: Row, stored_position: tuple[int | None, int | None]) -> None:
-        if stored_position == (row["page"], row["line"]):
+    def _update(self, row: Row, stored_position: Mapping[str, int | None]) -> None:
+        if stored_position == self._locate(row):
             self._changes.unchanged_count += 1
         else:
-            self._changes.moved.append({name: row[name] for name in ("id", "page", "line")})
+            self._changes.moved.append({"id": row["id"], **self._locate(row)})
         if row[DIGEST] is not None:
             self._changes.digests.append({name: row[name] for name in ("id", DIGEST)})
 
@@ -617,7 +631,7 @@ class _Comparison:
         """Add the deletion of these stored files, which the listing lacks, unless they were only skipped."""
         listing = self._listing
         unknown = tuple(f"{stored_name(directory)}/" for directory in listing.unreadable_directories)
-        skipped = set(map(stored_name, listing.skipped))
+        skipped = set(map(stored_name, (*listing.skipped, *listing.other_paths)))
         removed = []
         for path, file in files.items():
             enclosing = {path[: index + 1] for index, character in enumerate(path) if character == "/"}

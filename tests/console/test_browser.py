@@ -120,8 +120,11 @@ def test_from_an_empty_store_to_an_import_a_search_and_the_map(
     tab.field("Type of Year").select_option("INT8")
     confirm(tab, "Import 120 rows", "120 rows cannot be imported, so nothing was written")
     tab.field("Type of Year").select_option("INT16")
+    expect(page.get_by_label("Find a row by any word of genre, plot")).to_be_checked()
     tab.button("Import 120 rows").click()
     tab.shows("1–50 of 120 rows")
+    (function,) = rest(tab.uri, "collections/describe", {"collectionName": "films"})["functions"]
+    assert function["params"] == [{"key": "extra_input_fields", "value": "genre"}]
     expect(page.get_by_role("columnheader", name="year Int16")).to_be_visible()
     tab.check_accessible()
 
@@ -784,6 +787,9 @@ def test_passages_show_their_source_and_a_dropped_document_its_command(
     assert not run_command(["import", str(notes), "--to", uri, "--model", str(model), "--yes"])
     tab = open_tab(uri)
     page = tab.page
+    tab.open("/")
+    expect(page.locator("main .card").locator("visible=true").first).to_contain_text("Collections")
+    expect(page.get_by_role("group", name="Largest collections").get_by_role("link").first).to_be_visible()
     tab.open("/collections/default/manuals/data")
     tab.shows("1–3 of 3 rows")
     cells = page.locator("tbody tr").first.locator("td:not(.select)").all_inner_texts()
@@ -796,6 +802,8 @@ def test_passages_show_their_source_and_a_dropped_document_its_command(
     hit = page.locator(".hits li").first
     expect(hit.locator(".row > *")).to_have_text(["kite.md:5", "Kite > Food"])
     expect(hit.locator("p")).to_have_text("The kite eats <b>mice")
+    expect(hit.locator("p")).to_have_css("white-space", "pre-wrap")
+    tab.shows("BM25 of text")
     expect(hit.locator("mark")).to_have_text(["kite", "mice"])
     expect(page.locator(".hits")).to_contain_text("owl.pdf, page 2")
     tab.check_accessible()

@@ -102,11 +102,11 @@ def run_query(args: argparse.Namespace) -> None:
 def _describe_missing_argument(args: argparse.Namespace) -> str:
     """Say what a search lacks. A lone argument that is not the name of a collection was probably meant as WORDS."""
     names: list[str] = []
+    aliases: list[str] = []
     with suppress(ElanusError), open_session(args) as session:  # The arguments are wrong whether or not it responds.
         names = sorted(session.post("/v2/vectordb/collections/list", {}))
-        if args.collection is not None and args.collection not in names:
-            names += filter({args.collection}.__contains__, session.post("/v2/vectordb/aliases/list", {}))
-    if args.collection is None or (names and args.collection not in names):
+        aliases = session.post("/v2/vectordb/aliases/list", {})
+    if args.collection is None or (names and args.collection not in (*names, *aliases)):
         listed = format_names(names, "collections")
         return f"name a collection and say what to search for, as in `elanus search NAME WORDS`{listed}"
     return "say what to search for: pass WORDS, --vector or --like"

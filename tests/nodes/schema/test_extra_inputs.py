@@ -22,6 +22,7 @@ from elanus.model.schema import ANALYZER_FILES, EXTRA_INPUTS, CollectionSchema, 
 from elanus.model.schema_changes import AddFunctionField, ChangeSchemaRequest, DropField
 from elanus.model.types import DataType, FunctionType
 from elanus.nodes.cluster.protocol_version import JOINS_INPUTS, ClusterProtocol
+from elanus.nodes.data.stored_terms import find_stale_fields
 from elanus.nodes.proxy.ddl.collections import CollectionDdl
 from elanus.nodes.proxy.ddl.file_resources import FileResources
 from elanus.testing.client import python_values
@@ -37,6 +38,7 @@ FACTS = FieldSchema(0, "facts", DataType.JSON, nullable=True)
 MATCHED = replace(TEXT, type_params=TEXT.type_params | {"enable_match": "true"})
 FIELDS = (ID, MATCHED, TITLE, FACTS, VALUE)
 INDEX = {"index_type": "SPARSE_INVERTED_INDEX", "metric_type": "BM25"}
+VERIFICATION_S = 30
 COLLECTION = CollectionRequest(collection="c")
 
 
@@ -68,7 +70,14 @@ async def drop(client: TextClient, name: str) -> None:
 
 
 @pytest.mark.parametrize("is_erased", [False, True])
-def test_a_dropped_input_loses_its_terms_while_searches_go_on(is_erased: bool) -> None:
+def test_a_dropped_input_loses_its_terms_while_searches_go_on(is_erased: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def verify_slowly(services: Services, *arguments: Any) -> tuple[int, ...]:
+        await services.runtime.clock.sleep(VERIFICATION_S)
+        return await find_stale_fields(services, *arguments)
+
+    if is_erased:  # The rewrite that removes the field's column then ends first.
+        monkeypatch.setattr("elanus.nodes.data.node.find_stale_fields", verify_slowly)
+
     async def scenario(world: World) -> None:
         client = await create(world)
         await insert(client, range(MANY))

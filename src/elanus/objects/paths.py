@@ -10,6 +10,7 @@
     wal/<pchannel>/<term>/merged/<start sequence>-<end sequence>              the small slots of that range
     wal/<pchannel>/<term>/head                                                marks that the term was opened
     wal/<pchannel>/truncated/<term>-<sequence>                                earlier slots may be deleted
+    wal/truncations/<pchannel>/<term>-<sequence>-<owner's term>-<token>       where a WAL on a broker must start
     wal/metadata/…                                                            the journal of a server on a bucket
     wal/metadata/claims/<term>                                                makes a server the store's owner
     wal/metadata/checkpoints/<revision>                                       all of its metadata
@@ -313,6 +314,17 @@ def parse_log_truncated(key: str) -> tuple[int, int]:
     """Return (term, sequence) of a truncation marker."""
     term, _, sequence = key.rpartition("/")[2].partition("-")
     return int(term), int(sequence)
+
+
+def broker_truncation(pchannel: str, position: Position, owner_term: int, token: str) -> str:
+    """Return the key of the record that a WAL on a broker is needed from `position` on. Later ones sort higher."""
+    name = f"{position.term:08d}-{position.sequence:012d}-{owner_term:08d}-{_token(token)}"
+    return broker_truncation_prefix(pchannel) + name
+
+
+def broker_truncation_prefix(pchannel: str) -> str:
+    """Return the key prefix of the truncation records of a pchannel on a broker."""
+    return f"{LOG_PREFIX}truncations/{_word(pchannel)}/"
 
 
 def server_claim(term: int) -> str:

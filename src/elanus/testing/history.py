@@ -11,6 +11,7 @@ from __future__ import annotations
 import zlib
 from bisect import bisect_right, insort
 from collections.abc import AsyncIterator, Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from elanus.model.channel import ORIGIN, Position
@@ -26,6 +27,7 @@ from elanus.wal.log import (
     LogWriter,
     PlacingWriter,
     ProvingWriter,
+    RestartableLog,
     RollingWriter,
     SharedLog,
     StoredAt,
@@ -140,6 +142,16 @@ class RecordingLog:
         self._log = log
         self._history = history
         self._terms: dict[str, int] = {}
+        if isinstance(log, RestartableLog):  # A node treats only a log that has these as one on a broker.
+            self.find_loss = log.find_loss
+            self.find_unsafe_retention = log.find_unsafe_retention
+            self.topic_name = log.topic_name
+            self.restart = partial(self._restart, log)
+
+    async def _restart(self, log: RestartableLog, pchannel: str, term: int, confirm: Confirm) -> LogWriter:
+        writer = await log.restart(pchannel, term, confirm)
+        self._terms[pchannel] = term
+        return _RecordingWriter(writer, pchannel, self._history)
 
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> LogWriter:
         writer = await self._log.open(pchannel, term, replay_from, confirm)

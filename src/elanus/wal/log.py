@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias, runtim
 
 import msgspec
 
-from elanus.base.errors import Action, ElanusError
+from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB
 from elanus.model.channel import Position
 
@@ -34,6 +34,10 @@ class TruncatedError(ElanusError):
 
     code = 5
     action = Action.ELSEWHERE
+
+
+class RecordsLostError(CorruptedError):
+    """A broker lacks records that it had acknowledged and that no truncation released."""
 
 
 class FormatError(ElanusError):
@@ -246,6 +250,33 @@ class AppendProbingLog(BrokeredLog, Protocol):
 
     async def check_appends(self, pchannels: Iterable[str] = ()) -> None:
         """Append to those channels and to `pchannels`, without adding a record. Raises StorageError."""
+        ...
+
+
+@runtime_checkable
+class RestartableLog(Log, Protocol):
+    """What a `Log` adds whose records another system keeps, and may delete or lose while the owner runs.
+
+    The `find_` methods need an earlier open. They raise StorageError if the broker does not answer, which is no loss.
+    """
+
+    async def find_loss(self, pchannel: str) -> str:
+        """Return why needed records seem to be missing; empty if none do. Only the next open can tell for certain."""
+        ...
+
+    async def find_unsafe_retention(self, pchannel: str) -> str:
+        """Return the topic's name and the settings by which the broker will delete records; empty if there are none."""
+        ...
+
+    def topic_name(self, pchannel: str) -> str:
+        """Return the name by which the broker's operator knows an open pchannel."""
+        ...
+
+    async def restart(self, pchannel: str, term: int, confirm: Confirm) -> LogWriter:
+        """Like `open`, but give up all earlier records. Followers that have not passed them get TruncatedError.
+
+        The caller appends a record and moves the start of replay there, before it acknowledges any write.
+        """
         ...
 
 

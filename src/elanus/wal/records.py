@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import CorruptedError, InvariantError
+from elanus.model.channel import control_channel
 from elanus.model.columns import IPC_OPTIONS, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
 from elanus.model.wal_records import ChangeRecord, DdlOperation, DdlRecord, Record, ShardChange, WriteRecord
 from elanus.model.write_ids import WriteId
@@ -172,3 +173,9 @@ def _rows(record: pa.RecordBatch | None, row_count: int) -> tuple[Batch | None, 
 
 def _keys(head: _Head) -> Column | None:
     return None if head.delete_count < 0 else decode_batch(head.delete_keys, head.delete_count).columns[0]
+
+
+def noop_record(pchannel: str, timestamp: int) -> DdlRecord:
+    """Return a record that changes nothing, and only gives a replay a position to start at."""
+    vchannel = control_channel(pchannel)
+    return DdlRecord(vchannel, timestamp, DdlOperation(vchannel=vchannel, number=0, after=0))

@@ -5,8 +5,8 @@ since then (`nodes.coordinator.metadata.ddl_log`), and every shard's manifests. 
 pointers are stale. The steps are:
 
 1. Check that nothing is running and that the meta store has no complete catalog.
-2. Read every WAL (`rebuild_channel`), replay its DDL onto the catalog (`catalog_replay`), and choose each shard's
-   manifest (`rebuild_plan`). If anything is missing, stop here unless the operator accepts the loss.
+2. Read every WAL (`rebuild_channel`, `rebuild_topic`), replay its DDL onto the catalog (`catalog_replay`), and choose
+   each shard's manifest (`rebuild_plan`). If anything is missing, stop here unless the operator accepts the loss.
 3. Open every WAL under a term above all that it contains, which fences any remaining writer, and point each shard at
    its manifest.
 4. Raise ids and timestamps above the clock, from which they were first derived and which they never outrun, and above
@@ -28,6 +28,7 @@ from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.rebuild_channel import ChannelHistory
 from elanus.app.admin.rebuild_plan import RebuildPlanner, ShardPlan
 from elanus.app.admin.rebuild_snapshots import find_lost_snapshots
+from elanus.app.admin.rebuild_topic import TopicHistory
 from elanus.app.admin.store_migration import PrintLine, TransferError, write_catalog
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects, same_log
@@ -56,6 +57,7 @@ from elanus.objects.checksums import write_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.objects.transfers import TransferWindow
 from elanus.wal.log import SharedLog
+from elanus.wal.mq.log import BrokerLog
 
 CHANNELS_AT_ONCE: Final = 8
 """Each channel has its own read-ahead (`wal.object_store.reader`)."""
@@ -121,11 +123,16 @@ async def rebuild_meta(
     if stored is not None and log_url and not same_log(stored.url, log_url):
         raise TransferError(f"the cluster's log was on {stored.url}, not on {log_url}: pass it with --wal")
     names = await objects.list("")
-    channels = {pchannel: ChannelHistory(log, pchannel, draft) for pchannel in draft.pchannels()}
+    channels: dict[str, ChannelHistory] = {}
+    for pchannel in draft.pchannels():
+        if isinstance(log, BrokerLog):
+            channels[pchannel] = TopicHistory(log, pchannel, draft, objects, names)
+        else:
+            channels[pchannel] = ChannelHistory(log, pchannel, draft)
 
     async def read(channel: ChannelHistory) -> None:
         await channel.read()
-        caveat = "" if channel.is_proven else "; this WAL cannot show whether a shard's newest manifests are missing"
+        caveat = f"; {channel.caveat}" if channel.caveat else ""
         print_line(f"{channel.name}: {draft.records} records read so far{caveat}")
 
     await TransferWindow(CHANNELS_AT_ONCE).map(read, list(channels.values()))
@@ -146,7 +153,7 @@ async def rebuild_meta(
     async def add_pointer(shard: ShardPlan) -> None:
         await _add_pointer(runtime, objects, shard, channels[pchannel_of(shard.manifest.vchannel)], draft)
 
-    await TransferWindow(CHANNELS_AT_ONCE).map(ChannelHistory.fence, list(channels.values()))
+    await TransferWindow(CHANNELS_AT_ONCE).map(lambda channel: channel.fence(), list(channels.values()))
     await TransferWindow().map(add_pointer, shards)
     draft.raise_bounds(compose(runtime.clock.now_ms()), names)
     cluster_id = await _new_id(runtime, objects, old.cluster_id)
@@ -192,8 +199,10 @@ def _recovery_points(
 ) -> dict[str, tuple[int | None, ...]]:
     points: dict[str, tuple[int | None, ...]] = {}
     for shard in shards:
-        timestamp = max(shard.manifest.timestamp_max, channels[pchannel_of(shard.manifest.vchannel)].last_timestamp)
-        points[shard.collection] = (*points.get(shard.collection, ()), timestamp if shard.is_whole else None)
+        channel = channels[pchannel_of(shard.manifest.vchannel)]
+        timestamp = max(shard.manifest.timestamp_max, channel.last_timestamp)
+        is_whole = shard.is_whole and not channel.lacks_records_after(shard.manifest.flushed_through)
+        points[shard.collection] = (*points.get(shard.collection, ()), timestamp if is_whole else None)
     return points
 
 

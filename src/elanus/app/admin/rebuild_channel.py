@@ -1,19 +1,22 @@
 """One channel's WAL as `elanus rebuild` finds it.
 
 The object-store WAL is only read until the rebuild is decided, because a fence would take the key of a missing object.
-A WAL in files or on a broker checks its own continuity when it is opened, which is also the only way to read it.
+A WAL in files checks its own continuity when it is opened, which is also the only way to read it. For a WAL on a
+broker, see `rebuild_topic`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.store_migration import TransferError
 from elanus.base.errors import FencedError
 from elanus.meta.records import Pchannel, ReplayFrom, replay_key
-from elanus.model.channel import ORIGIN, Position
-from elanus.wal.log import LogWriter, SharedLog, TruncationNote
+from elanus.model.channel import ORIGIN, Position, pchannel_of
+from elanus.objects import paths
+from elanus.wal.log import Confirm, LogWriter, SharedLog, TruncationNote
 from elanus.wal.object_store.log import ObjectLog
 from elanus.wal.object_store.survey import ChainExtent
 from elanus.wal.records import peek_record
@@ -24,6 +27,9 @@ TERMS_TRIED_MAX: Final = 64
 
 class ChannelHistory:
     """Reads a channel's records into a catalog draft, and later fences the channel."""
+
+    lost_part = "the later writes and DDL operations"
+    """What a `fault` costs, for display."""
 
     def __init__(self, log: SharedLog, name: str, draft: CatalogDraft) -> None:
         self.name = name
@@ -45,6 +51,15 @@ class ChannelHistory:
     def is_proven(self) -> bool:
         """Whether it is known what the manifests had covered when the WAL was truncated."""
         return self.note is not None or self._truncated <= self.checkpoint_start
+
+    @property
+    def caveat(self) -> str:
+        """What the WAL cannot prove, for display; empty if it proves all that it can."""
+        return "" if self.is_proven else "this WAL cannot show whether a shard's newest manifests are missing"
+
+    def lacks_records_after(self, position: Position) -> bool:
+        """Return whether the replay leaves a gap between a manifest that ends at `position` and later records."""
+        return False
 
     async def read(self) -> None:
         """Read the WAL from its truncation point. Raises CorruptedError if it is damaged."""
@@ -115,6 +130,9 @@ class ChannelHistory:
                 raise TransferError(
                     f"{self.name}: its WAL is still growing: stop the cluster and any replication, and try again"
                 )
+        self._record_in_draft()
+
+    def _record_in_draft(self) -> None:
         self._draft.put(Pchannel(name=self.name, term=self.term))
         self._draft.put(ReplayFrom(name=self.name, position=self.start))
 
@@ -122,10 +140,20 @@ class ChannelHistory:
         for _ in range(TERMS_TRIED_MAX):
             self.term += 1
             try:
-                return await self._log.open(self.name, self.term, self.start, _confirm_term)
+                return await self._open_term(_confirm_term)
             except FencedError:
                 continue
         raise TransferError(f"{self.name}: another process keeps reopening its WAL: stop every process of the cluster")
+
+    async def _open_term(self, confirm: Confirm) -> LogWriter:
+        return await self._log.open(self.name, self.term, self.start, confirm)
+
+
+def highest_owner_term(keys: Iterable[str], pchannel: str) -> int:
+    """Return the highest term in which a channel's owner wrote one of these objects; 0 if none did."""
+    own_keys = (key for key in keys if pchannel_of(paths.shard_of(key) or "") == pchannel)
+    tokens = filter(None, (paths.fencing_token_of(paths.token_of(key) or "") for key in own_keys))
+    return max((token.number for token in tokens if token.committer is paths.Committer.OWNER), default=0)
 
 
 async def _confirm_term() -> None:

@@ -107,7 +107,7 @@ class RebuildPlanner:
         ]
         for channel in self._channels.values():
             if channel.fault:
-                self._draft.lost.append(f"the later writes and DDL operations of {channel.name}: {channel.fault}")
+                self._draft.lost.append(f"{channel.lost_part} of {channel.name}: {channel.fault}")
         return shards
 
     # --- the catalog ------------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from elanus.app.admin.backup_location import BackupError
 from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.check import Problem, ProblemKind, StoppedStore
 from elanus.app.admin.rebuild import newest_snapshot, rebuild_meta
+from elanus.app.admin.rebuild_channel import highest_owner_term
 from elanus.app.admin.repair_shard import plan_shard
 from elanus.app.admin.repair_steps import Step, Workspace
 from elanus.app.server.data_directory import META_NAME
@@ -26,7 +27,6 @@ from elanus.meta import catalog
 from elanus.meta.integrity import file_fault
 from elanus.meta.records import CLUSTER, Cluster, ReplayFrom, replay_key
 from elanus.meta.store import MetaStore
-from elanus.model.channel import pchannel_of
 from elanus.model.segment import FileRef
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import checkpoint_keys
 from elanus.objects import paths
@@ -69,7 +69,7 @@ async def _plan_rebuild(store: StoppedStore) -> Step:
     for pchannel in draft.pchannels():
         channel = ChannelFiles(store.runtime.files, f"{store.directory}/wal", pchannel)
         term, begins = await store.runtime.compute.run_io(channel.extent)
-        if term < max([1, *(_owner_term(one) for one in keys if pchannel_of(paths.shard_of(one) or "") == pchannel)]):
+        if term < max(1, highest_owner_term(keys, pchannel)):
             raise CorruptedError(
                 f"{channel.directory} has lost files too, so meta.db cannot be rebuilt; {_LAST_RESORT}"
             )
@@ -83,12 +83,6 @@ async def _plan_rebuild(store: StoppedStore) -> Step:
             raise CorruptedError(f"{error.message}, so meta.db cannot be rebuilt; {_LAST_RESORT}") from error
     loss = "" if key == checkpoints[-1] else "any DDL operation that only the newer, damaged checkpoints know of"
     return Step(f"rebuild meta.db from {key}, the WAL and the manifests", _rebuild_metadata, loss)
-
-
-def _owner_term(key: str) -> int:
-    """Return the term of the channel owner that wrote an object; 0 if no owner did."""
-    fencing_token = paths.fencing_token_of(paths.token_of(key) or "")
-    return fencing_token.number if fencing_token is not None and fencing_token.committer is paths.Committer.OWNER else 0
 
 
 def _content_of(file: FileRef) -> FileRef:
@@ -124,7 +118,7 @@ async def _plan_other(store: StoppedStore, meta: MetaStore, problem: Problem) ->
         case ProblemKind.TORN_WRITE if not problem.channel:
             what = f"mark the torn WAL batch {problem.path} as seen"
             return Step(what, lambda workspace: workspace.remove_file(Path(problem.path)))
-        case ProblemKind.WAL | ProblemKind.TORN_WRITE:
+        case ProblemKind.WAL | ProblemKind.TORN_WRITE if store.directory:
             return await _plan_wal(store, meta, problem)
     return None
 

@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from elanus.app.admin.check import CheckReport, ProblemKind, StoppedStore, check_server, check_store, inspected
+from elanus.app.admin.check_broker import check_broker_wal
 from elanus.app.admin.repair import plan_repair
 from elanus.app.admin.repair_steps import Step, Workspace
 from elanus.app.bucket.inspection import check_bucket
@@ -107,6 +108,8 @@ async def _repair(target: _Target, backups: Sequence[ObjectStore], args: argpars
     while True:
         async with target.inspect() as store:
             report = await check_store(store, _show_progress)
+            if args.meta and store.meta is not None:
+                report.problems += await check_broker_wal(store, store.meta, os.environ, _print_line)
             steps = await plan_repair(store, report.problems, backups)
         sys.stdout.write(_text(report))
         if not report.problems:
@@ -130,6 +133,11 @@ def _advice(report: CheckReport, steps: Sequence[Step], args: argparse.Namespace
         return "run `elanus repair` with --yes to take these steps"
     if report.problems[0].kind is ProblemKind.METADATA:
         return "run `elanus rebuild` with an empty metadata store"
+    if any(problem.kind is ProblemKind.WAL for problem in report.problems):
+        return (
+            "mend the topic; if its records are gone, run `elanus rebuild --allow-data-loss` with an empty metadata "
+            "store, which keeps all that was flushed"
+        )
     return "restore the collection from a backup, or drop the damaged snapshot"
 
 

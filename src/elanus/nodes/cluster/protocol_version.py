@@ -59,6 +59,8 @@ COMPUTES_ON_PATHS: Final = 6
 """From this version, every node obeys the JSON paths in a read's groups, aggregates and function chains."""
 JOINS_INPUTS: Final = 7
 """From this version, every node obeys a function's `extra_input_fields`, and reads its record in format version 8."""
+RECORDS_TRUNCATIONS: Final = 7
+"""From this version, every owner records a truncation of a WAL on a broker, so any other cut is a loss."""
 REPORTS_FITNESS: Final = 5
 """A node that supports this version publishes the results of its checks, whatever version is active."""
 

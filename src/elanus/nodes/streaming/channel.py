@@ -303,6 +303,15 @@ class Channel:
             writer, self._writer = self._writer, None
             await writer.close()
 
+    def refuse_writes(self, reason: str) -> None:
+        """Stop accepting writes until the next term, without waiting for the batches in flight."""
+        self._writer = None
+        self._closed_by = UnavailableError(f"{self.pchannel} is being reopened: {reason}")
+
+    def request_term(self) -> None:
+        """Ask the coordinator, in the background, to have the WAL reopened."""
+        self._runtime.tasks.spawn(self._report(self.term), name=f"report {self.pchannel}")
+
     def _fail(self, writer: LogWriter, error: ElanusError) -> None:
         """End the term after its WAL handle has failed, and request a new one unless another node has fenced it."""
         if self._writer is not writer:
@@ -318,7 +327,7 @@ class Channel:
             )
         else:
             self._closed_by = UnavailableError(f"{self.pchannel} lost its WAL handle and is being reopened")
-        self._runtime.tasks.spawn(self._report(self.term), name=f"report {self.pchannel}")
+        self.request_term()
 
     async def _report(self, term: int) -> None:
         """Ask the coordinator for a new term, retrying until the call succeeds."""

@@ -106,6 +106,7 @@ class ChannelFollower:
                     raise UnavailableError(f"{self._channel.pchannel}: this follower lags behind")
                 await self._runtime.clock.sleep(POLL_S)
         except TruncatedError as error:
+            self._lost()  # A reader that waits beyond the end of a recreated topic would never notice.
             raise UnavailableError(error.message) from error
         await self.reach(self._follower.position)
 

@@ -26,6 +26,7 @@ from elanus.model.errors import ChannelNotAvailableError, PartitionNotFoundError
 from elanus.model.health import Condition, ConditionKind
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
+from elanus.model.status import StatusWarning
 from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.nodes.cluster.protocol_version import CONFIRMING_FOLLOWERS
 from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
@@ -63,11 +64,12 @@ from elanus.nodes.streaming.replication import ReplicationPeers, ReplicationServ
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.term_check import TermCheck
 from elanus.nodes.streaming.usage_report import wal_usage
+from elanus.nodes.streaming.wal_loss import WalLossGuard
 from elanus.nodes.streaming.wal_rolling import WalRoller
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, finish_all
-from elanus.wal.log import Log, SharedLog
+from elanus.wal.log import Log, RestartableLog, SharedLog
 
 
 class StreamingNode:
@@ -95,6 +97,7 @@ class StreamingNode:
         self.recovery = self.recovery_kind(storage, log, events)
         self._truncator = WalTruncator(storage, log, events)
         self._dropped = DroppedShards(storage, self._channels, self._truncator)
+        self._loss_guard: WalLossGuard | None = None
         self._terms = HighestTerm()
         self.replication_service = ReplicationService(storage.runtime.tasks, self._channels)
         self.host_conditions = storage.conditions
@@ -123,8 +126,24 @@ class StreamingNode:
         self._roller = WalRoller(self._storage, self._limits, self._scheduler, self._truncator, self._events)
         self._policy = FlushPolicy(runtime, self._limits, channels, self._scheduler, self._truncator, self._roller)
         runtime.memory.track(Consumer.GROWING, channels.growing_bytes, self._policy.reclaim)
+        if isinstance(self._log, RestartableLog):
+            self._loss_guard = WalLossGuard(
+                self._storage,
+                self._log,
+                self._events,
+                recovery=self.recovery,
+                flusher=self._flusher,
+                truncator=self._truncator,
+            )
         services = ChannelServices(
-            self._new_channel, self.recovery, self._flusher, self._policy, self._truncator, self._limits, replication
+            self._new_channel,
+            self.recovery,
+            self._flusher,
+            self._policy,
+            self._truncator,
+            self._limits,
+            replication,
+            self._loss_guard,
         )
         self._ownership = ChannelOwnership(self.node_id, self._storage, self._log, self._events, channels, services)
         shard_services = ShardServices(coordinator, self.recovery, self._flusher, self._scheduler, self._policy)
@@ -412,6 +431,10 @@ class StreamingNode:
         found += self.host_conditions()
         shortage = await self.shortage()
         return (*found, Condition(ConditionKind.WRITES_REFUSED, shortage)) if shortage else tuple(found)
+
+    def warn_of_wal(self) -> list[StatusWarning]:
+        """Return the status warnings about this node's topics on a broker."""
+        return [] if self._loss_guard is None else self._loss_guard.list_warnings()
 
     async def wal_usage(self) -> WalUsage:
         return wal_usage(one.channel for one in self._channels.values() if one.following is None)

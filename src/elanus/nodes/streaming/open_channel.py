@@ -38,6 +38,12 @@ class OpenChannel:
         """Serializes WAL truncation, which every shard of the channel requests after its flush."""
         self.truncated_before = ORIGIN
         """The position of this node's last complete truncation."""
+        self.recorded_term = 0
+        """The last term in which this node wrote a truncation record for a WAL on a broker."""
+        self.suspected_loss = ""
+        """Why the broker seemed to lack records, until an open has settled that (`wal_loss`)."""
+        self.confirmed_loss = ""
+        """What an open found missing, until the WAL is restarted."""
         self.earlier_terms = 0
         """That of the last open's `OpenReport`."""
         self.rolling = asyncio.Lock()

@@ -14,7 +14,8 @@ If an append fails so that the WAL must be reopened, the coordinator writes a hi
 If this node has held every term since it loaded the shards, they stay in memory: they hold exactly what was applied,
 and the replay adds whatever a batch with unknown outcome left in the WAL. If another node owned the channel in between,
 it may have acknowledged writes, sealed them and truncated the WAL, so that a replay would miss them; the shards are
-then dropped and reloaded. An owner that learns that a higher term has opened drops them immediately.
+then dropped and reloaded. An owner that learns that a higher term has opened drops them immediately. `wal_loss` adds
+the steps for a broker that has lost records.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from elanus.meta.records import (
     owner_key,
 )
 from elanus.meta.store import Transaction
-from elanus.model.channel import pchannel_of
+from elanus.model.channel import ORIGIN, pchannel_of
 from elanus.model.errors import UnsupportedError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Flusher, Storage
@@ -47,6 +48,7 @@ from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.replication import OwnerFollower, ReplicationPeers
+from elanus.nodes.streaming.wal_loss import WalLossGuard
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.wal.log import Log, SharedLog
 
@@ -63,6 +65,8 @@ class ChannelServices(NamedTuple):
     truncator: WalTruncator
     limits: StreamingLimits
     replication: ReplicationPeers | None
+    loss_guard: WalLossGuard | None = None
+    """Only for a WAL on a broker."""
 
 
 class ChannelOwnership:
@@ -89,6 +93,7 @@ class ChannelOwnership:
         self._truncator = services.truncator
         self._limits = services.limits
         self._replication = services.replication
+        self._loss_guard = services.loss_guard
         self._opening: dict[str, asyncio.Lock] = {}
 
     async def assign(self, pchannel: str, term: int) -> None:
@@ -110,6 +115,8 @@ class ChannelOwnership:
             else:
                 await self._open(owned, term)
             self._channels[pchannel] = owned
+            if self._loss_guard is not None:
+                self._loss_guard.watch(owned)
             self._policy.written(owned, list(owned.channel.shards.values()), replayed=True)
             if owned.channel.deferred:
                 self._storage.runtime.tasks.spawn(self._recover_in_background(owned), name=f"recover {pchannel}")
@@ -274,7 +281,11 @@ class ChannelOwnership:
         replay_from = record.replay_from.record.position
         # Opening a WAL in an object store fetches every object from the start that it is given.
         start = max(replay_from, channel.applied) if followed and self._replication is not None else replay_from
-        writer = await self._log.open(channel.pchannel, term, start, confirm)
+        if self._loss_guard is None:
+            writer = await self._log.open(channel.pchannel, term, start, confirm)
+        else:
+            writer, record = await self._loss_guard.open(owned, record, confirm)
+            replay_from = record.replay_from.record.position
         if followed and replay_from > channel.applied:
             raise UnavailableError(f"{channel.pchannel}: this follower was overtaken")
         if owned.owner is None and not followed:
@@ -293,6 +304,8 @@ class ChannelOwnership:
         channel.write_ages.restore(record.replay_from.record)
         for shard in channel.shards.values():
             channel.stamps.raise_floor(max(shard.last_timestamp, shard.manifest.timestamp_max))
+        if self._loss_guard is not None and replay_from == ORIGIN:
+            await self._loss_guard.leave_origin(channel, record, writer)
         owned.owner, owned.earlier_terms = record.owner, writer.report.earlier_terms
         channel.own(term, writer)
 

@@ -10,10 +10,12 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import advance_replay, fetch, fetch_channel, replace, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
 from elanus.model.channel import ORIGIN, Position
+from elanus.nodes.cluster.protocol_version import RECORDS_TRUNCATIONS
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Storage, replay_position
 from elanus.nodes.streaming.open_channel import OpenChannel
-from elanus.wal.log import BucketLog, Log, TruncationNote
+from elanus.wal.log import BucketLog, Log, RestartableLog, TruncationNote
+from elanus.wal.mq.truncations import BrokerTruncation, write_truncation
 from elanus.wal.worker_feed import FeedingLog
 
 
@@ -24,6 +26,7 @@ class WalTruncator:
         self._storage = storage
         self._log = log
         self._bucket_log = log if isinstance(log, BucketLog) else None
+        self._is_on_broker = isinstance(log, RestartableLog)
         self._events = events
 
     def replay_horizon(self, pchannel: str) -> Position:
@@ -46,6 +49,7 @@ class WalTruncator:
             if self._bucket_log is not None:
                 note = TruncationNote(flushed_through=flushed, ddl_number=await self._checkpointed_ddl_number())
                 self._bucket_log.annotate_truncation(channel.pchannel, note)
+            await self._record(owned, position)
             write_ids = channel.applied_writes.save(position)
             advance = advance_replay(record, position, channel.stamps.last, write_ids, channel.write_ages.oldest)
             await run(meta, advance, (owned.guard,))
@@ -53,6 +57,32 @@ class WalTruncator:
             position = self.needed_from(channel.pchannel, position)
             await self._log.truncate(channel.pchannel, position)
             owned.truncated_before = max(owned.truncated_before, position)
+
+    async def record_start(self, owned: OpenChannel) -> None:
+        """Record where a WAL on a broker starts, once in each term, so that even one that is never cut has a record."""
+        channel = owned.channel
+        if owned.recorded_term == channel.term or channel.deferred or not self._records_truncations:
+            return
+        async with owned.truncating:
+            record = await fetch_channel(self._storage.meta, channel.pchannel)
+            if record is not None and record.owner.record.term == channel.term:
+                await self._record(owned, record.replay_from.record.position)
+
+    @property
+    def _records_truncations(self) -> bool:
+        return self._is_on_broker and self._storage.protocol.active >= RECORDS_TRUNCATIONS
+
+    async def _record(self, owned: OpenChannel, position: Position) -> None:
+        """Record in the object store that a broker may delete the records before `position`."""
+        if not self._records_truncations:
+            return
+        channel, storage = owned.channel, self._storage
+        term = channel.term
+        flushed = _flushed_positions(channel)
+        note = TruncationNote(flushed_through=flushed, ddl_number=await self._checkpointed_ddl_number())
+        truncation = BrokerTruncation(position=position, owner_term=term, note=note)
+        await write_truncation(storage.runtime, storage.objects, channel.pchannel, truncation)
+        owned.recorded_term = term
 
     def needed_from(self, pchannel: str, position: Position) -> Position:
         """Return `position`, or the lower one that a read worker has reached."""

@@ -1,9 +1,9 @@
-"""An in-memory message broker with every fault of real brokers and clients, except losing acknowledged messages.
+"""An in-memory message broker with every fault of real brokers and clients.
 
 At random, a client resends its last few messages, in order, after newer ones. An acknowledgement may name the
 duplicate's offset or none, arrive late, or be lost. A message may be lost, or arrive long after its send has failed and
 the client has moved on. Offsets are not always consecutive. The broker may be unreachable for one process or for all;
-clients then wait, and eventually time out.
+clients then wait, and eventually time out. Acknowledged messages are lost only if a test has `StoredTopic` lose them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from elanus.base.errors import OutcomeUnknownError, StorageError, UnavailableErr
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.wal.log import TruncatedError
-from elanus.wal.mq.client import FirstMessage, Offset
+from elanus.wal.mq.client import FirstMessage, Offset, UnsafeTopicError
 
 MESSAGES_READ_MAX: Final = 16
 SENT_AGAIN_MAX: Final = 6
@@ -41,6 +41,9 @@ class StoredTopic:
     deleted: Offset | None = None
     """The last message that was truncated."""
     grown: asyncio.Event = field(default_factory=asyncio.Event)
+    incarnation: int = 0
+    """How often the topic was deleted and created again."""
+    unsafe_retention: str = ""
 
     def store(self, message: bytes) -> Offset:
         """Append a message and return its offset."""
@@ -51,6 +54,23 @@ class StoredTopic:
         self.grown.set()
         self.grown = asyncio.Event()
         return offset
+
+    def drop_oldest(self, count: int) -> None:
+        """Delete the first messages, as a truncation or the broker's retention does."""
+        if count:
+            self.deleted = self.offsets[count - 1]
+            del self.offsets[:count], self.messages[:count]
+
+    def drop_newest(self, count: int) -> None:
+        """Lose the last messages and reuse their offsets, as after an unclean leader election."""
+        self.next = self.offsets[-count]
+        del self.offsets[-count:], self.messages[-count:]
+
+    def recreate(self) -> None:
+        """Delete the topic and create it again."""
+        self.offsets, self.messages = [], []
+        self.next, self.deleted = Offset(0, 0), None
+        self.incarnation += 1
 
     @property
     def beginning(self) -> Offset:
@@ -91,8 +111,14 @@ class HostileBroker:
         self._topics: dict[str, HostileTopic] = {}
 
     async def topic(self, pchannel: str) -> HostileTopic:
-        if pchannel not in self._topics:
-            stored = self._shared.setdefault(pchannel, StoredTopic())
+        stored = self._shared.setdefault(pchannel, StoredTopic())
+        if stored.unsafe_retention:
+            raise UnsafeTopicError(f"{pchannel}: {stored.unsafe_retention}")
+        return await self.topic_in_use(pchannel)
+
+    async def topic_in_use(self, pchannel: str) -> HostileTopic:
+        stored = self._shared.setdefault(pchannel, StoredTopic())
+        if pchannel not in self._topics or self._topics[pchannel].incarnation != stored.incarnation:
             self._topics[pchannel] = HostileTopic(
                 self._runtime, pchannel, stored, self._fault_rates, self._message_bytes_max
             )
@@ -109,6 +135,7 @@ class HostileTopic:
         self.message_bytes_max = message_bytes_max
         self._runtime = runtime
         self._stored = stored
+        self.incarnation = stored.incarnation
         self._fault_rates = rates
         self._waiting: deque[tuple[bytes, asyncio.Future[Offset | None]]] = deque()
         self._sent: deque[bytes] = deque(maxlen=SENT_AGAIN_MAX)
@@ -127,6 +154,14 @@ class HostileTopic:
         await self._travel()
         return FirstMessage(self._stored.beginning, cut=self._stored.deleted is not None)
 
+    async def bounds(self) -> tuple[Offset, Offset] | None:
+        await self._travel()
+        return (self._stored.beginning, self._stored.next) if self.incarnation == self._stored.incarnation else None
+
+    async def unsafe_retention(self) -> str:
+        await self._travel()
+        return self._stored.unsafe_retention
+
     def read(self, start: Offset) -> HostileReader:
         return HostileReader(self._runtime, self.name, self._stored, self._fault_rates, start)
 
@@ -134,10 +169,7 @@ class HostileTopic:
         await self._travel()
         if self._strikes("losses", self._fault_rates.losses):
             raise StorageError(f"{self.name}: the request was lost")
-        count = bisect_left(self._stored.offsets, before)
-        if count:
-            self._stored.deleted = self._stored.offsets[count - 1]
-            del self._stored.offsets[:count], self._stored.messages[:count]
+        self._stored.drop_oldest(bisect_left(self._stored.offsets, before))
 
     async def _travel(self) -> None:
         """Simulate network delay. Raises StorageError if the broker stays unreachable."""

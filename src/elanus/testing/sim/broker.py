@@ -21,7 +21,7 @@ class SimBroker:
 
     def __init__(self, trace: Trace) -> None:
         self._trace = trace
-        self._topics: StoredTopics = {}
+        self.topics: StoredTopics = {}
         self._troubles: dict[str, FaultRates] = {}
 
     def inject_faults(self, host: Host) -> FaultRates:
@@ -34,7 +34,7 @@ class SimBroker:
 
     def log(self, host: Host, runtime: Runtime) -> BrokerLog:
         """Create the log for the host's process."""
-        return BrokerLog(runtime, HostileBroker(runtime, self._topics, self.inject_faults(host), MESSAGE_BYTES_MAX))
+        return BrokerLog(runtime, HostileBroker(runtime, self.topics, self.inject_faults(host), MESSAGE_BYTES_MAX))
 
     def calm(self) -> None:
         """Clear the faults of all hosts."""

@@ -2,13 +2,14 @@
 
 It makes no demands about who may append, duplicate messages or lost acknowledgements; the rule in `fencing` handles
 those. An adapter must guarantee two things: it does not reorder one sender's messages as long as none fails, and it
-does not lose an acknowledged message.
+does not lose an acknowledged message. An operator's mistake can break the second, so `WatchableTopic` lets an owner
+notice that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from elanus.base.errors import Action, StorageError
 
@@ -83,6 +84,22 @@ class Topic(Protocol):
         ...
 
 
+@runtime_checkable
+class WatchableTopic(Protocol):
+    """What a `Topic` adds that can be inspected without appending. Both calls raise StorageError."""
+
+    async def bounds(self) -> tuple[Offset, Offset] | None:
+        """Return the first retained offset and the one after the last message, which may be stale.
+
+        Return None if the broker answers that this topic, or what retains its messages, was deleted.
+        """
+        ...
+
+    async def unsafe_retention(self) -> str:
+        """Return by which settings the broker deletes messages, and what to set; empty if it deletes none."""
+        ...
+
+
 class Broker(Protocol):
     """All topics of one store."""
 
@@ -92,3 +109,22 @@ class Broker(Protocol):
         Raises UnsafeTopicError if it may lose messages, and StorageError if the broker fails.
         """
         ...
+
+
+@runtime_checkable
+class ResumingBroker(Protocol):
+    """What a `Broker` adds that tells a topic in use from a new one."""
+
+    async def topic_in_use(self, pchannel: str) -> Topic:
+        """Like `topic`, but accept an unsafe retention, and create again whatever was deleted.
+
+        To refuse a topic that a store already depends on would stop its writes and save no record.
+        """
+        ...
+
+
+async def find_topic(broker: Broker, pchannel: str, *, is_in_use: bool) -> Topic:
+    """Return a pchannel's topic. `is_in_use` says that the store has written to it. Raises like `Broker.topic`."""
+    if is_in_use and isinstance(broker, ResumingBroker):
+        return await broker.topic_in_use(pchannel)
+    return await broker.topic(pchannel)

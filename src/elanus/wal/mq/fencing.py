@@ -31,13 +31,17 @@ class Kind(IntEnum):
     """A read barrier, never accepted. A reader that reaches its own mark has read everything that preceded it."""
 
 
+RESTART: Final = 1
+"""The number of an OPEN whose owner gives up all earlier records. The rule ignores it, and so do earlier releases."""
+
+
 class Claim(NamedTuple):
     """The header fields of a message that the rule evaluates."""
 
     kind: Kind
     term: int
     number: int
-    """For DATA, the number of earlier messages in the term."""
+    """For DATA, the number of earlier messages in the term. For OPEN, 0 or `RESTART`."""
     token: int
     """A 64-bit id of the sender's attempt.
 

@@ -49,9 +49,9 @@ class Message(NamedTuple):
         return self.part + 1 == self.part_count
 
 
-def encode_control_message(kind: Kind, term: int, token: int) -> bytes:
+def encode_control_message(kind: Kind, term: int, token: int, number: int = 0) -> bytes:
     """Encode an OPEN or MARK message."""
-    return _header(Claim(kind, term, 0, token), 0, 0, 1)
+    return _header(Claim(kind, term, number, token), 0, 0, 1)
 
 
 def encode_entry(

@@ -70,6 +70,9 @@ _REDPANDA_REQUIRED: Final = {
 """Redpanda has no unclean leader election, and does not report that setting."""
 
 
+_RETENTION_SETTINGS: Final = {name: REQUIRED_TOPIC_SETTINGS[name] for name in ("retention.ms", "retention.bytes")}
+
+
 class KafkaLocation(msgspec.Struct, frozen=True, kw_only=True):
     """The address of the WAL's Kafka topics. `options` are librdkafka connection properties."""
 
@@ -108,9 +111,7 @@ def unsafe_settings(replicas: int, settings: Mapping[str, Any]) -> list[str]:
     """Return the changes that the operator must make before a topic with these settings is safe."""
     is_redpanda = any(name.startswith("redpanda.") for name in settings)
     required = _REDPANDA_REQUIRED if is_redpanda else REQUIRED_TOPIC_SETTINGS
-    found = [
-        f"{name}={value} (now {settings.get(name)})" for name, value in required.items() if settings.get(name) != value
-    ]
+    found = _list_changes(required, settings)
     if is_redpanda:
         # Redpanda acknowledges what a Raft majority has synced to disk, unless write caching is on.
         if settings.get("write.caching") not in (None, "false", "disabled"):
@@ -124,6 +125,12 @@ def unsafe_settings(replicas: int, settings: Mapping[str, Any]) -> list[str]:
     if replicas >= COPIES_MIN and copies < COPIES_MIN and not synced:
         found.append(f"min.insync.replicas={COPIES_MIN} (now {copies})")
     return found
+
+
+def _list_changes(required: Mapping[str, str], settings: Mapping[str, Any]) -> list[str]:
+    return [
+        f"{name}={value} (now {settings.get(name)})" for name, value in required.items() if settings.get(name) != value
+    ]
 
 
 APPEND_WITHIN_S: Final = 60.0
@@ -183,29 +190,41 @@ class KafkaBroker:
 
     async def topic(self, pchannel: str) -> KafkaTopic:
         """Return a pchannel's topic. Its configuration is checked on every call, since it may have changed."""
+        return await self._open_topic(pchannel, accepts_retention=False)
+
+    async def topic_in_use(self, pchannel: str) -> KafkaTopic:
+        return await self._open_topic(pchannel, accepts_retention=True)
+
+    async def _open_topic(self, pchannel: str, *, accepts_retention: bool) -> KafkaTopic:
         name = self._location.topic(pchannel)
         try:
-            partitions = await self._partitions(name)
+            description = await self.describe(name)
         except KafkaError as error:
             if error.name != _MISSING:
                 raise
             await self._create(name)
-            partitions = await self._new_partitions(name)
+            description = await self._describe_new(name)
+        partitions = description.partitions
         if len(partitions) != 1:
             raise UnsafeTopicError(f"{name}: has {len(partitions)} partitions; the log needs a topic of one")
-        admin = self.library.admin
-        resource = admin.ConfigResource(admin.ConfigResource.Type.TOPIC, name)
-        found = await self.await_result(self.admin.describe_configs([resource])[resource])
-        settings = {key: entry.value for key, entry in found.items()}
+        settings = await self.read_settings(name)
+        if accepts_retention:
+            settings |= _RETENTION_SETTINGS
         if wrong := unsafe_settings(len(partitions[0].replicas), settings):
             raise UnsafeTopicError(f"{name}: may lose acknowledged writes. Give the topic {'; '.join(wrong)}")
-        return KafkaTopic(self, name, min(MESSAGE_BYTES_MAX, int(settings["max.message.bytes"]) - ENVELOPE_BYTES))
+        message_bytes_max = min(MESSAGE_BYTES_MAX, int(settings["max.message.bytes"]) - ENVELOPE_BYTES)
+        return KafkaTopic(self, name, message_bytes_max, str(description.topic_id))
 
-    async def _partitions(self, name: str) -> Any:
-        """Return the topic's partitions, with a request that does not auto-create it."""
-        return (
-            await self.await_result(self.admin.describe_topics(self.library.TopicCollection([name]))[name])
-        ).partitions
+    async def read_settings(self, name: str) -> dict[str, Any]:
+        """Return a topic's configuration. Raises StorageError."""
+        admin = self.library.admin
+        resource = admin.ConfigResource(admin.ConfigResource.Type.TOPIC, name)
+        entries = await self.await_result(self.admin.describe_configs([resource])[resource])
+        return {key: entry.value for key, entry in entries.items()}
+
+    async def describe(self, name: str) -> Any:
+        """Return a topic's id and partitions, with a request that does not auto-create it. Raises StorageError."""
+        return await self.await_result(self.admin.describe_topics(self.library.TopicCollection([name]))[name])
 
     async def _create(self, name: str) -> None:
         replicas, settings = new_topic(len((await self.await_result(self.admin.describe_cluster())).nodes))
@@ -221,12 +240,12 @@ class KafkaBroker:
                 f"a replication factor of {replicas}, and {settings_text}"
             ) from None
 
-    async def _new_partitions(self, name: str) -> Any:
-        """Wait for a new topic to become visible to the brokers, and return its partitions."""
+    async def _describe_new(self, name: str) -> Any:
+        """Wait for a new topic to become visible to the brokers, and describe it."""
         clock = self.runtime.clock
         return await retry(
             clock,
-            partial(self._partitions, name),
+            partial(self.describe, name),
             Backoff.fixed(_VISIBLE_PAUSE_S),
             on=KafkaError,
             only_if=lambda error: error.name == _MISSING,
@@ -318,6 +337,7 @@ class _Sender:
         settings = {
             "acks": "all",
             "enable.idempotence": True,
+            "allow.auto.create.topics": False,  # a deleted topic would come back with the broker's unsafe defaults
             "linger.ms": 0,
             "batch.num.messages": 1,  # the topic's size limit applies to a whole producer batch
             "message.timeout.ms": int(APPEND_WITHIN_S * 1000),
@@ -371,20 +391,41 @@ class _Sender:
 class KafkaTopic:
     """A `Topic` backed by a single-partition Kafka topic."""
 
-    def __init__(self, broker: KafkaBroker, name: str, message_bytes_max: int) -> None:
+    def __init__(self, broker: KafkaBroker, name: str, message_bytes_max: int, topic_id: str = "") -> None:
         self.name = name
         self.message_bytes_max = message_bytes_max
         self._broker = broker
+        self._topic_id = topic_id
+        """A topic that is created again gets another one."""
 
     def append(self, message: bytes) -> asyncio.Future[Offset | None]:
         return self._broker.send(self.name, message)
 
     async def beginning(self) -> FirstMessage:
-        admin = self._broker.library.admin
+        offset = await self._find_offset(self._broker.library.admin.OffsetSpec.earliest())
+        return FirstMessage(offset, cut=offset.number > 0)
+
+    async def bounds(self) -> tuple[Offset, Offset] | None:
+        try:
+            description = await self._broker.describe(self.name)
+        except KafkaError as error:
+            if error.name == _MISSING:
+                return None
+            raise
+        if self._topic_id and str(description.topic_id) != self._topic_id:
+            return None
+        spec = self._broker.library.admin.OffsetSpec
+        return await self._find_offset(spec.earliest()), await self._find_offset(spec.latest())
+
+    async def unsafe_retention(self) -> str:
+        settings = await self._broker.read_settings(self.name)
+        changes = _list_changes({"cleanup.policy": "delete", **_RETENTION_SETTINGS}, settings)
+        return f"Kafka deletes its records: give the topic {'; '.join(changes)}" if changes else ""
+
+    async def _find_offset(self, spec: Any) -> Offset:
         partition = self._partition()
-        request = self._broker.admin.list_offsets({partition: admin.OffsetSpec.earliest()})
-        offset = (await self._broker.await_result(request[partition])).offset
-        return FirstMessage(Offset(0, offset), cut=offset > 0)
+        request = self._broker.admin.list_offsets({partition: spec})
+        return Offset(0, (await self._broker.await_result(request[partition])).offset)
 
     def read(self, start: Offset) -> KafkaReader:
         return KafkaReader(self._broker, self._partition(start.number))
@@ -429,7 +470,7 @@ class KafkaReader:
 
     def _failure_of(self, error: Any) -> ElanusError | None:
         """Convert a consumer error. Return None if the client recovers from it by itself."""
-        if error.name() == "_AUTO_OFFSET_RESET":
+        if error.name() in ("_AUTO_OFFSET_RESET", _MISSING):
             return TruncatedError(f"{self._name}: {error.str()}")
         if not error.retriable() and not error.name().startswith("_"):
             return self._broker.error(error)

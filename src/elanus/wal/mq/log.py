@@ -17,6 +17,9 @@ Opening term t:
 Truncation cuts at entry boundaries. The first retained message is an accepted one and holds a record before all that
 are needed, so a reader that starts there knows the term and that nothing is missing.
 
+A broker may also lose messages, by an operator's mistake. Step 3 then fails. An owner that has flushed all that it had
+may `restart` the log, which omits that step (`nodes.streaming.wal_loss`).
+
 Races that are handled:
 
 1. An old owner truncates while a new one reads records before `replay_from`. The new one starts over.
@@ -36,19 +39,21 @@ from elanus.base.errors import CorruptedError, FencedError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
-from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
-from elanus.wal.mq.client import Broker, FirstMessage, Offset, Topic
-from elanus.wal.mq.fencing import CUT, WHOLE, FencingState, Kind
+from elanus.wal.log import Confirm, Extent, OpenReport, RecordsLostError, TruncatedError
+from elanus.wal.mq.client import Broker, FirstMessage, Offset, Topic, WatchableTopic, find_topic
+from elanus.wal.mq.fencing import CUT, RESTART, WHOLE, FencingState, Kind
 from elanus.wal.mq.follower import BrokerFollower
 from elanus.wal.mq.probes import BrokerProbes
 from elanus.wal.mq.reader import (
     Entry,
     EntryAssembler,
     append_control_message,
+    batch_start,
     entries_through,
     messages_through,
     records_of,
 )
+from elanus.wal.mq.survey import TopicSurvey
 from elanus.wal.mq.writer import BrokerWriter, Ownership
 
 REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
@@ -98,6 +103,10 @@ class _OpenState:
     buffered: list[Entry] = field(default_factory=list)
     """The first consecutive entries with records after `replay_from`, cached for the replay."""
     replay_from: Position = ORIGIN
+    needed_from: Position = ORIGIN
+    """`replay_from`, or the position of a later truncation."""
+    first_offset: Offset | None = None
+    """That of the first message that the open read."""
     first: Position | None = None
     last: Entry | None = None
     last_of_term: Entry | None = None
@@ -150,16 +159,23 @@ class BrokerLog:
         with self._probes.watch(pchannel):
             return await self._open(pchannel, term, replay_from, confirm)
 
-    async def _open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> BrokerWriter:
-        topic = await self._broker.topic(pchannel)
+    async def restart(self, pchannel: str, term: int, confirm: Confirm) -> BrokerWriter:
+        with self._probes.watch(pchannel):
+            return await self._open(pchannel, term, Position(term, 0), confirm, restarts=True)
+
+    async def _open(
+        self, pchannel: str, term: int, replay_from: Position, confirm: Confirm, *, restarts: bool = False
+    ) -> BrokerWriter:
+        topic = await find_topic(self._broker, pchannel, is_in_use=replay_from != ORIGIN)
         token = int(self._runtime.random.token(), 16)
-        own = await append_control_message(topic, Kind.OPEN, term, token)
+        own = await append_control_message(topic, Kind.OPEN, term, token, RESTART if restarts else 0)
         try:
             opened, standing = await self._read_up_to(own, topic, replay_from)
             if (standing.term, standing.opener) != (term, token):
                 raise FencedError(f"{pchannel}: cannot open term {term}: term {standing.term} was opened already")
             last_of_term, opened.last_of_term = opened.last_of_term, None
-            _check_whole(opened, await self._last_record(pchannel, topic, last_of_term))
+            if not restarts:
+                _check_whole(opened, await self._last_record(pchannel, topic, last_of_term))
             last, opened.last = opened.last, None
             end = await self._last_record(pchannel, topic, last) or ORIGIN
         except CorruptedError:
@@ -183,7 +199,7 @@ class BrokerLog:
         Return what was accepted and the rule's state. Raises CorruptedError.
         """
         for _ in range(OPEN_ATTEMPTS_MAX):
-            opened = _OpenState(topic, await topic.beginning(), replay_from=replay_from)
+            opened = _OpenState(topic, await topic.beginning(), replay_from=replay_from, needed_from=replay_from)
             opened.buffered_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
             try:
                 return opened, await self._count(own, opened)
@@ -196,6 +212,7 @@ class BrokerLog:
         counting = EntryAssembler(topic.name, CUT if beginning.cut else WHOLE)
         async with aclosing(messages_through(topic, beginning.offset, own)) as messages:
             async for offset, data in messages:
+                opened.first_offset = opened.first_offset or offset
                 opened.messages += 1
                 opened.bytes_read += len(data)
                 opened.knows_term |= counting.standing.term == opened.replay_from.term
@@ -214,6 +231,38 @@ class BrokerLog:
         begins = opened.first if opened.beginning.cut else None
         return Extent(standing.term, begins or ORIGIN)
 
+    def survey(self, pchannel: str) -> TopicSurvey:
+        """Return a reader of whatever the topic still holds, which needs no open."""
+        return TopicSurvey(self._runtime, self._broker, pchannel)
+
+    # --- losses -----------------------------------------------------------------------------------------------------
+    async def find_loss(self, pchannel: str) -> str:
+        writer, opened = self._of(pchannel)
+        topic = opened.topic
+        if not isinstance(topic, WatchableTopic):
+            return ""
+        # Appends and truncations go on during the request, so the end is taken before it and the start after it.
+        last = writer.last
+        bounds = await topic.bounds()
+        if bounds is None:
+            return f"{topic.name} was deleted"
+        first, end = bounds
+        needed = opened.landmarks.at_or_below(batch_start(opened.needed_from)) or opened.first_offset
+        if needed is not None and first > needed:
+            return f"{topic.name} has lost its oldest messages"
+        if end <= last:
+            return f"{topic.name} has lost its newest messages"
+        return ""
+
+    async def find_unsafe_retention(self, pchannel: str) -> str:
+        topic = self._of(pchannel)[1].topic
+        if isinstance(topic, WatchableTopic) and (reason := await topic.unsafe_retention()):
+            return f"{topic.name}: {reason}"
+        return ""
+
+    def topic_name(self, pchannel: str) -> str:
+        return self._of(pchannel)[1].topic.name
+
     # --- reading ----------------------------------------------------------------------------------------------------
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
         writer, opened = self._of(pchannel)
@@ -228,7 +277,7 @@ class BrokerLog:
                     after = record[0]
         if after >= end:
             return
-        start = opened.landmarks.at_or_below(after)
+        start = opened.landmarks.at_or_below(batch_start(after))
         if start is None and opened.beginning.cut:
             raise TruncatedError(f"{pchannel}: records above {after} were truncated")
         standing = WHOLE if start is None else CUT
@@ -244,6 +293,7 @@ class BrokerLog:
     # --- truncation -------------------------------------------------------------------------------------------------
     async def truncate(self, pchannel: str, before: Position) -> None:
         opened = self._of(pchannel)[1]
+        opened.needed_from = max(opened.needed_from, before)
         offset = opened.landmarks.cut(before)
         if offset is not None:
             opened.beginning = FirstMessage(offset, cut=True)
@@ -256,18 +306,19 @@ class BrokerLog:
 
 
 def _check_whole(opened: _OpenState, last: Position | None) -> None:
-    """Raise CorruptedError unless the log has everything from `replay_from` on. `last` is that term's last record.
+    """Raise RecordsLostError unless the log has everything from `replay_from` on. `last` is that term's last record.
 
     Messages of other terms prove nothing, because rejected opens also leave an OPEN.
     """
     name, first, replay_from = opened.topic.name, opened.first, opened.replay_from
-    if opened.beginning.cut and (first is None or first > replay_from):
+    if opened.beginning.cut and (first is None or first > batch_start(replay_from)):
         retained = "nothing is" if first is None else f"only records from {first} on are"
-        raise CorruptedError(
+        raise RecordsLostError(
             f"{name}: {retained} kept, but {replay_from} is needed: the topic lost messages, or the meta store is older"
         )
     next_one = Position(replay_from.term, 0 if last is None else last.sequence + 1)
     if not opened.knows_term or replay_from > next_one:
-        raise CorruptedError(
-            f"{name}: lacks {replay_from}, from which it must be replayed: it is the wrong log, or an older copy"
+        raise RecordsLostError(
+            f"{name}: lacks {replay_from}, from which it must be replayed: the topic lost messages, or it is the wrong "
+            "log, or an older copy"
         )

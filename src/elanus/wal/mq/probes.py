@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from elanus.base.errors import OutcomeUnknownError, StorageError
 from elanus.base.runtime.tasks import gather_all
 from elanus.model.channel import pchannel_name
-from elanus.wal.mq.client import Broker, Topic, UnsafeTopicError
+from elanus.wal.mq.client import Broker, Topic, UnsafeTopicError, WatchableTopic
 from elanus.wal.mq.fencing import Kind
 from elanus.wal.mq.reader import append_control_message
 
@@ -37,7 +37,12 @@ class BrokerProbes:
 
     async def read(self) -> None:
         """Make a request that only reads. Raises StorageError."""
-        await (await self._find_topic(pchannel_name(0))).beginning()
+        with suppress(UnsafeTopicError):  # A topic's settings say nothing about this process, nor does its deletion.
+            topic = await self._find_topic(pchannel_name(0))
+            if isinstance(topic, WatchableTopic):
+                await topic.bounds()
+            else:
+                await topic.beginning()
 
     async def append(self, pchannels: Iterable[str]) -> None:
         """Doubt these channels too, and append to all that are doubted. Raises StorageError."""
@@ -45,8 +50,12 @@ class BrokerProbes:
         await gather_all([self._append_mark(pchannel) for pchannel in sorted(self._doubted)])
 
     async def _append_mark(self, pchannel: str) -> None:
-        with suppress(UnsafeTopicError):  # A topic's settings say nothing about this process.
-            await append_control_message(await self._find_topic(pchannel), Kind.MARK)
+        with suppress(UnsafeTopicError):
+            topic = await self._find_topic(pchannel)
+            if isinstance(topic, WatchableTopic) and await topic.bounds() is None:
+                self._topics.pop(pchannel, None)  # Evicting an owner for this would drop the rows that only it has.
+                topic = await self._find_topic(pchannel)
+            await append_control_message(topic, Kind.MARK)
         self._doubted.discard(pchannel)
 
     async def _find_topic(self, pchannel: str) -> Topic:

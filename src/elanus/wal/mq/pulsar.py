@@ -70,9 +70,17 @@ class PulsarBroker:
 
     async def topic(self, pchannel: str) -> PulsarTopic:
         if pchannel not in self._topics:
+            await self._admin.make_topic(self._location.topic(pchannel))
+        return self._shared_topic(pchannel)
+
+    async def topic_in_use(self, pchannel: str) -> PulsarTopic:
+        await self._admin.subscribe(self._location.topic(pchannel), is_in_use=True)
+        return self._shared_topic(pchannel)
+
+    def _shared_topic(self, pchannel: str) -> PulsarTopic:
+        if pchannel not in self._topics:
             path = self._location.topic(pchannel)
-            await self._admin.make_topic(path)
-            self._topics.setdefault(pchannel, PulsarTopic(self._runtime, self._client, self._admin, path))
+            self._topics[pchannel] = PulsarTopic(self._runtime, self._client, self._admin, path)
         return self._topics[pchannel]
 
 
@@ -114,6 +122,12 @@ class PulsarTopic:
     async def beginning(self) -> FirstMessage:
         return await self._admin.beginning(self._path)
 
+    async def bounds(self) -> tuple[Offset, Offset] | None:
+        return await self._admin.bounds(self._path)
+
+    async def unsafe_retention(self) -> str:
+        return await self._admin.unsafe_retention(self._path)
+
     def read(self, start: Offset) -> PulsarReader:
         return PulsarReader(self._runtime, self._client, self, start)
 
@@ -122,9 +136,11 @@ class PulsarTopic:
 
     async def check_retained(self, start: Offset) -> None:
         """Raise TruncatedError if messages from `start` on may have been deleted."""
-        first = await self._admin.first_retained(self._path)
-        if start < first:
-            raise TruncatedError(f"{self.name}: messages from {start} to {first} were deleted")
+        bounds = await self.bounds()
+        if bounds is None:
+            raise TruncatedError(f"{self.name}: the topic, or the subscription that keeps its messages, was deleted")
+        if start < bounds[0]:
+            raise TruncatedError(f"{self.name}: messages from {start} to {bounds[0]} were deleted")
 
     async def _connect(self) -> None:
         failure: ElanusError = StorageError(f"{self.name}: connecting was interrupted")

@@ -54,19 +54,35 @@ class PulsarAdmin:
 
     async def make_topic(self, topic: str) -> None:
         """Create the topic if needed and check its retention policies. Raises UnsafeTopicError or StorageError."""
+        await self.subscribe(topic, is_in_use=False)
+        _refuse(topic, await self.unsafe_retention(topic))
+
+    async def subscribe(self, topic: str, *, is_in_use: bool) -> None:
+        """Create the topic and its subscription if needed.
+
+        Raises UnsafeTopicError if it has messages and no subscription, unless `is_in_use` says that they are ours.
+        """
         stats = await self._stats(topic)
         if stats is None:
             await self._call("PUT", f"persistent/{topic}", but=(409,))
             stats = await self._stats(topic) or {}
-        if SUBSCRIPTION not in stats.get("cursors", {}):
-            if not str(stats.get("lastConfirmedEntry", ":-1")).endswith(":-1"):
-                _refuse(topic, f"has messages and no subscription {SUBSCRIPTION} to retain them: use another prefix")
-            await self._call("PUT", f"persistent/{topic}/subscription/{SUBSCRIPTION}", _EARLIEST, but=(409,))
+        if SUBSCRIPTION in stats.get("cursors", {}):
+            return
+        has_messages = not str(stats.get("lastConfirmedEntry", ":-1")).endswith(":-1")
+        if has_messages and not is_in_use:
+            _refuse(topic, f"has messages and no subscription {SUBSCRIPTION} to retain them: use another prefix")
+        cursor = f"persistent/{topic}/subscription/{SUBSCRIPTION}"
+        await self._call("PUT", cursor, _EARLIEST, but=(409,))
+        if has_messages:  # Nothing has retained the earlier ones.
+            await self._call("PUT", f"{cursor}/properties", _CUT)
+
+    async def unsafe_retention(self, topic: str) -> str:
+        """Return by which policy the topic may lose messages, and what to set; empty if there is none."""
         paths = [f"persistent/{topic}/{policy}?applied=true" for policy in _TOPIC_POLICIES]
         replies = await asyncio.gather(*(self._call("GET", path) for path in paths))
         policies = dict(zip(_TOPIC_POLICIES, (reply.body for reply in replies), strict=True))
         policies["subscriptionExpirationTime"] = await self._expiration_minutes()
-        _refuse(topic, unsafe_retention(policies))
+        return unsafe_retention(policies)
 
     async def _expiration_minutes(self) -> int:
         """Return the time after which a subscription without consumers is deleted; 0 for never."""
@@ -85,12 +101,18 @@ class PulsarAdmin:
 
     async def first_retained(self, topic: str) -> Offset:
         """Return the offset from which no message has been deleted."""
+        bounds = await self.bounds(topic)
+        if bounds is None:
+            raise UnsafeTopicError(f"{topic}: its subscription {SUBSCRIPTION}, which keeps the messages, was deleted")
+        return bounds[0]
+
+    async def bounds(self, topic: str) -> tuple[Offset, Offset] | None:
+        """See `WatchableTopic`."""
         stats = await self._stats(topic) or {}
         cursor = stats.get("cursors", {}).get(SUBSCRIPTION)
         if cursor is None:
-            raise UnsafeTopicError(f"{topic}: its subscription {SUBSCRIPTION}, which keeps the messages, was deleted")
-        run, _, number = cursor["markDeletePosition"].partition(":")
-        return Offset(int(run), int(number) + 1)
+            return None
+        return _offset_after(cursor["markDeletePosition"]), _offset_after(stats["lastConfirmedEntry"])
 
     async def truncate(self, topic: str, before: Offset) -> None:
         """Release the messages before `before`. Pulsar deletes whole ledgers, asynchronously."""
@@ -172,6 +194,12 @@ def read_token(runtime: Runtime, location: PulsarLocation) -> str:
         return runtime.files.read(location.token_file).decode().strip()
     except (OSError, ElanusError, UnicodeDecodeError):
         return ""
+
+
+def _offset_after(position: str) -> Offset:
+    """Return the offset that follows a position in the admin API's form, `LEDGER:ENTRY`."""
+    ledger, _, entry = position.partition(":")
+    return Offset(int(ledger), int(entry) + 1)
 
 
 def _refuse(name: str, reason: str) -> None:

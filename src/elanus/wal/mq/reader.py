@@ -19,17 +19,27 @@ INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing checksums is cheaper than switching threads."""
 
 
-async def append_control_message(topic: Topic, kind: Kind, term: int = 0, token: int = 0) -> Offset:
+async def append_control_message(topic: Topic, kind: Kind, term: int = 0, token: int = 0, number: int = 0) -> Offset:
     """Append an OPEN or MARK. Return its offset, or a later one if the broker reports none. Raises StorageError."""
     for _ in range(MARKS_MAX):
         try:
-            reported = await topic.append(encode_control_message(kind, term, token))
+            reported = await topic.append(encode_control_message(kind, term, token, number))
         except OutcomeUnknownError as error:
             raise StorageError(error.message) from None
         if reported is not None:
             return reported
-        kind, term, token = Kind.MARK, 0, 0
+        kind, term, token, number = Kind.MARK, 0, 0, 0
     raise StorageError(f"{topic.name}: the broker does not report message offsets")
+
+
+def just_before(first: Position) -> Position:
+    """Return the position from which a replay starts with a batch's first record, when no earlier record is left."""
+    return first._replace(offset=-1)
+
+
+def batch_start(position: Position) -> Position:
+    """Return the first position of the batch that a topic must hold for a replay from `position`."""
+    return position._replace(offset=0)
 
 
 class Entry(NamedTuple):

@@ -158,6 +158,8 @@ class ChannelAssigner:
     ) -> None:
         self.names: tuple[str, ...] = ()
         self.owners: dict[str, int] = {}
+        self.open_errors: dict[str, str] = {}
+        """Why the last assignment failed, for each channel that has not opened since."""
         self._context = context
         self._peers = peers
         self._term = term
@@ -431,6 +433,8 @@ class ChannelAssigner:
                 with isolate_errors(self._context.runtime.tasks, f"assignment of {name}"):
                     await self._assign_to(name, target)
             except ElanusError as error:
+                if not self.open_term(name):
+                    self.open_errors[name] = error.message
                 if not self._adopts and not self._settled[name].is_set():
                     self._start_errors.append(error)
                     self._settled[name].set()
@@ -471,6 +475,7 @@ class ChannelAssigner:
             self.owners.pop(name, None)
         await self._peers.call_while_member(self._context.runtime.tasks, node_id, node.assign(name, term))
         self._needing_term.discard(name)
+        self.open_errors.pop(name, None)
         self.owners[name] = node_id
         self.followers[name].discard(node_id)
         self.successors.pop(name, None)

@@ -63,7 +63,7 @@ def of_processes(reports: Mapping[int, ProcessReport]) -> Iterator[StatusWarning
 
 
 def of_nodes(nodes: Sequence[NodeSummary], channels: Sequence[ChannelSummary]) -> Iterator[StatusWarning]:
-    """Yield warnings about silent nodes, missing roles and channels without an owner."""
+    """Yield warnings about silent nodes, missing roles, and channels that have no owner or cannot be opened."""
     for node in nodes:
         if node.state == "silent" and node.unfit is None:
             yield StatusWarning(
@@ -79,10 +79,27 @@ def of_nodes(nodes: Sequence[NodeSummary], channels: Sequence[ChannelSummary]) -
                 message=f"there is no {role} node, so {work} wait",
                 advice=f"Start one with `elanus run {role}`.",
             )
-    if orphans := [one.name for one in channels if not one.owner]:
+    yield from _of_open_errors(channels)
+    if orphans := [one.name for one in channels if not one.owner and not one.open_error]:
         yield StatusWarning(
             severity=CRITICAL,
             kind="channel_unowned",
             message=f"no streaming node owns {', '.join(orphans)}",
             advice="This is normal for seconds during a failover. If it lasts, check the streaming nodes and the WAL.",
+        )
+
+
+def _of_open_errors(channels: Sequence[ChannelSummary]) -> Iterator[StatusWarning]:
+    """Yield one warning for each reason why channels cannot be opened."""
+    names_by_error: dict[str, list[str]] = {}
+    for channel in channels:
+        if channel.open_error:
+            names_by_error.setdefault(channel.open_error, []).append(channel.name)
+    for error, names in names_by_error.items():
+        yield StatusWarning(
+            severity=CRITICAL,
+            kind="channel_unowned",
+            message=f"no streaming node can open {', '.join(names)}: {error}",
+            advice="The coordinator keeps trying. If a broker has lost records for good, stop the cluster and run "
+            "`elanus rebuild --allow-data-loss`, which keeps all that was flushed.",
         )

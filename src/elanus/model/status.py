@@ -174,6 +174,8 @@ class ChannelSummary(StatusValue, frozen=True, kw_only=True):
     shards: int = 0
     wal_bytes: int = 0
     pinned_by: str = ""
+    open_error: str = ""
+    """Why the channel could not be opened, until it has been."""
 
 
 class MethodCounts(StatusValue, frozen=True, kw_only=True):

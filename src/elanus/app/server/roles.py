@@ -246,7 +246,9 @@ class Roles:
         )
         if settings.storage.read_only:  # A flush would only copy rows within memory.
             limits = msgspec.structs.replace(limits, growing_idle_s=NEVER_S, log_age_s_max=NEVER_S)
-        return self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
+        node = self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
+        self.monitor.warners.append(node.warn_of_wal)
+        return node
 
     def query(self) -> QueryNode:
         context = self.context

@@ -287,6 +287,7 @@ class StoreMonitor(Service):
                 shards=leader.catalog.shard_counts[name],
                 wal_bytes=wals.get(owner, WalUsage()).wal_bytes.get(name, 0),
                 pinned_by=f"{leader.catalog.database_name(record.database_id)}.{record.name}" if record else "",
+                open_error=leader.channels.open_errors.get(name, ""),
             )
 
     def _with_collection_name(self, query: SlowQuery) -> SlowQuery:

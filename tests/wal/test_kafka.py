@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import pytest
 
@@ -19,6 +20,7 @@ from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, confirmed, ent
 from elanus.wal.mq.client import UnsafeTopicError
 from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation
 from elanus.wal.mq.log import BrokerLog
+from tests.wal.broker_losses import report_retention, survive_loss
 from tests.wal.log_harness import BrokerHarness
 from tests.wal.log_world import live
 
@@ -102,5 +104,30 @@ def test_unreachable_broker_is_reported() -> None:
             location = KafkaLocation(servers=f"127.0.0.1:{held.getsockname()[1]}", prefix="x")
             with pytest.raises(StorageError, match=location.servers):
                 await KafkaBroker(runtime, location, call_within_s=1.0).topic("p")
+
+    on_kafka(story)
+
+
+async def delete_topic(broker: KafkaBroker, name: str) -> None:
+    await broker.await_result(broker.admin.delete_topics([name])[name])
+
+
+async def delete_records(broker: KafkaBroker, name: str) -> None:
+    partition = broker.library.TopicPartition(name, 0, broker.library.OFFSET_END)
+    await broker.await_result(broker.admin.delete_records([partition])[partition])
+
+
+@pytest.mark.parametrize("lose", [delete_topic, delete_records])
+def test_a_loss_is_found_and_the_log_restarts(lose: Callable[[KafkaBroker, str], Awaitable[None]]) -> None:
+    async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
+        await survive_loss(BrokerHarness(runtime, connect), lambda name: lose(connect(), name))
+
+    on_kafka(story)
+
+
+def test_lowered_retention_of_a_topic_in_use_is_only_reported() -> None:
+    async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
+        lower = partial(set_topic, connect(), "retention.ms", "3600000")
+        await report_retention(BrokerHarness(runtime, connect), lower, "retention.ms=-1 (now 3600000)")
 
     on_kafka(story)

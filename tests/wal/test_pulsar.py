@@ -24,6 +24,7 @@ from elanus.wal.mq.client import UnsafeTopicError
 from elanus.wal.mq.pulsar import MESSAGE_BYTES_MAX, MESSAGES_READ_MAX, PulsarBroker
 from elanus.wal.mq.pulsar_admin import SUBSCRIPTION
 from elanus.wal.mq.pulsar_settings import PulsarLocation
+from tests.wal.broker_losses import report_retention, survive_loss
 from tests.wal.log_harness import BrokerHarness
 
 ADDRESSES = os.environ.get("ELANUS_PULSAR", "").split()
@@ -75,6 +76,7 @@ def test_the_log_suite(case: Case) -> None:
 async def ask(harness: PulsarHarness, method: str, what: str, body: bytes | None = None) -> None:
     """Call Pulsar's admin API on the topic."""
     url = f"{ADDRESSES[1]}/admin/v2/persistent/{harness.location.topic(PCHANNEL)}/{what}"
+    url = url.replace("/?", "?")
     request = urllib.request.Request(url, body, {"Content-Type": "application/json"}, method=method)
     await asyncio.to_thread(lambda: urllib.request.urlopen(request).close())
 
@@ -155,7 +157,22 @@ async def a_topic_that_was_written_to_without_us_is_refused(harness: PulsarHarne
         await harness.log.open(PCHANNEL, 2, ORIGIN, confirmed)
 
 
+async def a_deleted_topic_is_found(harness: PulsarHarness) -> None:
+    await survive_loss(harness, lambda _: ask(harness, "DELETE", "?force=true"))
+
+
+async def a_cleared_backlog_is_found(harness: PulsarHarness) -> None:
+    await survive_loss(harness, lambda _: ask(harness, "POST", f"subscription/{SUBSCRIPTION}/skip_all"))
+
+
+async def an_expiry_on_a_topic_in_use_is_only_reported(harness: PulsarHarness) -> None:
+    await report_retention(harness, lambda: ask(harness, "POST", "messageTTL?messageTTL=3600"), "set messageTTL to 0")
+
+
 STORIES = [
+    a_deleted_topic_is_found,
+    a_cleared_backlog_is_found,
+    an_expiry_on_a_topic_in_use_is_only_reported,
     an_unload_loses_nothing,
     large_records_go_in_parts,
     a_follower_that_was_overtaken_says_so,

@@ -107,6 +107,7 @@ async def start_on_broker(cluster: VirtualCluster) -> None:
     await cluster.start()
 
 
+@pytest.mark.extended
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("loss", "is_written"),
@@ -177,6 +178,7 @@ def lose_flushed_end(topic: StoredTopic) -> None:
     topic.drop_newest(len(UNFLUSHED) + 1)
 
 
+@pytest.mark.extended
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("loss", "flushes", "left"),

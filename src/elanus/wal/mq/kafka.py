@@ -338,6 +338,7 @@ class _Sender:
             "acks": "all",
             "enable.idempotence": True,
             "allow.auto.create.topics": False,  # a deleted topic would come back with the broker's unsafe defaults
+            "topic.metadata.propagation.max.ms": 5000,  # by default an append to a deleted topic waits for 30 s
             "linger.ms": 0,
             "batch.num.messages": 1,  # the topic's size limit applies to a whole producer batch
             "message.timeout.ms": int(APPEND_WITHIN_S * 1000),

@@ -475,6 +475,7 @@ class ChannelAssigner:
             self.owners.pop(name, None)
         await self._peers.call_while_member(self._context.runtime.tasks, node_id, node.assign(name, term))
         self._needing_term.discard(name)
+        self._unknown.discard(name)
         self.open_errors.pop(name, None)
         self.owners[name] = node_id
         self.followers[name].discard(node_id)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from pathlib import Path
 
 import pytest
 
 from elanus.base.limits import MIB
-from elanus.base.platform import cgroups
+from elanus.base.platform import SYSTEM, cgroups
 from elanus.base.process import malloc_tuning
+from elanus.base.runtime.system import local_files
 
 
 @pytest.mark.parametrize(("hard", "soft"), [("max", 300 * MIB), (300 * MIB, "max"), (400 * MIB, 300 * MIB)])
@@ -21,3 +24,16 @@ def test_lower_of_the_hard_and_the_soft_limit_counts(
     files = [tmp_path / path.name for path in malloc_tuning._limit_files.__wrapped__()]
     monkeypatch.setattr(malloc_tuning, "_limit_files", lambda: files)
     assert malloc_tuning.machine_memory_bytes() == 300 * MIB
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these files")
+def test_mapped_files_do_not_count_where_statm_omits_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """gVisor reports no file-backed pages there."""
+    from elanus.base.platform import linux
+
+    (tmp_path / "file").write_bytes(bytes(64 * MIB))
+    mapped = local_files().map(str(tmp_path / "file"))
+    assert not any(mapped[::4096])
+    expected_bytes, resident_bytes = SYSTEM.anonymous_bytes(os.getpid()), SYSTEM.resident_bytes()
+    monkeypatch.setattr(linux, "_memory_bytes", lambda _: (resident_bytes, 0))
+    assert SYSTEM.anonymous_bytes(os.getpid()) == pytest.approx(expected_bytes, abs=16 * MIB)

@@ -19,6 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import InvariantError
+from elanus.base.mapped_pages import FEW_RANGES, MappedPages
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.thread_pools import thread_lock
 from elanus.index.contract import Floats, Rows
@@ -251,9 +252,16 @@ class Vectors:
 
     def prefetch(self, rows: Rows) -> None:
         """Start reading these rows from disk, all at once and without those around them. `take` reads one by one."""
-        address, row_bytes = self.values.ctypes.data, self.values.strides[0]
+        pages, row_bytes = self._pages, self.values.strides[0]
+        if len(rows) > FEW_RANGES:
+            starts = rows.astype(np.int64) * row_bytes
+            rows = rows[pages.select_uncached(starts, starts + row_bytes)]
         for row in rows.tolist():
-            SYSTEM.prefetch_mapped(address + row * row_bytes, row_bytes)
+            pages.prefetch(row * row_bytes, (row + 1) * row_bytes)
+
+    @cached_property
+    def _pages(self) -> MappedPages:
+        return MappedPages(self.values.ctypes.data)
 
     def block(self, start: int, stop: int) -> Floats:
         """Return rows [start, stop) as float32."""

@@ -21,7 +21,7 @@ from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB
-from elanus.base.platform import SYSTEM
+from elanus.base.mapped_pages import FEW_RANGES, MappedPages
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, buffers
 
@@ -104,6 +104,7 @@ class BlockVerifier:
         self._key = key
         self._body = body
         self._address: int = np.frombuffer(body, np.uint8).ctypes.data
+        self._pages = MappedPages(self._address)
         self._states = states
         self._pending = bytearray(b"\x01") * (len(states) - 1)
         self._is_pending = np.frombuffer(self._pending, np.bool_)
@@ -139,7 +140,19 @@ class BlockVerifier:
         """Start reading the bytes [start, stop) from disk, and the others that `verify` would read."""
         if self.pending_bytes(start, stop):
             start, stop = start - start % BLOCK_BYTES, min(stop + -stop % BLOCK_BYTES, len(self._body))
-        SYSTEM.prefetch_mapped(self._address + start, stop - start)
+        self._pages.prefetch(start, stop)
+
+    def prefetch_ranges(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> None:
+        """Like `prefetch` for many ranges."""
+        if len(starts) > FEW_RANGES:
+            if self.is_verified(int(starts.min()), int(stops.max())):
+                selected = self._pages.select_uncached(starts, stops)
+            else:
+                block_stops = np.minimum(stops + -stops % BLOCK_BYTES, len(self._body))
+                selected = self._pages.select_uncached(starts - starts % BLOCK_BYTES, block_stops)
+            starts, stops = starts[selected], stops[selected]
+        for start, stop in zip(starts.tolist(), stops.tolist(), strict=True):
+            self.prefetch(start, stop)
 
     def verify(self, start: int, stop: int) -> None:
         """Raise CorruptedError unless the blocks that hold the bytes [start, stop) are intact."""

@@ -169,7 +169,13 @@ def test_damage_gives_no_wrong_score(damaged: str) -> None:
 
 @pytest.mark.parametrize(
     ("limit", "counters", "expected_bytes"),
-    [("1000", "anon 300\nfile 600", 700), ("1000", "rss 1\ntotal_rss 400", 600), ("max", "anon 300", GIB - 5 * KIB)],
+    [
+        ("1000", "anon 300\nfile 600", 700),
+        ("1000", "anon 300\nfile 600\nshmem 50", 650),
+        ("1000", "rss 1\ntotal_rss 400", 600),
+        (str(1 << 62), "shmem 1\nhierarchical_memory_limit 900\ntotal_rss 400\ntotal_shmem 30", 470),
+        ("max", "anon 300", GIB - 5 * KIB),
+    ],
 )
 def test_the_page_cache_has_what_no_process_holds(
     limit: str, counters: str, expected_bytes: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -196,3 +202,26 @@ def test_the_view_without_read_ahead_ends_with_its_last_user(tmp_path: Path) -> 
     assert count_mappings() == 1 and (view == VECTORS).all()
     del view
     assert count_mappings() == 0
+
+
+def test_graphs_are_touched_while_they_fit_and_lose_their_read_ahead_otherwise(
+    page_cache: dict[str, float], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    advised_bytes = {True: 0, False: 0}
+
+    def advise(address: int, length: int, *, is_enabled: bool) -> None:
+        advised_bytes[is_enabled] += length
+
+    async def scenario(world: World) -> None:
+        client = await indexed(world)
+        (index,) = (await segment_of(world, client)).indexes
+        assert await nearest(client, 7) == 7
+        await world.sleep(5)
+        monkeypatch.setattr(SYSTEM, "set_mapped_read_ahead", advise)
+        await world.sleep(3 * residency.CHECK_S)
+        assert advised_bytes[True] >= 2 * index.walked_bytes and not advised_bytes[False]
+        page_cache["bytes"] = KIB
+        await world.sleep(2 * residency.CHECK_S)
+        assert advised_bytes[False] >= index.walked_bytes / 2
+
+    play(scenario)

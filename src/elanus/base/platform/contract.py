@@ -7,6 +7,7 @@ Every call raises plain OSError. Methods with a body are hints and tuning, which
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import subprocess
 from abc import ABC, abstractmethod
@@ -126,6 +127,14 @@ class System(ABC):
         """Like `prefetch`, for a range of mapped memory."""
         return
 
+    def reports_cached_pages(self, address: int) -> bool:
+        """Return whether `cached_pages` tells the truth about the mapping at this address. Slow if many do not."""
+        return False
+
+    def cached_pages(self, address: int, length: int) -> bytes:
+        """Return a byte for each page that a range of mapped memory touches: 1 if it is in memory, else 0."""
+        return bytes((address % mmap.PAGESIZE + length + mmap.PAGESIZE - 1) // mmap.PAGESIZE)
+
     def set_mapped_read_ahead(self, address: int, length: int, *, is_enabled: bool) -> None:
         """Say whether a page fault in a range of mapped memory also reads the pages around its own."""
         return
@@ -212,7 +221,7 @@ class System(ABC):
         return 0
 
     def total_anonymous_bytes(self) -> int:
-        """Return the `anonymous_bytes` of all processes of the machine; 0 if the system does not report it."""
+        """Return the `anonymous_bytes` of all processes and all shared memory; 0 if the system does not report it."""
         return 0
 
     @abstractmethod

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 import os
+import re
 import signal
 import sys
 import threading
@@ -14,11 +15,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from elanus.base.platform.cgroups import read_counter, read_words
 from elanus.base.platform.interpreter import python_command
-from elanus.base.platform.posix import Posix, last_error, libc
+from elanus.base.platform.posix import Posix, address_of, last_error, libc
 
 assert sys.platform == "linux"
 
@@ -32,6 +33,11 @@ _M_ARENA_MAX: Final = -8
 _SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274}
 """The syscall number of sched_setattr(2) by architecture; few C libraries have a wrapper."""
 _THREADS: Final = Path("/proc/self/task")
+_ANONYMOUS_KIB: Final = re.compile(rb"\nAnonymous: +(\d+)")
+_BEYOND_END_BYTES: Final = 1 << 30
+"""No page this far beyond a file's end is cached, not even as part of a huge page."""
+_OPAQUE_MAPPINGS: Final[dict[int, range]] = {}
+"""The addresses of each live mapping for which `mincore(2)` reports every page as cached, by the id of its owner."""
 
 
 class _SchedulingAttributes(ctypes.Structure):
@@ -58,6 +64,15 @@ def _memory_bytes(pid: int | str) -> tuple[int, int]:
     return int(resident) * mmap.PAGESIZE, int(file_backed) * mmap.PAGESIZE
 
 
+def _sum_anonymous_bytes(pid: int) -> int:
+    """Return the anonymous memory of all of a process's mappings; 0 if it has ended."""
+    try:
+        mappings = Path(f"/proc/{pid}/smaps").read_bytes()
+    except OSError:
+        return 0
+    return 1024 * sum(map(int, _ANONYMOUS_KIB.findall(mappings)))
+
+
 class Linux(Posix):
     """Linux, with glibc or another C library."""
 
@@ -81,6 +96,38 @@ class Linux(Posix):
 
     def prefetch(self, descriptor: int, offset: int, length: int) -> None:
         os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
+
+    def map(self, descriptor: int, size: int) -> memoryview:
+        view = super().map(descriptor, size)
+        if self._hides_cached_pages(descriptor, size):
+            region = cast("mmap.mmap", view.obj)
+            address = address_of(region)
+            _OPAQUE_MAPPINGS[id(region)] = range(address, address + size)
+            weakref.finalize(region, _OPAQUE_MAPPINGS.pop, id(region)).atexit = False
+        return view
+
+    def _hides_cached_pages(self, descriptor: int, size: int) -> bool:
+        """Return whether `mincore(2)` calls a page cached that the file does not have.
+
+        Linux does so for a file that the process neither owns nor may write, and gVisor for any file.
+        """
+        offset = size - size % mmap.PAGESIZE + _BEYOND_END_BYTES
+        address = libc().mmap(None, mmap.PAGESIZE, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, offset)
+        if address == ctypes.c_void_p(-1).value:
+            return True
+        try:
+            return any(self.cached_pages(address, mmap.PAGESIZE))
+        finally:
+            libc().munmap(ctypes.c_void_p(address), ctypes.c_size_t(mmap.PAGESIZE))
+
+    def reports_cached_pages(self, address: int) -> bool:
+        return not any(address in addresses for addresses in tuple(_OPAQUE_MAPPINGS.values()))
+
+    def cached_pages(self, address: int, length: int) -> bytes:
+        offset = address % mmap.PAGESIZE
+        states = (ctypes.c_char * ((offset + length + mmap.PAGESIZE - 1) // mmap.PAGESIZE))()
+        libc().mincore(address - offset, length + offset, states)  # If it fails, the pages count as not cached.
+        return bytes(states)
 
     def map_again_for_random_reads(self, address: int, length: int) -> memoryview | None:
         """`mremap(2)` of no bytes duplicates a shared mapping, and fails for any other memory."""
@@ -113,6 +160,8 @@ class Linux(Posix):
 
     def anonymous_bytes(self, pid: int) -> int:
         resident, file_backed = _memory_bytes(pid)
+        if resident and not file_backed:  # gVisor: on Linux itself, files back at least the interpreter.
+            return _sum_anonymous_bytes(pid)
         return resident - file_backed
 
     def shared_anonymous_bytes(self, pid: int) -> int:
@@ -122,7 +171,7 @@ class Linux(Posix):
         return 1024 * (int(sizes_kib["Anonymous:"]) - int(sizes_kib["Pss_Anon:"]))
 
     def total_anonymous_bytes(self) -> int:
-        return 1024 * read_counter(Path("/proc/meminfo"), "AnonPages:")
+        return 1024 * sum(read_counter(Path("/proc/meminfo"), name) for name in ("AnonPages:", "Shmem:"))
 
     def limit_heap(self, arenas: int, large_bytes: int) -> None:
         if hasattr(libc(), "malloc_trim"):  # glibc

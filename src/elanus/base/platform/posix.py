@@ -59,6 +59,7 @@ def libc() -> Any:
     library.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
     library.mmap.restype = ctypes.c_void_p
     library.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+    library.mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
     return library
 
 
@@ -67,7 +68,7 @@ def last_error() -> OSError:
     return OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _address_of(region: mmap.mmap) -> int:
+def address_of(region: mmap.mmap) -> int:
     """Return the address of a read-only buffer, which `from_buffer` of ctypes refuses, from its `Py_buffer`."""
     view = (ctypes.c_void_p * _PY_BUFFER_WORDS)()
     ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(region), view, 0)
@@ -149,7 +150,7 @@ class Posix(System):
         libc maps the file over that range."""
         kind = _LargeRegion if size >= LARGE_MAPPING_BYTES else mmap.mmap
         region = kind(-1, size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ)
-        address = _address_of(region)
+        address = address_of(region)
         if libc().mmap(address, size, mmap.PROT_READ, mmap.MAP_SHARED | _MAP_FIXED, descriptor, 0) != address:
             raise last_error()
         return memoryview(region)

@@ -35,20 +35,28 @@ def machine_memory_bytes() -> int:
 def page_cache_bytes() -> int:
     """Return the memory that the page cache can have: the machine's or a cgroup's, less what its processes hold.
 
+    That includes shared memory, which the kernel counts as page cache although it cannot evict it.
     Where the system does not tell that, only this server's processes count.
     """
     physical_bytes = SYSTEM.physical_memory_bytes()
     sizes = [physical_bytes - (SYSTEM.total_anonymous_bytes() or server_memory_bytes())]
     for path, limit_bytes in _read_limits().items():
         if limit_bytes < physical_bytes:
-            held_bytes = read_counter(path.with_name("memory.stat"), "anon", "total_rss")  # cgroup v2, v1
-            sizes.append(limit_bytes - (held_bytes or server_memory_bytes()))
+            counters = path.with_name("memory.stat")
+            held_bytes = read_counter(counters, "anon", "total_rss") or server_memory_bytes()  # cgroup v2, v1
+            shared_bytes = read_counter(counters, "total_shmem") or read_counter(counters, "shmem")  # v1, v2
+            sizes.append(limit_bytes - held_bytes - shared_bytes)
     return max(0, min(sizes))
 
 
 def _read_limits() -> dict[Path, int]:
     """Return the limits of this process's cgroups, by their files."""
-    return {path: int(words[0]) for path in _limit_files() if (words := read_words(path)) and words[0].isdigit()}
+    limits = {path: int(words[0]) for path in _limit_files() if (words := read_words(path)) and words[0].isdigit()}
+    for path, limit_bytes in limits.items():
+        # A container does not see its parent groups, as in an ECS task. Only cgroup v1 reports their limit.
+        inherited_bytes = read_counter(path.with_name("memory.stat"), "hierarchical_memory_limit")
+        limits[path] = min(limit_bytes, inherited_bytes or limit_bytes)
+    return limits
 
 
 def keep_heap_small() -> None:

@@ -153,8 +153,7 @@ class MappedColumn(Column):
         if self.offsets is not None:
             self.verifier.verify_ranges(starts, stops + self.row_bytes)
             starts, stops = self.text_start + self.offsets[rows], self.text_start + self.offsets[rows + 1]
-        for start, stop in zip(starts.tolist(), stops.tolist(), strict=True):
-            self.verifier.prefetch(start, stop)
+        self.verifier.prefetch_ranges(starts, stops)
 
     def _verify_row(self, row: int) -> None:
         row = row if row >= 0 else row + len(self)

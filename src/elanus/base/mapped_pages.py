@@ -1,0 +1,52 @@
+"""Prefetches the pages of a mapped file that the page cache lacks.
+
+A prefetch is a system call for each range, even if the range is cached. The page cache reports on a whole span in one
+call, so a read of many cached rows costs next to nothing. Where it cannot be asked, every range is prefetched.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from mmap import PAGESIZE
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.base.platform import SYSTEM
+
+FEW_RANGES: Final = 16
+"""Up to this many ranges, asking about each is cheaper than array operations."""
+PAGES_PER_RANGE_MAX: Final = 64
+"""A report on this many pages costs about as much as one system call from Python."""
+
+
+class MappedPages:
+    """The pages of the mapping that holds `address`, which must outlive this. Offsets are bytes from that address."""
+
+    def __init__(self, address: int) -> None:
+        self._address = address
+
+    @cached_property
+    def _can_ask(self) -> bool:
+        return SYSTEM.reports_cached_pages(self._address)
+
+    def prefetch(self, start: int, stop: int) -> None:
+        """Start reading the bytes [start, stop), unless they are cached."""
+        address, length = self._address + start, stop - start
+        if not self._can_ask or 0 in SYSTEM.cached_pages(address, length):
+            SYSTEM.prefetch_mapped(address, length)
+
+    def select_uncached(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> npt.NDArray[np.intp]:
+        """Return the indexes of the ranges that may need `prefetch`: all, unless one report on their span is cheap."""
+        low, high = int(starts.min()), int(stops.max())
+        if not self._can_ask or high - low > PAGES_PER_RANGE_MAX * PAGESIZE * len(starts):
+            return np.arange(len(starts))
+        states = SYSTEM.cached_pages(self._address + low, high - low)
+        if 0 not in states:
+            return np.arange(0)
+        missing_before = np.concatenate(([0], np.cumsum(np.frombuffer(states, np.uint8) == 0)))
+        shift = (self._address + low) % PAGESIZE - low
+        first_pages = (starts + shift) // PAGESIZE
+        end_pages = (stops + (shift + PAGESIZE - 1)) // PAGESIZE
+        return np.flatnonzero(missing_before[end_pages] > missing_before[first_pages])

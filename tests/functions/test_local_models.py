@@ -139,16 +139,19 @@ def test_released_call_reads_the_output() -> None:
     with_models(work)
 
 
-@pytest.mark.parametrize(("read_workers", "budget_mib", "expected"), [(0, 4000, 1), (2, 4000, 3), (2, 800, 2)])
+@pytest.mark.parametrize(
+    ("read_workers", "budget_mib", "setting", "expected"),
+    [(0, 4000, 0, [1, 1]), (2, 4000, 0, [1, 3]), (2, 800, 0, [1, 2]), (0, 400, 2, [2, 2]), (2, 4000, 1, [1, 1])],
+)
 def test_busy_plugin_gets_more_processes_within_the_budget(
-    monkeypatch: pytest.MonkeyPatch, read_workers: int, budget_mib: int, expected: int
+    monkeypatch: pytest.MonkeyPatch, read_workers: int, budget_mib: int, setting: int, expected: list[int]
 ) -> None:
     monkeypatch.setattr(RpcSubprocess, "measure_memory", lambda _: 100 * MIB)
 
     async def work(models: Models) -> list[int]:
         runtime = models.local._runtime
         monkeypatch.setattr(runtime.memory, "limit_bytes", budget_mib * MIB)
-        local = LocalModels(runtime, count_read_workers=lambda: read_workers)
+        local = LocalModels(runtime, count_read_workers=lambda: read_workers, plugin_processes_max=setting)
         key = _ModelKey("elanus.embeddings", "Lengths", "")
 
         async def count_processes() -> int:
@@ -158,4 +161,4 @@ def test_busy_plugin_gets_more_processes_within_the_budget(
 
         return [await count_processes(), await count_processes()]
 
-    assert with_models(work)[0] == [1, expected], "one process until its size is known"
+    assert with_models(work)[0] == expected, "without the setting, one process until its size is known"

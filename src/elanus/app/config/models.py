@@ -61,6 +61,16 @@ class ModelSettings(Section, frozen=True, kw_only=True):
         int,
         Meta(ge=1, le=256, description="Maximum concurrent calls to one provider, per process."),
     ] = 8
+    plugin_processes_max: Annotated[
+        int,
+        Meta(
+            ge=0,
+            le=256,
+            description="Maximum processes of each plug-in model. Each takes one call at a time, and holds a copy of "
+            "the model. 0: one for each of the server's processes, while all plug-ins fit in a quarter of the memory "
+            "budget.",
+        ),
+    ] = 0
 
     def allowance(self, environment: Mapping[str, str], *, is_shared: bool = False) -> ProviderPolicy:
         """Return the allowed endpoints and models, and the API keys. `is_shared`: the server has other users.

@@ -3,7 +3,7 @@
 A model that Elanus runs itself (`functions.encoders`) has one process for queries and one of lower priority for
 ingestion, so that a search waits neither behind an insert's batches nor for a core. Each takes as many calls at once
 as there are cores. A plug-in need not be thread-safe, so its process takes one call at a time. Under concurrent calls,
-it gets up to one more process for each read worker, as far as memory allows.
+it gets up to one more process for each read worker, as far as memory allows, or as many as the operator has set.
 
 An entry point in the group `elanus.embeddings` is a callable that takes a list of texts and returns an array with one
 vector per text. If it has a method `embed_queries`, that is used for query texts. One in `elanus.rerankers` takes a
@@ -200,7 +200,9 @@ class LocalModels:
         policy: ProviderPolicy | None = None,
         events: Events = QUIET,
         count_read_workers: Callable[[], int] = lambda: 0,
+        plugin_processes_max: int = 0,
     ) -> None:
+        self._plugin_processes_max = plugin_processes_max
         self._runtime = runtime
         self._policy = policy or ProviderPolicy()
         self._events = events
@@ -327,6 +329,8 @@ class LocalModels:
         return min(plugin.processes, key=RpcSubprocess.count_pending)
 
     def _may_add_process(self, plugin: _RunningPlugin) -> bool:
+        if self._plugin_processes_max:
+            return len(plugin.processes) < self._plugin_processes_max
         if not plugin.process_bytes or len(plugin.processes) > self._count_read_workers():
             return False
         used_bytes = sum(len(other.processes) * other.process_bytes for other in self._plugins.values())

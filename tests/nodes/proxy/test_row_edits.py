@@ -396,3 +396,24 @@ def test_a_million_rows_are_updated_within_a_gibibyte(serve: Callable[..., Local
         assert client.update("big", filter="price >= 0", set={"price": 7}) == {"matched": count, "written": count}
         assert client.query("big", "price == 7", ["count(*)"])[0] == {"count(*)": count}
     assert psutil.Process(server.process.pid).memory_info().rss < 2**30
+
+
+def test_the_count_comes_in_time_and_the_running_page_still_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    upsert = row_edits.RowEditor._upsert
+
+    async def scenario(world: World) -> None:
+        async def stall_second_page(editor: row_edits.RowEditor, edit: Any, patch: Any) -> None:
+            await world.sleep(60 if edit.written_count else 0)
+            await upsert(editor, edit, patch)
+
+        client = await create(world, 200)
+        monkeypatch.setattr(row_edits, "PAGE_ROWS_MAX", 10)
+        monkeypatch.setattr(row_edits.RowEditor, "_upsert", stall_second_page)
+        request = EditRequest(collection=client.name, filter="id >= 0", values=(sent(VALUE, [-7]),), timeout_s=30)
+        async with asyncio.timeout(request.timeout_s):
+            with pytest.raises(ReadTimeoutError, match="has written at least 64 rows"):
+                await world.proxy.edit_rows(request)
+        await world.sleep(200)
+        assert await client.count("value == -7") == 64 + 10
+
+    play(scenario)

@@ -8,7 +8,7 @@ Rules:
 3. The partial upsert's guard ensures that an updated row still matches, and that an undeleted key is still absent,
    when the record is written. So no concurrent write is lost, and a repeat is safe.
 4. The keys are listed under the row policies of a query, and written under those of an upsert.
-5. Only one row is atomic. An error says how far the edit got.
+5. Only one row is atomic. An error says how far the edit got, and comes before the client's timeout.
 6. An undelete lists and reads its *source*, which is the collection itself unless the request names another. It holds a
    lease on its timestamp there.
 7. An upsert can move a listed row to a new key or partition before the update reaches it. So an update that has missed
@@ -17,6 +17,7 @@ Rules:
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -32,6 +33,7 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.retry import retry
+from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting
 from elanus.expr.binding.bound_tree import is_exact
 from elanus.expr.parsing.lexer import tokenize
 from elanus.model.columns import Batch, Column, Rows
@@ -85,6 +87,8 @@ PASSES_MAX: Final = 4
 QUOTA_PAUSE_S: Final = 0.1
 TIMEOUT_SHARE: Final = 0.9
 """No page starts after this part of the client's timeout, so that the client still receives the progress."""
+REPORT_SHARE: Final = 0.95
+"""The progress is reported after this part of it, even if a page is still running."""
 _CURSOR_TEMPLATE: Final = "elanus_last_key"
 _UNRESTRICTED: Final = RowGuard(RowAction.QUERY, EVERY_ROW.encode())
 
@@ -171,10 +175,16 @@ class _Edit:
     written_count: int = 0
     written_at: int = 0
     is_by_keys: bool = False
+    has_running_page: bool = False
+    """Whether the request has ended before its last page."""
 
     @property
     def action(self) -> str:
         return "undelete" if self.request.is_undelete else "update"
+
+    def timeout_error(self) -> ReadTimeoutError:
+        """Return the error of an edit that has used up its time."""
+        return ReadTimeoutError(f"the {self.action} needs more time: raise the timeout (the header Request-Timeout)")
 
     def matching_read(self, key_condition: str, templates: Mapping[str, object], *, samples: bool = False) -> ShardRead:
         """Return the read of the current partition's rows that match the filter and the condition."""
@@ -213,6 +223,7 @@ class RowEditor:
         """Update or undelete the matching rows. After an error, some may have been written."""
         check_collection(request)
         clock = self._runtime.clock
+        started_s = clock.monotonic_s()
         entry = await self._cache.fetch(request)
         request = replace(request, authorized_id=entry.collection_id)  # The name may move between two pages.
         source_request = request
@@ -221,7 +232,7 @@ class RowEditor:
             check_collection(source_request)
             entry = await self._cache.fetch(source_request)
             source_request = replace(source_request, authorized_id=entry.collection_id)
-        edit = _Edit(request, source_request, clock.monotonic_s() + TIMEOUT_SHARE * request.timeout_s)
+        edit = _Edit(request, source_request, started_s + TIMEOUT_SHARE * request.timeout_s)
         await self._run_on_target(edit, self._validate_target)
         partition_ids = await self._run_on_source(edit, self._validate_filter)
         as_of = request.as_of
@@ -230,9 +241,9 @@ class RowEditor:
         if as_of:
             edit.listed_at = await readable_timestamp(self._cache, entry, as_of)
         try:
-            matched_count = await self._edit_in_passes(edit, partition_ids)
+            matched_count = await self._edit_until(started_s + REPORT_SHARE * request.timeout_s, edit, partition_ids)
         except ElanusError as error:
-            if not edit.written_count or request.is_dry_run:
+            if not (edit.written_count or edit.has_running_page) or request.is_dry_run:
                 raise
             progress = f"the {edit.action} has written at least {edit.written_count} rows, and is safe to repeat"
             raise error.with_message(f"{error.message}; {progress}") from error
@@ -243,6 +254,28 @@ class RowEditor:
             as_of=as_of,
             is_by_keys=edit.is_by_keys,
         )
+
+    async def _edit_until(self, report_s: float, edit: _Edit, partition_ids: tuple[int, ...]) -> int:
+        """Like `_edit_in_passes`, but raise ReadTimeoutError at `report_s`. The page that is running then still ends.
+
+        A page retries a shard that is unavailable for longer than most clients wait.
+        """
+        tasks, outcome = self._runtime.tasks, create_detached_future()
+        passes = self._edit_in_passes(edit, partition_ids)
+        job = spawn_awaiting(tasks, settle_by(outcome, passes), passes, name=edit.action)
+
+        async def wait() -> int:
+            matched_count: int = await asyncio.shield(outcome)
+            return matched_count
+
+        try:
+            return await tasks.timeout(report_s - self._runtime.clock.monotonic_s(), wait())
+        except TimeoutError:
+            edit.has_running_page = True
+            raise edit.timeout_error() from None
+        except asyncio.CancelledError:
+            job.cancel()
+            raise
 
     async def _edit_in_passes(self, edit: _Edit, partition_ids: tuple[int, ...]) -> int:
         """Edit the partitions, and return how many rows matched. A row that has moved counts once."""
@@ -305,7 +338,7 @@ class RowEditor:
     async def _edit_page(self, edit: _Edit) -> bool:
         """Edit the partition's next page, and return whether another may follow."""
         if self._runtime.clock.monotonic_s() > edit.deadline_s:
-            raise ReadTimeoutError(f"the {edit.action} needs more time: raise the timeout (the header Request-Timeout)")
+            raise edit.timeout_error()
         limit = edit.page_rows
         try:
             page = (await self._run_on_source(edit, self._list_keys)).keys

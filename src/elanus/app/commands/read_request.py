@@ -19,8 +19,6 @@ DEFAULT_LIMIT: Final = 10
 FUSED_CANDIDATES: Final = 50
 RERANKED_CANDIDATES: Final = 20
 """From each search. The model reads every one of them."""
-_SEARCH_MEMBERS: Final = ("filter", "exprParams", "searchParams")
-"""A hybrid search has these in each of its searches."""
 
 
 def take_words(args: argparse.Namespace) -> None:
@@ -71,8 +69,30 @@ def _read_body(path: str) -> Body:
 
 
 def _move_into_searches(body: Body) -> None:
-    shared = {name: body.pop(name) for name in _SEARCH_MEMBERS if name in body}
-    body["search"] = [search | shared for search in body["search"]]
+    """Give each search of a hybrid search the members beside it, which Milvus and earlier servers would drop."""
+    text, templates = body.pop("filter", None), body.pop("exprParams", None)
+    shared = {"searchParams": body.pop("searchParams")} if "searchParams" in body else {}
+    searches = [search | shared for search in body["search"]]
+    if text:
+        searches = [_restrict(search, text, templates) for search in searches]
+    elif templates:  # With no filter beside them, they can only be meant for the searches that have none.
+        searches = [{"exprParams": templates} | search for search in searches]
+    body["search"] = searches
+
+
+def _restrict(search: Body, text: Any, templates: Any) -> Body:
+    """Return the search with this filter in addition to its own. Raises ElanusError if either is malformed."""
+    if not search.get("filter"):
+        restricted = {name: value for name, value in search.items() if name != "exprParams"} | {"filter": text}
+        return restricted | {"exprParams": templates} if templates else restricted
+    from elanus.expr.parsing.joining import TemplatedFilter, join_filters  # It imports NumPy, which is slow.
+
+    shared = TemplatedFilter(text, templates or {})
+    own = TemplatedFilter(search["filter"], search.get("exprParams") or {})
+    if not all(isinstance(part.text, str) and isinstance(part.templates, dict) for part in (shared, own)):
+        raise ElanusError("`filter` must be a string, and `exprParams` an object")
+    joined = join_filters(shared, own)
+    return search | {"filter": joined.text, "exprParams": joined.templates}
 
 
 def route_of(body: Body) -> str:

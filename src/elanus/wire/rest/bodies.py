@@ -442,9 +442,14 @@ class RerankBody(Members, frozen=True, kw_only=True):
 
 
 class HybridBody(ReadBody, frozen=True, kw_only=True):
-    """Several searches whose hits are fused into one ranking."""
+    """Several searches whose hits are fused into one ranking.
+
+    `filter` applies to every search, in addition to its own. An `exprParams` fills only the filter beside it.
+    """
 
     search: list[SubSearchBody]
+    filter: str = ""
+    expr_params: Params = {}
     rerank: RerankBody = RerankBody()
     limit: int = 100
     offset: int = 0

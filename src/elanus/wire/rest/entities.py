@@ -9,6 +9,8 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from elanus.expr.errors import FilterError
+from elanus.expr.parsing.joining import TemplatedFilter, join_filters
 from elanus.index.columns.vector_arrays import pack_vector_array_queries
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
@@ -213,7 +215,11 @@ async def hybrid_search(caller: RestCaller, body: b.HybridBody) -> Any:
         "offset": str(body.offset),
         "round_decimal": "-1",
     }
-    singles = [_search(caller, body, one, schema) for one in body.search]
+    searches = body.search
+    if body.filter:
+        size_bytes = sum(len(body.filter) + len(search.filter) for search in searches)
+        searches = await caller.converted(size_bytes, _with_shared_filter, body)
+    singles = [_search(caller, body, one, schema) for one in searches]
     highlighter = _highlighter(body.highlighter)
     request = HybridSearchRequest(
         database=caller.database_of(body),
@@ -226,6 +232,18 @@ async def hybrid_search(caller: RestCaller, body: b.HybridBody) -> Any:
         consistency=_consistency(body.consistency_level),
     )
     return await _response(caller, await caller.perform("HybridSearch", request))
+
+
+def _with_shared_filter(body: b.HybridBody) -> list[b.SubSearchBody]:
+    """Return the searches of a hybrid search, each restricted by the filter beside them too."""
+    shared, searches = TemplatedFilter(body.filter, body.expr_params), []
+    for search in body.search:
+        try:
+            joined = join_filters(shared, TemplatedFilter(search.filter, search.expr_params))
+        except FilterError as error:
+            raise BadParameterError(f"cannot join the filter beside search with a search's own: {error}") from None
+        searches.append(msgspec.structs.replace(search, filter=joined.text, expr_params=joined.templates))
+    return searches
 
 
 def _grouping(field: str, size: int, *, strict: bool) -> dict[str, str]:

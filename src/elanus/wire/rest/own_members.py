@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from elanus.model.errors import BadParameterError
-from elanus.model.limiting_words import NAME_CHARACTERS_MAX, Limit, advise, find_limit, fold_name, is_empty
+from elanus.model.limiting_words import NAME_CHARACTERS_MAX, advise, find_limit, fold_name, is_empty
 
 UNKNOWN_MEMBERS_MAX: Final = 256
 """In one body. Each is compared with all limiting words."""
@@ -45,8 +45,6 @@ class OwnMembers:
             self.ignored.append(spelling[:NAME_CHARACTERS_MAX])
             return
         advice = advise(limit, accepted_names, "this route")
-        if limit is Limit.FILTER and "search" in accepted_names:
-            advice = "give each item of search its own filter"
         raise BadParameterError(f"the member {spelling} would have no effect, so nothing was done: {advice}")
 
 

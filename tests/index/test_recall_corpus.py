@@ -19,7 +19,6 @@ from elanus.index.native.graph import KERNEL
 from elanus.index.segment_build import build_for_segment
 from elanus.index.vectors import Residency
 from elanus.model.types import DataType
-from elanus.nodes.proxy.recall.curve import EFFORTS
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
 from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
@@ -63,13 +62,7 @@ def parameters(index_types: list[str]) -> Iterator[Any]:
 @pytest.mark.extended
 @pytest.mark.sampled(14)
 @pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(list(CASES))))
-def test_recall_guarantees_hold(
-    index_type: str, distribution: Distribution, size: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if (index_type, distribution.name, size) == ("DISKANN", "short queries", "large"):
-        # The rows' distances to such a query differ by less than the PQ codes' error, so the recall is little more than
-        # the share of the rows that the search reads. Only a proxy's greatest effort reads a tenth of so many rows.
-        monkeypatch.setattr("elanus.testing.conformance.recall.LEARNED_EFFORT", max(EFFORTS))
+def test_recall_guarantees_hold(index_type: str, distribution: Distribution, size: str) -> None:
     data = draw(distribution, size)
     file = file_of(replace(CASES[index_type], metric=distribution.metric), data)
     check_recall(registry.load(memoryview(file)), distribution, data)

@@ -281,3 +281,18 @@ assert len(diskann.step.dispatcher().signatures) == 1
 def test_a_large_index_loads_the_kernel_that_its_searches_use(stored: tuple[Path, np.ndarray]) -> None:
     pytest.importorskip("numba", reason="numba is not installed: nothing is compiled")
     subprocess.run([sys.executable, "-c", LOAD, str(stored[0] / "index")], timeout=300, check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("short_row_count", "recall_min"), [(0, 0.95), (30, 0.85)])
+def test_short_queries_find_their_neighbours(short_row_count: int, recall_min: float) -> None:
+    """If a few rows are short, they are such a query's neighbours, and it must keep its length."""
+    points = gaussian(1530, 32)
+    points /= np.linalg.norm(points, axis=1, keepdims=True)
+    vectors, queries = points[:1500], points[1500:] * np.float32(0.05)
+    vectors[:short_row_count] *= 0.3
+    index = registry.load(memoryview(built(vectors.copy(), pq_code_budget_gb_ratio="0.0625")))
+    distances = ((queries[:, None] - vectors) ** 2).sum(axis=2)
+    hits = index.search(queries, 10, None, {})
+    assert np.allclose(hits.scores, np.take_along_axis(distances, hits.rows, axis=1), atol=1e-5)
+    assert np.mean(hits.scores <= np.sort(distances)[:, 9:10] + 1e-6) >= recall_min

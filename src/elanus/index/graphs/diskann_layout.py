@@ -9,6 +9,7 @@ for reads.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
@@ -22,6 +23,11 @@ from elanus.index.file import ALIGNMENT
 
 SECTOR_BYTES: Final = ALIGNMENT
 WORD_BYTES: Final = 4
+MEASURED_NODES_MIN: Final = 64
+MEASURED_NODES_MAX: Final = 2048
+"""How many of the first nodes show whether all rows have one length. Shorter rows lie near the entry point."""
+EQUAL_SQUARE_RATIO: Final = 1.02
+"""Rows have one length if their squared norms are within this ratio, which covers the rounding of bfloat16."""
 
 Advance: TypeAlias = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]
 
@@ -123,6 +129,7 @@ class DiskGraph:
     def __init__(
         self, layout: Layout, books: Floats, codes: np.ndarray, groups: NodeGroups, cached_groups: int
     ) -> None:
+        self._layout = layout
         self._placing = layout.placing
         self._books = books
         self._book_squares = np.einsum("mcd,mcd->mc", books, books)
@@ -139,7 +146,8 @@ class DiskGraph:
         a million vectors.
         """
         queries = queries.copy()  # numba would compile again for a read-only array.
-        batch = BeamQueries(queries, self._tables(queries, is_distance), is_distance)
+        guides = self._lengthen(queries) if is_distance else queries
+        batch = BeamQueries(queries, self._tables(guides, is_distance), is_distance)
         walk = start_beam_search(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
         walk.distances[:, 0] = batch.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)
         cached = self._cached_words()
@@ -182,6 +190,35 @@ class DiskGraph:
             cached.flags.writeable = False
             self._cached = cached
         return self._cached
+
+    @cached_property
+    def _row_length(self) -> float:
+        """The length that all rows other than zero have; 0 if their lengths differ."""
+        layout = self._layout
+        groups = self._cached_words().reshape(-1, layout.group_words)
+        needed_groups = -(-min(MEASURED_NODES_MIN, len(self._codes)) // layout.group_nodes)
+        if len(groups) < needed_groups:
+            groups = self._groups.first(needed_groups)
+        groups = groups[: -(-MEASURED_NODES_MAX // layout.group_nodes), : layout.group_nodes * layout.record_words]
+        vectors = groups.reshape(-1, layout.record_words)[:, : layout.dimension].view(np.float32)
+        squares = np.einsum("ij,ij->i", vectors, vectors, dtype=np.float64)
+        squares = squares[squares > 0]  # The last group is padded with zeros.
+        if not len(squares) or squares.max() > EQUAL_SQUARE_RATIO * squares.min():
+            return 0.0
+        return float(np.sqrt(squares.mean()))
+
+    def _lengthen(self, queries: Floats) -> Floats:
+        """Scale the queries that are shorter than the rows to the rows' length, if all rows have the same.
+
+        That changes no true L2 order. But a table ranks by |c|² - 2 q·c for the PQ code c, whose first term is then
+        pure error, and outweighs the second for a short query, such as a mean of embeddings.
+        """
+        if not self._row_length:
+            return queries
+        lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
+        is_short = (lengths > 0) & (lengths < self._row_length)
+        factors = np.divide(self._row_length, lengths, out=np.ones_like(lengths), where=is_short)
+        return np.asarray(queries * factors[:, None], np.float32)
 
     def _tables(self, queries: Floats, is_distance: bool) -> Floats:
         """Return the PQ distance tables (q, m, 256), omitting the term that is constant per query."""

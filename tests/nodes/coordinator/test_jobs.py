@@ -458,9 +458,22 @@ def test_tasks_wait_for_memory_and_oversized_ones_are_rejected() -> None:
         shares[0] = 0.8
         await runtime.clock.sleep(1)
         small = asyncio.ensure_future(_hold(memory, 50))
-        await runtime.clock.sleep(1000)
-        assert not small.done(), "what is small waits as long as it takes"
-        shares[0] = 0.7
+        await runtime.clock.sleep(2)
+        assert not memory.list_warnings()
+        await runtime.clock.sleep(WAIT_S_MAX - 4)
+        (warning,) = memory.list_warnings()
+        assert not small.done() and "waiting for memory" in warning.message
+        await runtime.clock.sleep(4)
+        assert small.done() and not memory.list_warnings(), "no other task runs, so none would free memory"
+        await small
+        shares[0] = 0.1
+        await runtime.clock.sleep(1)
+        async with memory.reserve(Consumer.BUILDS, 10):
+            shares[0] = 0.8
+            await runtime.clock.sleep(1)
+            small = asyncio.ensure_future(_hold(memory, 50))
+            await runtime.clock.sleep(3 * WAIT_S_MAX)
+            assert not small.done(), "only one task may exceed the budget"
         await small
         await _hold(TaskMemory(runtime.clock, MemoryBudget()), 1 << 60)
 

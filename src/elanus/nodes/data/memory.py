@@ -7,8 +7,9 @@ unless one needs it alone, and the large ones among them are admitted in order, 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
+from dataclasses import dataclass
 from math import inf
 from typing import Final
 
@@ -16,10 +17,17 @@ from elanus.base.errors import TooLargeError
 from elanus.base.limits import MIB
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer, MemoryBudget
 from elanus.base.runtime.interfaces import Clock
+from elanus.base.telemetry.events import QUIET, Events
+from elanus.model.status import StatusWarning
 
 POLL_S: Final = 1.0
 WAIT_S_MAX: Final = 60.0
-"""How long a large task waits for memory that no other task holds, such as growing rows, to be freed."""
+"""How long a task waits for memory that no other task holds, such as growing rows, to be freed.
+
+A large one is then refused. A small one cannot be split, so it starts, and may exceed the budget by its own size.
+"""
+REPORTED_WAIT_S: Final = 10.0
+"""A wait of this length is logged, and shown in the status."""
 FREE_BYTES_TTL_S: Final = 600.0
 """How long the outcome of such a wait holds for later tasks. Otherwise each of a backlog would wait in turn."""
 LARGE_SHARE: Final = 1 / 16
@@ -30,11 +38,21 @@ SCRATCH_SHARE_MAX: Final = 1 / 6
 """Keeps small builds possible on the smallest budgets."""
 
 
+@dataclass(frozen=True, eq=False)
+class _WaitingTask:
+    consumer: Consumer
+    size_bytes: int
+    since_s: float
+
+
 class TaskMemory:
     """Reserves memory for index builds, compactions and imports."""
 
-    def __init__(self, clock: Clock, budget: MemoryBudget) -> None:
+    def __init__(self, clock: Clock, budget: MemoryBudget, events: Events = QUIET) -> None:
         self._clock = clock
+        self._events = events
+        self._waiting: list[_WaitingTask] = []
+        """Oldest first."""
         self._budget = budget
         self._running = 0
         self._deferrable = 0
@@ -55,8 +73,9 @@ class TaskMemory:
         size_bytes += min(scratch_bytes, int(SCRATCH_SHARE_MAX * budget.limit_bytes))
         if 0 < usable_bytes < size_bytes:
             raise self._refusal(size_bytes)
-        async with self._large_turn if is_large and not is_urgent else nullcontext():
-            await self._wait_for_room(size_bytes, is_large=is_large, is_urgent=is_urgent)
+        with self._list_as_waiting(_WaitingTask(consumer, size_bytes, self._clock.monotonic_s())):
+            async with self._large_turn if is_large and not is_urgent else nullcontext():
+                await self._wait_for_room(size_bytes, is_large=is_large, is_urgent=is_urgent)
         deferrable = 0 if is_urgent else 1
         self._running += 1
         self._deferrable += deferrable
@@ -67,10 +86,37 @@ class TaskMemory:
             self._running -= 1
             self._deferrable -= deferrable
 
+    def list_warnings(self) -> list[StatusWarning]:
+        """Return a warning if a task has been waiting for a while."""
+        waited_s = self._clock.monotonic_s() - self._waiting[0].since_s if self._waiting else 0.0
+        if waited_s < REPORTED_WAIT_S:
+            return []
+        oldest = self._waiting[0]
+        job = "an import" if oldest.consumer is Consumer.IMPORTS else "an index build or compaction"
+        message = (
+            f"{job} has been waiting for memory for {waited_s:.0f} s: it needs {oldest.size_bytes // MIB} MiB, and "
+            f"{max(0, self._free_bytes()) // MIB} MiB are free (tasks waiting: {len(self._waiting)}, running: "
+            f"{self._running})"
+        )
+        advice = "It goes on by itself, but late. Raise the memory budget, or run fewer processes."
+        return [StatusWarning(kind="job_waits_for_memory", message=message, advice=advice)]
+
+    @contextmanager
+    def _list_as_waiting(self, task: _WaitingTask) -> Iterator[None]:
+        self._waiting.append(task)
+        try:
+            yield
+        finally:
+            self._waiting.remove(task)
+
     async def _wait_for_room(self, size_bytes: int, *, is_large: bool, is_urgent: bool) -> None:
         waited_s, free_bytes = 0.0, 0
         while not self._budget.free_space(size_bytes, self._usable_share(is_urgent=is_urgent)):
             now_s, free_bytes = self._clock.monotonic_s(), max(free_bytes, self._free_bytes())
+            if waited_s - POLL_S < REPORTED_WAIT_S <= waited_s:
+                self._events.warning("job.waits_for_memory", needed_bytes=size_bytes, free_bytes=self._free_bytes())
+            if not is_large and not self._running and waited_s >= WAIT_S_MAX:
+                return
             if is_large and not self._running:
                 if waited_s >= WAIT_S_MAX:
                     self._cached_free_bytes, self._free_seen_s = free_bytes, now_s

@@ -11,6 +11,7 @@ from elanus.base.errors import Action, InvariantError
 from elanus.index import registry
 from elanus.index.contract import ResolvedIndex
 from elanus.index.errors import IndexParameterError, IndexTypeNotServedError, SearchParameterError
+from elanus.index.parameters import IntegerParameter, NumberParameter
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -245,6 +246,7 @@ def test_resolution() -> None:
     ("index_type", "params", "message"),
     [
         ("HNSW", {"ef": 32.0}, "Type conflict in json: param 'ef' (32.0) should be integer"),
+        ("HNSW", {"ef": "32.0"}, "Type conflict in json: param 'ef' (\"32.0\") should be integer"),
         ("HNSW", {"ef": True}, "Type conflict in json: param 'ef' (true) should be integer"),
         ("HNSW", {"ef": None}, "Type conflict in json: param 'ef' (null) should be integer"),
         ("HNSW", {"ef": "x"}, "Type conflict in json: param 'ef' (\"x\") should be integer"),
@@ -295,6 +297,15 @@ def test_accepted_searches() -> None:
     assert ranged == {"radius": 0.0, "range_filter": 1.0}
     with pytest.raises(SearchParameterError, match="must be greater than radius"):
         registry.validate_search("FLAT", Metric.IP, {"radius": 1, "range_filter": 0})
+
+
+@pytest.mark.parametrize("index_type", ["HNSW", "HNSW_SQ", "IVF_FLAT", "IVF_RABITQ", "SCANN", "DISKANN"])
+def test_any_number_may_be_in_quotes(index_type: str) -> None:
+    parameters = registry.find_index_type(index_type).search_parameters
+    numbers = {one.name: 4 for one in parameters if isinstance(one, IntegerParameter | NumberParameter)} | {"radius": 9}
+    quoted = {name: str(number) for name, number in numbers.items()}
+    checked = registry.validate_search(index_type, Metric.L2, quoted, 1)
+    assert checked == registry.validate_search(index_type, Metric.L2, numbers, 1) == numbers
 
 
 def test_a_type_without_file_cannot_be_built() -> None:

@@ -42,7 +42,8 @@ class IntegerParameter(msgspec.Struct, frozen=True, tag="integer"):
         return value
 
     def check(self, value: object) -> int:
-        """Validate a search parameter. Raises SearchParameterError if it is invalid."""
+        """Validate a search parameter, which may be in quotes. Raises SearchParameterError if it is invalid."""
+        value = unquote_integer(value)
         if isinstance(value, bool) or not isinstance(value, int):
             raise SearchParameterError(
                 f"Type conflict in json: param '{self.name}' ({_as_json(value)}) should be integer"
@@ -158,6 +159,14 @@ class ChoiceParameter(msgspec.Struct, frozen=True, tag="choice"):
 Parameter: TypeAlias = IntegerParameter | NumberParameter | FlagParameter | ChoiceParameter
 Setting: TypeAlias = bool | int | float | str
 """The parsed value of a parameter."""
+
+
+def unquote_integer(value: object) -> object:
+    """Return the Int64 that a string spells, as Milvus reads a search parameter. Return any other value as it is."""
+    if isinstance(value, str) and INTEGER.fullmatch(text := value.strip()):
+        number = parse_int64(text.removeprefix("+"))
+        return value if number is None else number
+    return value
 
 
 def _as_json(value: object) -> str:

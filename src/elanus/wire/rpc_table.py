@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from elanus.base.errors import ElanusError
 from elanus.model.errors import UnsupportedError
-from elanus.model.requests import CollectionRequest
+from elanus.model.requests import CollectionRequest, SegmentInfo
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
@@ -60,6 +60,11 @@ def _done(request: Any, reply: Any) -> bytes:
 def _of_reply(function: Callable[..., bytes], *first: Any) -> Encode:
     """Return an encoder that ignores the request."""
     return lambda request, reply: function(*first, reply)
+
+
+def _segments_in_states(request: decode.SegmentsRequest, segments: tuple[SegmentInfo, ...]) -> bytes:
+    states = request.states
+    return encode.persistent_segments(segment for segment in segments if not states or segment.state in states)
 
 
 def _constant(function: Callable[[], bytes]) -> Encode:
@@ -425,8 +430,8 @@ _MAINTENANCE: Final = (
     ),
     Call(
         "GetPersistentSegmentInfo", needs("GetStatistics", "collection"), Quota.NONE,
-        partial(decode.segments, "GetPersistentSegmentInfoRequest"),
-        lambda frontend, request: frontend.list_segments(request), _of_reply(encode.persistent_segments),
+        decode.persistent_segments,
+        lambda frontend, request: frontend.list_segments(request.about_same(CollectionRequest)), _segments_in_states,
     ),
     Call(
         "GetQuerySegmentInfo", needs("GetStatistics", "collection"), Quota.NONE,

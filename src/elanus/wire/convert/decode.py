@@ -366,6 +366,19 @@ def segments(request_name: str, data: bytes, database: str) -> CollectionRequest
     return CollectionRequest(database=message.dbName or database, collection=message.collectionName)
 
 
+class SegmentsRequest(CollectionRequest, frozen=True, kw_only=True):
+    """A request for a collection's segments that are in one of these `SegmentStatus`es; in any if it names none."""
+
+    states: tuple[int, ...] = ()
+
+
+def persistent_segments(data: bytes, database: str) -> SegmentsRequest:
+    message = parse("GetPersistentSegmentInfoRequest", data)
+    return SegmentsRequest(
+        database=message.dbName or database, collection=message.collectionName, states=tuple(message.states)
+    )
+
+
 def metrics(data: bytes, database: str) -> bool:
     """Decode a GetMetrics request, a JSON document. Return True for quota metrics and False for system info."""
     text = parse("GetMetricsRequest", data).request

@@ -23,7 +23,7 @@ from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.index.effort import EXHAUSTIVE_TYPES, chosen_efforts
 from elanus.index.inverted_file.ivf import NLIST
 from elanus.index.inverted_index.bm25 import SATURATION_DEFAULTS
-from elanus.index.parameters import FLOAT32_MAX
+from elanus.index.parameters import FLOAT32_MAX, unquote_integer
 from elanus.index.planner import EXACT
 from elanus.index.registry import search_refusal, validate_auto_search, validate_search
 from elanus.model.columns import Column, as_stored
@@ -448,7 +448,7 @@ def _collapse(scope: Any, field: FieldSchema, metric: Metric) -> Collapse | None
     requested = scope.get("collapse") if isinstance(scope, dict) else None
     if not isinstance(requested, dict):
         raise BadParameterError("element_scope must hold collapse, an object with a strategy")
-    strategy, top = requested.get("strategy", "max"), requested.get("topk", 0)
+    strategy, top = requested.get("strategy", "max"), unquote_integer(requested.get("topk", 0))
     found = _COLLAPSES.get(strategy) if isinstance(strategy, str) else None
     if found is None:
         raise BadParameterError(f"unsupported element_scope.collapse.strategy: {strategy}")

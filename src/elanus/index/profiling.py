@@ -11,6 +11,10 @@ from elanus.index.contract import ExactIndex, RowMask, SearchParams, VectorIndex
 GRAPH: Final = "graph"
 IVF: Final = "ivf"
 INTERIM: Final = "interim index"
+UNVERIFIED_SCAN: Final = "scan until verified"
+"""A scan of the codes in a graph's file, whose other parts are not yet verified or fetched."""
+UNVERIFIED_INDEX: Final = "UNVERIFIED_HNSW"
+"""The index type that a profile names meanwhile."""
 POSTINGS: Final = "postings"
 SCAN: Final = "scan"
 SQ8_SCAN: Final = "sq8 scan"
@@ -44,6 +48,8 @@ def note_scan(strategy: str, query_count: int, vectors: Sized, mask: RowMask | N
 
 
 def _strategy_of(index: VectorIndex) -> str:
+    if index.index_type == UNVERIFIED_INDEX:
+        return UNVERIFIED_SCAN
     if index.index_type == "INTERIM" and not isinstance(index, ExactIndex):
         return INTERIM
     other = "exact index" if isinstance(index, ExactIndex) else "index"

@@ -159,3 +159,7 @@ def rows_result(
 def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
     """Estimate the cost of `segment_result`."""
     return HIT_US * row_count + reader.fetch_us(tuple(read.field_ids - {0}), row_count)
+
+
+PARALLEL_QUERIES_MIN: Final = 16
+"""Release 0.5.0 split a search among threads from this many queries on."""

@@ -15,6 +15,7 @@ import pytest
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.graphs import cold_graph
+from elanus.index.profiling import UNVERIFIED_INDEX
 from elanus.model.channel import ORIGIN
 from elanus.model.columns import Batch, Column
 from elanus.model.index import IndexDefinition, Warmup
@@ -223,7 +224,7 @@ def test_graph_replaces_the_codes_once_it_is_in_demand() -> None:
         await cold.load()
         await cold.search()
         segment = cold.node._loaded.segments[0]
-        assert cold.index_types == {"INTERIM"} and segment.derived_bytes >= ROWS * DIMENSION / 4
+        assert cold.index_types == {UNVERIFIED_INDEX} and segment.derived_bytes >= ROWS * DIMENSION / 4
         for seed in range(2, 14):
             await cold.search(seed)
         await cold.idle()

@@ -15,11 +15,13 @@ from elanus.index.graphs import cold_graph
 from elanus.index.native.graph import KERNEL, KernelSearch
 from elanus.model.requests import CollectionRequest
 from elanus.model.segment import SegmentEntry
+from elanus.nodes.proxy.explain import advice
 from elanus.nodes.query import warmup
 from elanus.objects import block_checksums, checksums
 from elanus.testing.harness.standalone import World, play
 from tests.containment.stores import disk_of, path_of
 from tests.nodes.node_calls import FIELDS, Client, refused
+from tests.nodes.reads.test_explain import search
 
 pytestmark = pytest.mark.slow
 
@@ -141,5 +143,21 @@ def test_damage_that_only_the_background_reads_is_reported(damaged: str) -> None
         await client.wait_indexed()
         assert (await segment_of(world, client)).indexes[0].file.key != file.key
         assert await nearest(client, 3000) == 3000
+
+    play(scenario)
+
+
+def test_explain_names_the_scan_of_a_graph_that_is_not_verified_yet(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(advice, "SHARE_MIN", 0.0)
+
+    async def scenario(world: World) -> None:
+        client = await indexed(world)
+        await world.restart()
+        await client.load()
+        explanation = await client.proxy.explain(search(VECTORS[:1], 1))
+        (span,) = explanation.profile.named("vector_search")
+        assert span.details["strategy"] == "scan until verified"
+        kinds = {item.kind for item in explanation.advice}
+        assert "index_unverified" in kinds and "index_pending" not in kinds
 
     play(scenario)

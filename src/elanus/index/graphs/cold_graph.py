@@ -8,6 +8,7 @@ graph ignores.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from copy import copy
 from typing import Any, Final
 
 import numpy as np
@@ -18,6 +19,7 @@ from elanus.index.contract import ResolvedIndex, VectorIndex
 from elanus.index.file import append_array, read_array, read_trailer
 from elanus.index.graphs.hnsw import HnswIndex
 from elanus.index.graphs.walk_codes import COLD_CODES, WALK_CODES, find_walked_ranges
+from elanus.index.profiling import UNVERIFIED_INDEX
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.scan.interim import InterimIndex, build_codes
 from elanus.index.scan.two_bit import StoredCodes, TwoBitCodes
@@ -49,6 +51,15 @@ def stored_code_bytes(index_type: str, file: Sequence[memoryview]) -> int:
     """Return the size of the codes that `append_codes` has added to an index file of any type, or 0."""
     section = read_trailer(file[-1]).sections.get(COLD_CODES) if index_type == _INDEX_TYPE else None
     return 0 if section is None else section.shape[0]
+
+
+def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:
+    """Return the index under the name by which a profile shows that it stands in for a graph that is built."""
+    if not isinstance(interim, InterimIndex):
+        return interim
+    renamed = copy(interim)
+    renamed.index_type = UNVERIFIED_INDEX
+    return renamed
 
 
 class ColdGraph:
@@ -92,4 +103,6 @@ class ColdGraph:
 
     def index_of_codes(self, vectors: Vectors) -> VectorIndex:
         """Return the index that serves until then."""
-        return InterimIndex(self.codes, vectors)
+        index = InterimIndex(self.codes, vectors)
+        index.index_type = UNVERIFIED_INDEX
+        return index

@@ -8,7 +8,7 @@ from typing import Final
 
 from elanus.base.telemetry.profile import Stage, exclusive_ms
 from elanus.index.effort import EXHAUSTIVE_TYPES
-from elanus.index.profiling import INTERIM, SCAN, SQ8_SCAN, THEN
+from elanus.index.profiling import INTERIM, SCAN, SQ8_SCAN, THEN, UNVERIFIED_INDEX
 from elanus.index.scan.interim import InterimIndex
 from elanus.model.explain import Advice
 from elanus.model.requests import QueryReply, SearchReply
@@ -110,6 +110,21 @@ def _unindexed_vectors(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
         yield share, Advice(kind=kind, message=f"Searching {taking}: {remedy}", field=name)
 
 
+def _unverified_graphs(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
+    """Point out the scans that stand in for a finished graph after a start or a load."""
+    scans: dict[int, list[Stage]] = defaultdict(list)
+    for field_id, _, search in facts.segment_searches():
+        if search.details.get("index") == UNVERIFIED_INDEX and not search.details.get("exact"):
+            scans[field_id].append(search)
+    for field_id, searches in scans.items():
+        name, share = facts.field_name(field_id), facts.share(searches)
+        message = (
+            f"Scanning took {share:.0%} of the time: the index on `{name}` is built, but its files are still being "
+            "verified or fetched. That ends by itself."
+        )
+        yield share, Advice(kind="index_unverified", message=message, field=name)
+
+
 def _fallbacks(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
     """Point out a filter that rejects the query's neighbours, so that the index was searched in vain."""
     searches = [
@@ -159,6 +174,7 @@ def _strong_waits(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
 _RULES: Final[tuple[Callable[[_ProfileFacts], Iterator[tuple[float, Advice]]], ...]] = (
     _scanned_predicates,
     _unindexed_vectors,
+    _unverified_graphs,
     _fallbacks,
     _small_segments,
     _large_outputs,

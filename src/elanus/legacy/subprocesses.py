@@ -1,0 +1,8 @@
+"""Constants of release 0.5.0's calls to subprocesses."""
+
+from __future__ import annotations
+
+from typing import Final
+
+LENGTH_BYTES: Final = 4
+"""The size of the length that preceded each message."""

@@ -91,3 +91,13 @@ def test_idle_threads_beyond_the_share_end_and_come_back() -> None:
         compute.shrink(2)
         wait_until(lambda: sum(thread.is_alive() for thread in threads) == 3)
         assert len(threads & set(asyncio.run(run_burst()))) == 3
+
+
+def test_the_reads_of_a_dead_process_free_their_cores() -> None:
+    shares = CoreShares()
+    shares.include_forks(2, 8)
+    shares.take_slot(1)
+    shares.add_reads(4)
+    assert shares.count_cores_per_read() == 2
+    shares.take_slot(1)  # Its successor does.
+    assert shares.count_cores_per_read() == 8

@@ -135,3 +135,10 @@ def test_most_of_a_column_that_grew_to_a_million_entries_is_in_the_base() -> Non
         head = build_growing_head(SparseVectors(column[:row_count]), Metric.IP, {}, head)
     assert head is not None
     assert head.appended.row_count < len(column) / 2
+
+
+@pytest.mark.parametrize("metric", METRICS)
+def test_a_read_of_fewer_rows_gets_postings_of_exactly_those(metric: Metric) -> None:
+    limited = build_growing_head(first_rows(metric, 100), metric, {}, None).limited_to(60)
+    assert limited is not None and limited.row_count == 60
+    check_against_scan(limited.appended, 1)

@@ -1,4 +1,4 @@
-"""The server's CPU time on nine segments: in memory beside an earlier commit, and with a share of the files' size."""
+"""The server's CPU time on nine segments, in memory and with a share of the files' size, beside an earlier commit."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
-from bench.millions.stores import Figures, Store
+from bench.millions import small
+from bench.millions.stores import Figures, Store, summarize
 from bench.millions.workload import BATCH_ROWS, QUERIES, WARM_UP_QUERIES, Progress, Workload
 from bench.parts.beyond_memory import Blends
 from bench.support.results import print_row, print_table
@@ -71,17 +72,56 @@ def compare_in_memory(stores: Sequence[Store], workload: Workload, title: str) -
             print_row(label, f"{own.cpu_ms:.1f}", f"{own.recall:.3f}", *ratios)
 
 
-def measure_within(store: Store, workload: Workload, share: float) -> dict[int, Figures]:
-    """Return the figures by k of a server that has just started with this share of its files' size as memory."""
+class LimitedRun(NamedTuple):
+    """What one server has measured under a memory limit: the figures by k, and the small collections' CPU times."""
+
+    by_k: dict[int, Figures]
+    small_cpu_ms: dict[str, float]
+
+
+def measure_within(stores: Sequence[Store], workload: Workload, share: float) -> list[LimitedRun]:
+    """Start each store with this share of the first's files as memory, and search them in alternating rounds."""
     middle = (WARM_UP_QUERIES + QUERIES) // 2
-    with store.serving(int(share * store.file_bytes)):
-        store.measure(workload, slice(1), 10)
-        store.wait_idle(3)
-        store.measure(workload, slice(WARM_UP_QUERIES), 100)
-        return {
-            k: store.measure(workload, lines, k)
-            for k, lines in ((10, slice(WARM_UP_QUERIES, middle)), (100, slice(middle, None)))
-        }
+    limit_bytes = int(share * stores[0].file_bytes)
+    by_k: list[dict[int, Figures]] = [{} for _ in stores]
+    with ExitStack() as stack:
+        for store in stores:
+            stack.enter_context(store.serving(limit_bytes))
+            store.measure(workload, slice(1), 10)
+            store.wait_idle(3)
+            store.measure(workload, slice(WARM_UP_QUERIES), 100)
+        for k, (first, stop) in ((10, (WARM_UP_QUERIES, middle)), (100, (middle, QUERIES))):
+            rounds = [slice(start, start + ROUND_QUERIES) for start in range(first, stop, ROUND_QUERIES)]
+            samples = [[store.sample(workload, lines, k) for store in stores] for lines in rounds]
+            for figures, own_samples in zip(by_k, zip(*samples, strict=True), strict=True):
+                figures[k] = summarize(own_samples)
+        return [LimitedRun(figures, small.measure_cpu_ms(store)) for figures, store in zip(by_k, stores, strict=True)]
+
+
+def print_limited_runs(runs: dict[float, list[LimitedRun]], file_bytes: int, *, has_before: bool) -> None:
+    """Print the large collection's figures by the share of memory, also over those of the earlier commit."""
+    columns = ["Top", "CPU, ms", "MB read", "Median, ms", "p99, ms", "Recall"]
+    if has_before:
+        columns += ["CPU over before", "p99 over before"]
+    print_table([f"Memory, of {file_bytes / 1e9:.1f} GB of files", *columns])
+    for share, (own, *others) in runs.items():
+        for k, figures in own.by_k.items():
+            cells = [*(f"{value:.2f}" for value in figures[:-1]), f"{figures.recall:.3f}"]
+            for other in others:
+                before = other.by_k[k]
+                cells += [f"{figures.cpu_ms / before.cpu_ms:.2f}", f"{figures.p99_ms / before.p99_ms:.2f}"]
+            print_row(f"{100 * share:.0f} %", k, *cells)
+
+
+def print_small_collections(runs: dict[float, list[LimitedRun]], ample_cpu_ms: Sequence[dict[str, float]]) -> None:
+    """Print what a small, cached collection costs under each limit, over its cost on the same store without one."""
+    columns = ["Memory", "CPU, ms", "Over ample memory", *(["The same before"] if ample_cpu_ms[1:] else [])]
+    print_table([f"{small.ROWS:,} cached rows beside them", *columns])
+    for label in small.SEARCHES:
+        for share, limited in runs.items():
+            ratios = [run.small_cpu_ms[label] / ample[label] for run, ample in zip(limited, ample_cpu_ms, strict=True)]
+            cells = (f"{value:.2f}" for value in (limited[0].small_cpu_ms[label], *ratios))
+            print_row(label, f"{100 * share:.0f} %", *cells)
 
 
 def draw_chart(by_share: dict[float, dict[int, Figures]], path: Path) -> None:
@@ -113,21 +153,15 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
         topic_bounds = range(0, topics.row_count + 1, topic_rows)
         topic_stores = [open_store(system, progress, topics, topic_bounds) for system in systems]
         compare_in_memory(topic_stores, topics, f"{topics.row_count:,} rows, all hits in one segment")
-    print_table(
-        [
-            f"Memory, of {stores[0].file_bytes / 1e9:.1f} GB of files",
-            "Top",
-            "CPU, ms",
-            "MB read",
-            "Median, ms",
-            "p99, ms",
-            "Recall",
-        ]
-    )
-    by_share = {}
-    for share in options.shares:
-        by_share[share] = measure_within(stores[0], workload, share)
-        for k, figures in by_share[share].items():
-            print_row(f"{100 * share:.0f} %", k, *(f"{value:.2f}" for value in figures[:-1]), f"{figures.recall:.3f}")
+    ample_cpu_ms = []
+    for store in stores:
+        progress.run_once(f"small-{store.directory.name}", partial(small.add_collections, store))
+        with store.serving():
+            small.measure_cpu_ms(store)  # The first searches have the files verified.
+            store.wait_idle(3)
+            ample_cpu_ms.append(small.measure_cpu_ms(store))
+    runs = {share: measure_within(stores, workload, share) for share in options.shares}
+    print_limited_runs(runs, stores[0].file_bytes, has_before=bool(options.before))
+    print_small_collections(runs, ample_cpu_ms)
     if options.chart:
-        draw_chart(by_share, options.chart)
+        draw_chart({share: limited[0].by_k for share, limited in runs.items()}, options.chart)

@@ -36,6 +36,23 @@ class Figures(NamedTuple):
     recall: float
 
 
+class Sample(NamedTuple):
+    """The sums of the server's CPU time, disk reads and recall over some searches, and each one's wall time."""
+
+    cpu_s: float
+    read_bytes: float
+    recall_sum: float
+    times_ms: list[float]
+
+
+def summarize(samples: Sequence[Sample]) -> Figures:
+    """Return the figures of all searches of these samples."""
+    times_ms = [time_ms for sample in samples for time_ms in sample.times_ms]
+    cpu_s, read_bytes, recall = (np.sum([sample[:3] for sample in samples], axis=0) / len(times_ms)).tolist()
+    median_ms, p99_ms = np.percentile(times_ms, (50, 99)).tolist()
+    return Figures(1000 * cpu_s, read_bytes / 1e6, median_ms, p99_ms, recall)
+
+
 class Store:
     """A store of Elanus or Milvus in `directory`, searched by pymilvus. `settings` are Elanus's."""
 
@@ -138,19 +155,24 @@ class Store:
         self, workload: Workload, lines: slice, k: int, *, is_filtered: bool = False, ef: int = 0, span_s: float = 0
     ) -> Figures:
         """Search for these queries, one at a time, with pauses of `span_s` in all."""
+        return summarize([self.sample(workload, lines, k, is_filtered=is_filtered, ef=ef, span_s=span_s)])
+
+    def sample(
+        self, workload: Workload, lines: slice, k: int, *, is_filtered: bool = False, ef: int = 0, span_s: float = 0
+    ) -> Sample:
+        """Like `measure`, for figures that cover several rounds."""
         queries, truth = workload.queries[lines].tolist(), workload.find_kth_scores(k, is_filtered=is_filtered)[lines]
-        before, times_ms, true_count = self._read_usage(), [], 0
+        before, times_ms, true_count = self.read_usage(), [], 0
         for query, kth_score in zip(queries, truth, strict=True):
             time.sleep(span_s / len(queries))
             start_s = time.perf_counter()
             scores = self.search(query, k, FILTER if is_filtered else "", ef)
             times_ms.append(1000 * (time.perf_counter() - start_s))
             true_count += int(np.count_nonzero(np.array(scores) >= kth_score - TIE_EPSILON))
-        cpu_s, read_bytes = ((self._read_usage() - before) / len(queries)).tolist()
-        median_ms, p99_ms = np.percentile(times_ms, (50, 99)).tolist()
-        return Figures(1000 * cpu_s, read_bytes / 1e6, median_ms, p99_ms, true_count / k / len(queries))
+        cpu_s, read_bytes = (self.read_usage() - before).tolist()
+        return Sample(cpu_s, read_bytes, true_count / k, times_ms)
 
-    def _read_usage(self) -> np.ndarray:
+    def read_usage(self) -> np.ndarray:
         """Return the CPU seconds of the server's processes, and the bytes that they have read from disk."""
         root, usage = psutil.Process(self.server.pid), np.zeros(2)
         for process in (root, *root.children(recursive=True)):

@@ -1,6 +1,6 @@
 """The default index on vectors of 768 dimensions: `make bench PART=millions ARGS="costs --directory DIR"` (as root).
 
-  costs  500,000 rows in nine segments, with less and less memory. `--before COMMIT` compares the searches in memory.
+  costs  500,000 rows in nine segments, with less and less memory. `--before COMMIT` compares every run with it.
   peers  One million rows beside Milvus and pgvector, with ample memory and in 1 GB.
   large  Five million rows in 3 GB, beside writes. It needs 45 GB of disk.
 

@@ -23,7 +23,7 @@ from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import Bytes, VectorIndex
 from elanus.index.declaration import DENSE_TYPES
-from elanus.index.graphs.cold_graph import ColdGraph
+from elanus.index.graphs.cold_graph import ColdGraph, name_as_unverified
 from elanus.index.post_filter import as_planning
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.vectors import SCATTERED_SHARE_MAX, Residency, Vectors
@@ -371,7 +371,7 @@ class SealedSegment:
         vectors = self.vectors(field_id)
         assert isinstance(vectors, Vectors)
         if self.interim.has(field_id):
-            return self.interim.index(field_id, vectors)
+            return name_as_unverified(self.interim.index(field_id, vectors))
         self._has_used_codes = True
         return index.index_of_codes(vectors)
 

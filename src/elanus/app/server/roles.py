@@ -196,7 +196,7 @@ class Roles:
         local = self.context.primary_models
         if local is None:
             local = self.monitor.local_models = LocalModels(
-                runtime, allowance, self.context.events, self.context.count_read_workers
+                runtime, allowance, self.context.events, self.context.count_read_workers, settings.plugin_processes_max
             )
         models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, local=local)
         return Services(runtime, models, self.context.events, self.context.settings.quotas.schema_limits())
@@ -269,6 +269,7 @@ class Roles:
         node = self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
         node.importer.sources = self.import_sources
         self.monitor.built_rows = node.built_rows
+        self.monitor.warners.append(node.warn_of_memory)
         return node
 
     def journaled(self, node: DataNode) -> Data:

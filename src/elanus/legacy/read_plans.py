@@ -161,5 +161,5 @@ def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> fl
     return HIT_US * row_count + reader.fetch_us(tuple(read.field_ids - {0}), row_count)
 
 
-PARALLEL_QUERIES_MIN: Final = 16
+PARALLEL_QUERIES_MIN = 16
 """Release 0.5.0 split a search among threads from this many queries on."""

@@ -2,7 +2,5 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-LENGTH_BYTES: Final = 4
+LENGTH_BYTES = 4
 """The size of the length that preceded each message."""

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import json
+import random
 from collections.abc import Callable
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from elanus.app.cli import main
-from elanus.expr.parsing.joining import TemplatedFilter, join_filters
+from elanus.expr.errors import FilterError
+from elanus.expr.parsing.lexer import tokenize
+from elanus.model.errors import BadParameterError
+from elanus.model.filter_joining import TemplatedFilter, join_filters
 from tests.wire.rest.rest_client import RestClient
 
 pytestmark = pytest.mark.slow
@@ -75,3 +80,21 @@ def test_an_element_filter_stays_the_last_operand() -> None:
     plain, elements = TemplatedFilter("id > 0", {}), TemplatedFilter("element_filter(parts, $[size] > 1)", {})
     expected = "(id > 0) and (element_filter(parts, $[size] > 1))"
     assert join_filters(plain, elements).text == join_filters(elements, plain).text == expected
+
+
+def test_joining_sees_the_parentheses_that_the_lexer_sees() -> None:
+    rng, pieces = random.Random(0), ["(", ")", '"', "'", "\\", "r", "or", " ", "a", "1 "]
+    outcomes = set()
+    for _ in range(20_000):
+        text = "a" + "".join(rng.choices(pieces, k=rng.randrange(9)))
+        try:
+            depths = list(accumulate((token.kind == "(") - (token.kind == ")") for token in tokenize(text)))
+        except FilterError:
+            continue
+        try:
+            is_joined = bool(join_filters(TemplatedFilter("b", {}), TemplatedFilter(text, {})))
+        except BadParameterError:
+            is_joined = False
+        assert is_joined == (min(depths) == depths[-1] == 0), text
+        outcomes.add(is_joined)
+    assert outcomes == {True, False}

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias
 
 from elanus.app.config.local_paths import model_reference
 from elanus.base.errors import ElanusError
+from elanus.model.filter_joining import TemplatedFilter, join_filters
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import FunctionType
 
@@ -82,13 +83,8 @@ def _move_into_searches(body: Body) -> None:
 
 def _restrict(search: Body, text: Any, templates: Any) -> Body:
     """Return the search with this filter in addition to its own. Raises ElanusError if either is malformed."""
-    if not search.get("filter"):
-        restricted = {name: value for name, value in search.items() if name != "exprParams"} | {"filter": text}
-        return restricted | {"exprParams": templates} if templates else restricted
-    from elanus.expr.parsing.joining import TemplatedFilter, join_filters  # It imports NumPy, which is slow.
-
     shared = TemplatedFilter(text, templates or {})
-    own = TemplatedFilter(search["filter"], search.get("exprParams") or {})
+    own = TemplatedFilter(search.get("filter") or "", search.get("exprParams") or {})
     if not all(isinstance(part.text, str) and isinstance(part.templates, dict) for part in (shared, own)):
         raise ElanusError("`filter` must be a string, and `exprParams` an object")
     joined = join_filters(shared, own)

@@ -9,11 +9,10 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.expr.errors import FilterError
-from elanus.expr.parsing.joining import TemplatedFilter, join_filters
 from elanus.index.columns.vector_arrays import pack_vector_array_queries
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.filter_joining import TemplatedFilter, join_filters
 from elanus.model.requests import (
     Consistency,
     DeleteRequest,
@@ -238,10 +237,7 @@ def _with_shared_filter(body: b.HybridBody) -> list[b.SubSearchBody]:
     """Return the searches of a hybrid search, each restricted by the filter beside them too."""
     shared, searches = TemplatedFilter(body.filter, body.expr_params), []
     for search in body.search:
-        try:
-            joined = join_filters(shared, TemplatedFilter(search.filter, search.expr_params))
-        except FilterError as error:
-            raise BadParameterError(f"cannot join the filter beside search with a search's own: {error}") from None
+        joined = join_filters(shared, TemplatedFilter(search.filter, search.expr_params))
         searches.append(msgspec.structs.replace(search, filter=joined.text, expr_params=joined.templates))
     return searches
 

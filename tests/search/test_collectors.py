@@ -26,9 +26,9 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import Expiry
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.search import candidates, locations, scoring
+from elanus.search.cutoffs import Cutoffs
 from elanus.search.execute import SegmentExecutor
 from elanus.search.plan.queries import SegmentQueryPlan
-from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.search.selection import Selection
 from elanus.segment import access_paths
 from elanus.segment.deletes import RowDeletes
@@ -189,7 +189,7 @@ def test_a_miss_while_collecting_ends_the_plan(monkeypatch: pytest.MonkeyPatch) 
 MUTANTS = {
     "ties at the cutoff are dropped": (candidates, "choose_hits", "~(costs > ordered", "~(costs >= ordered"),
     "repeated keys leave too few hits": (candidates, "choose_hits", "len(near) == len(chosen)", "True"),
-    "the best score cuts off": (SegmentSearchPlan, "_is_within_cutoffs", "[:, -1].tolist()\n", "[:, 0].tolist()\n"),
+    "the best score cuts off": (Cutoffs, "admit", "[:, -1].tolist()\n", "[:, 0].tolist()\n"),
     "a tie at the frontier is settled": (candidates, "find_open_queries", "<= cutoffs", "< cutoffs"),
     "fields stay in segment order": (locations.LocatedRows, "__init__", "order.argsort()", "np.arange(len(order))"),
     "a scorer outlives an append": (scoring, "find_scorer", "index, reader.row_count):", "index, scorer.row_count):"),

@@ -26,7 +26,7 @@ from elanus.nodes.proxy.reads.strict_groups import fill_groups, further_reads, n
 from elanus.search.execute import SegmentExecutor
 from elanus.search.grouping import collector, rounds
 from elanus.search.grouping.reduce import group_codes, merge_searched
-from elanus.search.plan.searches import SegmentSearchPlan
+from elanus.search.plan.sources import SourceSearcher
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.growing import GrowingSegment
@@ -316,7 +316,7 @@ def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.Monk
 
     async def main(runtime: Runtime) -> Hits:
         execution = SegmentExecutor(runtime.compute, runtime.random, 1)
-        find_nearest, run_plainly = SegmentSearchPlan._find_nearest, runtime.compute.run
+        find_nearest, run_plainly = SourceSearcher._find_nearest, runtime.compute.run
 
         async def noted(function: Any, calls: Any) -> Any:
             on_threads.extend(repr(call) for call in calls)
@@ -326,7 +326,7 @@ def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.Monk
             looked_at.append(request.k * len(request.queries))
             return find_nearest(plan, source, request, budget)
 
-        monkeypatch.setattr(SegmentSearchPlan, "_find_nearest", counted)
+        monkeypatch.setattr(SourceSearcher, "_find_nearest", counted)
         runtime.compute.run = noted  # type: ignore[method-assign]
         read = asked(GROUPINGS["number"], 10, [-1.0, 101.0, 250.0])
         return await execution.read([segment_of(rows).reader()], read, SCHEMA, SEEN)

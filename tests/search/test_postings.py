@@ -21,8 +21,8 @@ from elanus.model.columns import Batch, Column
 from elanus.model.reads import Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType, Metric
+from elanus.search.cutoffs import ScoreFloor
 from elanus.search.execute import SegmentExecutor
-from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.reader import Visibility
@@ -105,7 +105,7 @@ def test_floor_from_earlier_segments_changes_no_result(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(best_rows, "soon", best_rows.reference)  # whose scores do not change when the kernel is compiled
         with pytest.MonkeyPatch.context() as alone:
-            alone.setattr(SegmentSearchPlan, "_raise_floor", lambda plan, hits: None)
+            alone.setattr(ScoreFloor, "raise_by", lambda floor, hits: None)
             requested = searched(metric, read)
         found = searched(metric, read)
     assert found.counts.tolist() == requested.counts.tolist()

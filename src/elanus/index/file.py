@@ -24,7 +24,7 @@ from elanus.base.errors import CorruptedError
 from elanus.base.limits import MIB
 from elanus.index.contract import Effort, Floats
 from elanus.index.parameters import Setting
-from elanus.index.scan.faiss_kernels import library
+from elanus.index.scan.faiss_kernels import FaissGraph, FaissIndex, library
 from elanus.model.types import Metric
 
 MAGIC: Final = b"ELNSIDX1"
@@ -94,7 +94,7 @@ class Sectioned(Protocol):
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-def write(index: Any, trailer: Trailer) -> Sequence[memoryview]:
+def write(index: FaissIndex, trailer: Trailer) -> Sequence[memoryview]:
     """Serialize a faiss index and return the file as consecutive buffers."""
     faiss = library()
     is_binary = isinstance(index, faiss.IndexBinary)
@@ -103,7 +103,7 @@ def write(index: Any, trailer: Trailer) -> Sequence[memoryview]:
     )
 
 
-def write_graph_with_vectors(graph: Any, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
+def write_graph_with_vectors(graph: FaissGraph, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
     """Serialize a faiss graph with `vectors` as its storage, replacing its current storage.
 
     The vectors are not copied: the returned buffers are views of them.
@@ -143,7 +143,7 @@ def _flat(vectors: Floats, metric: int) -> list[memoryview]:
     return [head.data, vectors.reshape(-1).view(np.uint8).data]
 
 
-def _serialize_in_chunks(write_index: Callable[..., None], index: Any, *flags: int) -> list[memoryview]:
+def _serialize_in_chunks(write_index: Callable[..., None], index: FaissIndex, *flags: int) -> list[memoryview]:
     """Collect faiss's output in chunks. Serializing into one buffer would take up to three times its size."""
     faiss = library()
     chunks: list[memoryview] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
@@ -164,7 +164,7 @@ class IndexPlanner:
     is_cheaper_for_fewer = False
     """Whether the cost of a search follows k, so that it pays to ask for less at first."""
     is_provisional = False
-    """Whether a better plan may be possible soon, so that none is to be cached."""
+    """Whether the segment's state will soon allow a better planner, so that neither this nor its plans are kept."""
 
     def __init__(self, vectors: Vectors | ScoredVectors) -> None:
         self.vectors = vectors
@@ -223,13 +223,20 @@ class IndexPlanner:
         return estimate_scan_us(vectors, len(vectors) if mask is None else mask.count, len(request.queries))
 
 
+class ExhaustiveIndex(VectorIndex, Protocol):
+    """A `VectorIndex` that is also an `ExactIndex`."""
+
+    def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float: ...
+
+
 class ExhaustivePlanner(IndexPlanner):
     """The planner of an `ExactIndex`, which needs no post-filtering or rescoring."""
 
     is_exhaustive = True
 
-    def __init__(self, index: Any, vectors: Vectors | ScoredVectors, *, prunes_by_radius: bool = False) -> None:
-        """`index` is a `VectorIndex` and an `ExactIndex`."""
+    def __init__(
+        self, index: ExhaustiveIndex, vectors: Vectors | ScoredVectors, *, prunes_by_radius: bool = False
+    ) -> None:
         self.index = index
         self.vectors = vectors
         self.prunes_by_radius = prunes_by_radius

@@ -16,7 +16,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import numpy as np
 
@@ -24,6 +24,7 @@ from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_amo
 from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.defaults import NO_EFFORT, default_params
 from elanus.index.plans import (
+    ExhaustiveIndex,
     ExhaustivePlanner,
     IndexPlanner,
     PlanningIndex,
@@ -195,20 +196,20 @@ class PostFilter(IndexPlanner):
 class _PlainIndex(PlanningIndex):
     """Plans for an index that implements only the plug-in contract, or for none."""
 
-    def __init__(self, index: Any) -> None:
+    def __init__(self, index: VectorIndex | None) -> None:
         self._index = index
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
         if self._index is None:
             return IndexPlanner(vectors)
         if isinstance(self._index, ExactIndex):
-            return ExhaustivePlanner(self._index, vectors)
+            return ExhaustivePlanner(cast("ExhaustiveIndex", self._index), vectors)
         return PostFilter(self._index, vectors)
 
 
 def as_planning(index: object) -> PlanningIndex:
     """Return an index (None: no index) with the default plans, unless it has its own."""
-    return index if isinstance(index, PlanningIndex) else _PlainIndex(index)
+    return index if isinstance(index, PlanningIndex) else _PlainIndex(cast("VectorIndex | None", index))
 
 
 def choose_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:

@@ -1,4 +1,4 @@
-"""Notes in a request's profile how the planner searched a segment."""
+"""Notes in a request's profile how a segment was searched: the `way`, and the coarser and older `strategy`."""
 
 from __future__ import annotations
 
@@ -7,14 +7,17 @@ from typing import Final
 
 from elanus.base.telemetry.profile import Span, open_span
 from elanus.index.contract import ExactIndex, RowMask, SearchParams, VectorIndex
+from elanus.index.ways import Way
 
 GRAPH: Final = "graph"
 IVF: Final = "ivf"
 INTERIM: Final = "interim index"
+INTERIM_INDEX: Final = "INTERIM"
+"""The index type of every interim index."""
 UNVERIFIED_SCAN: Final = "scan until verified"
 """A scan of the codes in a graph's file, whose other parts are not yet verified or fetched."""
 UNVERIFIED_INDEX: Final = "UNVERIFIED_HNSW"
-"""The index type that a profile names meanwhile."""
+"""The index type that a profile names until the graph's file is verified."""
 POSTINGS: Final = "postings"
 SCAN: Final = "scan"
 SQ8_SCAN: Final = "sq8 scan"
@@ -22,16 +25,34 @@ TWO_BIT_SCAN: Final = "two-bit scan"
 THEN: Final = ", then "
 """Joins the strategies of a search that fell back from one to another."""
 _FAMILIES: Final = {"HNSW": GRAPH, "DISKANN": GRAPH, "IVF": IVF, "SCANN": IVF, "SPARSE": POSTINGS}
+_WAYS: Final = {
+    GRAPH: Way.POST_FILTERED_WALK,
+    IVF: Way.LISTS,
+    POSTINGS: Way.POSTINGS,
+    INTERIM: Way.INTERIM_TWO_BIT_SCAN,
+    UNVERIFIED_SCAN: Way.UNVERIFIED_SCAN,
+    SCAN: Way.BRUTE_FORCE,
+    SQ8_SCAN: Way.SQ8_SCAN,
+    TWO_BIT_SCAN: Way.TWO_BIT_SCAN,
+}
+"""The way of each strategy, unless its planner names another."""
 _QUERY_VALUES: Final = ("radius", "range_filter")
 
 
 def note_index_search(
-    index: VectorIndex, query_count: int, candidates: int, params: SearchParams, walked: str = ""
+    index: VectorIndex,
+    query_count: int,
+    candidates: int,
+    params: SearchParams,
+    walked: str = "",
+    way: Way | None = None,
 ) -> None:
     """Note that the index was asked for this many candidates for each query, and what a graph has `walked`."""
     if (span := open_span()) is None:
         return
-    _note_strategy(span, GRAPH if walked else _strategy_of(index))
+    if index.index_type == INTERIM_INDEX and isinstance(index, ExactIndex):
+        way = Way.POSTINGS
+    _note_strategy(span, GRAPH if walked else _strategy_of(index), way)
     numbers = {name: value for name, value in params.items() if type(value) in (int, float)}
     span.note(index=index.index_type, params={name: numbers[name] for name in numbers if name not in _QUERY_VALUES})
     if walked:
@@ -40,22 +61,25 @@ def note_index_search(
     span.count("attempts", 1)
 
 
-def note_scan(strategy: str, query_count: int, vectors: Sized, mask: RowMask | None) -> None:
+def note_scan(strategy: str, query_count: int, vectors: Sized, mask: RowMask | None, way: Way | None = None) -> None:
     """Note that each query was compared with all passing rows."""
     if (span := open_span()) is not None:
-        _note_strategy(span, strategy)
+        _note_strategy(span, strategy, way)
         span.count("scanned", query_count * (len(vectors) if mask is None else mask.count))
 
 
 def _strategy_of(index: VectorIndex) -> str:
     if index.index_type == UNVERIFIED_INDEX:
         return UNVERIFIED_SCAN
-    if index.index_type == "INTERIM" and not isinstance(index, ExactIndex):
+    if index.index_type == INTERIM_INDEX and not isinstance(index, ExactIndex):
         return INTERIM
     other = "exact index" if isinstance(index, ExactIndex) else "index"
     return next((family for word, family in _FAMILIES.items() if word in index.index_type), other)
 
 
-def _note_strategy(span: Span, strategy: str) -> None:
-    earlier = span.details.get("strategy", strategy).split(THEN)
-    span.note(strategy=THEN.join(dict.fromkeys((*earlier, strategy))))
+def _note_strategy(span: Span, strategy: str, way: Way | None) -> None:
+    """Add the strategy and the way to those that the search has used before."""
+    way = way or _WAYS.get(strategy, Way.OTHER_INDEX)
+    for key, name in (("strategy", strategy), ("way", way.value)):
+        earlier = span.details.get(key, name).split(THEN)
+        span.note(**{key: THEN.join(dict.fromkeys((*earlier, name)))})

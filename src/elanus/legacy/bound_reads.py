@@ -104,9 +104,9 @@ class BoundSearch:
 
     def _search(self, reader: SegmentReader, queries: np.ndarray) -> BestRows:
         vector = replace(self._plan.vector, queries=queries)
-        plan: Any = replace(self._plan, readers=[reader], parts={}, vector=vector, _candidates={}, _estimates={})
+        plan: Any = replace(self._plan, readers=[reader], parts={}, vector=vector, _shares=None, _cutoffs=None)
         run_steps(plan.read_segment(0, LoopBudget(inf)))
-        if not (plan.parts or plan._candidates or plan._estimates):
+        if not (plan.parts or plan._held):
             return BestRows(np.empty((1, 0), np.float32), np.empty((1, 0), np.int64))
         hits = plan.parts.get(0) or run_steps(plan._collect())
         return BestRows(hits.scores[None], hits.fields[LOCATIONS_ID].values[None])

@@ -27,7 +27,7 @@ from elanus.search.key_order_scan import scan_in_key_order
 from elanus.search.locations import take_fields
 from elanus.search.masks import without_nulls
 from elanus.search.merging.reduce import merge_hits, merging_us
-from elanus.search.plan import searches
+from elanus.search.plan import top_k
 from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.sizing import CHUNK_BYTES, SMALL_ROWS, check_response_size
 from elanus.segment.reader import SegmentReader
@@ -75,7 +75,7 @@ class SegmentSearch(NamedTuple):
         last = np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
         is_open = (hits.counts < self.vector.k) | (self._orders_ties & (nearest.scores[:, -1] == last))
         may_miss = (is_open & (nearest.rows[:, -1] >= 0)).any()
-        return min(searches.GROWTH * k, self.passing) if may_miss else 0
+        return min(top_k.GROWTH * k, self.passing) if may_miss else 0
 
     def hits(self, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
         """Convert the nearest rows to hits."""

@@ -42,9 +42,9 @@ def walks(monkeypatch: pytest.MonkeyPatch) -> list[SearchParams]:
     """The parameters of each walk."""
     noted: list[SearchParams] = []
 
-    def note(index: Any, query_count: int, k: int, params: SearchParams, walked: str) -> None:
+    def note(index: Any, query_count: int, k: int, params: SearchParams, *names: Any) -> None:
         noted.append(params)
-        profiling.note_index_search(index, query_count, k, params, walked)
+        profiling.note_index_search(index, query_count, k, params, *names)
 
     monkeypatch.setattr(kernel_plans, "note_index_search", note)
     return noted

@@ -27,7 +27,7 @@ from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.reads.search_plan import search_plan
 from elanus.nodes.streaming import sealed_sources, shard_plan, shard_reader
-from elanus.search.plan import searches
+from elanus.search.plan import sources
 from elanus.testing.harness.standalone import Options, World
 from elanus.wire.convert import encode_data
 from tests.nodes.node_calls import FIELDS, Client, python_values, row, rows, run
@@ -306,7 +306,7 @@ def test_a_scorer_keeps_only_its_last_mask(monkeypatch: pytest.MonkeyPatch) -> N
         await outcome(client, [0, 0], filter="id > 3", consistency=STRONG)
         assert mask() is None
 
-    monkeypatch.setattr(searches, "plan_with_effort", noted)
+    monkeypatch.setattr(sources, "plan_with_effort", noted)
     run(scenario)
 
 
@@ -355,7 +355,7 @@ def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, mo
         assert len(searched) == len(node.held)
         assert len(hand_offs) == shard_count
 
-    monkeypatch.setattr(searches, "plan_with_effort", plan_noting)
+    monkeypatch.setattr(sources, "plan_with_effort", plan_noting)
     run(scenario)
 
 

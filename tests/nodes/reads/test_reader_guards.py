@@ -28,7 +28,7 @@ from elanus.nodes.streaming.sealed_sources import SealedSources
 from elanus.nodes.streaming.shard_reader import ShardReader
 from elanus.search import pending
 from elanus.search.execute import SegmentExecutor
-from elanus.search.plan.searches import SegmentSearchPlan
+from elanus.search.plan import top_k
 from elanus.search.selection import Selection
 from elanus.testing.client import Client, row, rows
 from elanus.testing.harness.standalone import Options, World, play
@@ -169,7 +169,7 @@ async def lost_deletes(world: World) -> None:
         await get(client, 1)
 
 
-@guards(SegmentSearchPlan, "_choose", "if not open_", "if True")
+@guards(top_k, "collect_top_k", "if not unsettled", "if True")
 async def tie_at_the_limit(world: World) -> None:
     client = await create_sealed(world)
     await client.insert([row(key, vector=[1.0, 0.0]) for key in (9, 8, 7, 6, 5)])

@@ -43,7 +43,7 @@ from elanus.index.graphs.walk_codes import (
 from elanus.index.native.builder import pack_bitmap
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN, KernelGraph
 from elanus.index.nullable import take_non_null
-from elanus.index.scan.faiss_kernels import library, threads_set
+from elanus.index.scan.faiss_kernels import FaissGraph, library, threads_set
 from elanus.index.scan.refine import scalar_codes
 from elanus.index.scan_only import overflows
 from elanus.index.vectors import Vectors
@@ -120,7 +120,7 @@ def _spread_rows(values: np.ndarray, non_null: Bools, filler: int = 0) -> np.nda
     return spread
 
 
-def _insert_null_rows(graph: Any, non_null: Bools) -> None:
+def _insert_null_rows(graph: FaissGraph, non_null: Bools) -> None:
     """Give each row of a faiss graph over the non-null rows its number in the column."""
     faiss, links = library(), graph.hnsw
     numbers: Rows = np.append(np.flatnonzero(non_null), -1).astype(np.int32)  # The padding -1 stays.
@@ -137,7 +137,7 @@ def _insert_null_rows(graph: Any, non_null: Bools) -> None:
     graph.ntotal = storage.ntotal = len(non_null)
 
 
-def _serialize(graph: Any, arrays: dict[str, np.ndarray], trailer: Trailer) -> Sequence[memoryview]:
+def _serialize(graph: FaissGraph, arrays: dict[str, np.ndarray], trailer: Trailer) -> Sequence[memoryview]:
     body = write(graph, trailer)[:-1]
     sq8_offset = sum(part.nbytes for part in body) - trailer.row_count * trailer.dimension
     sq8_codes = Section(np.dtype(np.uint8).str, (trailer.row_count, trailer.dimension), sq8_offset)

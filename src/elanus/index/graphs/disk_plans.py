@@ -8,21 +8,31 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Final, Protocol
 
 from elanus.index.contract import BestRows, RowMask
-from elanus.index.graphs.kernel_plans import KernelPlanner
-from elanus.index.native.graph import KERNEL, KernelGraph
+from elanus.index.graphs.kernel_plans import KernelIndex, KernelPlanner
+from elanus.index.native.graph import KernelGraph
 from elanus.index.plans import Estimator, PlanCache, VectorSearch, VectorSearchPlan
 from elanus.index.rescoring import plan_rescored
 from elanus.index.vectors import Vectors
+from elanus.index.ways import KernelWays, Way
+
+_TWO_BIT_WAYS: Final = KernelWays(Way.TWO_BIT_WALK, Way.TWO_BIT_SCAN)
+_SQ8_WAYS: Final = KernelWays(Way.SQ8_ESTIMATES, Way.SQ8_ESTIMATES)
 
 
-class _CodePlanner(KernelPlanner):
-    """Takes the scores of a graph's codes for final, and never prefers the vectors."""
+class EstimableGraph(KernelIndex, Protocol):
+    """A graph whose codes can estimate scores."""
 
-    def __init__(self, index: Any, vectors: Vectors, graph: KernelGraph) -> None:
-        super().__init__(index, vectors)
+    def build_estimator(self, vectors: Vectors) -> Estimator: ...
+
+
+class _GraphEstimatePlanner(KernelPlanner):
+    """Returns approximate scores from a graph's codes, without rescoring. It never reads the vectors."""
+
+    def __init__(self, index: KernelIndex, vectors: Vectors, graph: KernelGraph) -> None:
+        super().__init__(index, vectors, _TWO_BIT_WAYS if graph.has_two_bits else _SQ8_WAYS)
         self._graph = graph
 
     def _vector_scan_us(self, passing: int, query_count: int) -> float:
@@ -38,7 +48,7 @@ class GraphEstimator:
 
     def __init__(
         self,
-        index: Any,
+        index: KernelIndex,
         vectors: Vectors,
         *,
         stored: Vectors,
@@ -46,7 +56,7 @@ class GraphEstimator:
         count_candidates: Callable[[int], int],
     ) -> None:
         self.stored = stored
-        self._planner = _CodePlanner(index, vectors, graph)
+        self._planner = _GraphEstimatePlanner(index, vectors, graph)
         self._count_candidates = count_candidates
         self._plans = PlanCache()
 
@@ -72,28 +82,28 @@ class GraphEstimator:
 
 
 class DiskPlanner(KernelPlanner):
-    """Searches by an estimator. It reads the whole file only for an exact search, or if the kernel or codes fail."""
+    """Searches by an estimator. It reads the whole file only for an exact search, or if the codes fail."""
 
-    def __init__(self, index: Any, vectors: Vectors, estimator: Estimator) -> None:
+    def __init__(self, index: KernelIndex, vectors: Vectors, estimator: Estimator) -> None:
         super().__init__(index, vectors)
         self._estimator = estimator
 
     def estimator(self) -> Estimator | None:
-        return self._estimator if KERNEL.entries else None
+        return self._estimator
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
-        self.is_provisional = not KERNEL.entries
-        if self.is_provisional:
-            return self._plan_without_kernel(request, mask)
         if (len(self.vectors) if mask is None else mask.count) <= request.k:
             return None
         return plan_rescored(self._estimator, request, mask)
 
     def plan_code_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        if not (self.index.scores_exactly or self.vectors.is_verified):  # The kernel's scan rescores any row.
+            self.is_provisional = True
+            return None
         scan = super().plan(request, mask)
         return scan and VectorSearchPlan(scan.cost_us, partial(_verify_and_run, self.index, scan))
 
 
-def _verify_and_run(index: Any, plan: VectorSearchPlan, request: VectorSearch) -> BestRows:
+def _verify_and_run(index: KernelIndex, plan: VectorSearchPlan, request: VectorSearch) -> BestRows:
     index.verify_all()
     return plan.run(request)

@@ -24,7 +24,7 @@ from elanus.index.graphs.hnsw import BYTES, create_empty_graph
 from elanus.index.graphs.sq8_fitness import sq8_ranks_well
 from elanus.index.native.builder import build_vamana
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN
-from elanus.index.scan.faiss_kernels import fill_graph, library, threads_set
+from elanus.index.scan.faiss_kernels import FaissGraph, fill_graph, library, threads_set
 from elanus.model.types import Metric
 
 SLACK: Final = 1.3
@@ -143,7 +143,7 @@ def _do_codes_rank_well(points: Floats) -> bool:
     return sq8_ranks_well(points, sample_dense(points, Metric.L2, SPOT_CHECK_QUERIES), Metric.L2)
 
 
-def _link_by_faiss(index: Any, points: Floats, degree: int) -> Ints32:
+def _link_by_faiss(index: FaissGraph, points: Floats, degree: int) -> Ints32:
     """Return the links (n, degree) of an HNSW graph with one level, which is Vamana's with an alpha of 1."""
     faiss = library()
     faiss.copy_array_to_vector(np.ones(1), index.hnsw.assign_probas)

@@ -22,7 +22,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 import numpy as np
@@ -55,11 +55,11 @@ from elanus.index.file import (
     write_with_refine_vectors,
 )
 from elanus.index.graphs.checked_rows import CheckedRows
-from elanus.index.graphs.disk_plans import DiskPlanner, GraphEstimator
+from elanus.index.graphs.disk_plans import GraphEstimator
 from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph, has_lost_recall
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
-from elanus.index.graphs.kernel_plans import KernelPlanner
+from elanus.index.graphs.kernel_plans import KernelIndex
 from elanus.index.graphs.slack import calibrate_slack, first_ef, slack_for
 from elanus.index.graphs.sq8_fitness import sq8_ranks_well
 from elanus.index.graphs.walk_codes import ROW_CHECKSUMS, SQ8_CODES, WALK_BASIS, WALK_CODES, find_walked_ranges
@@ -76,10 +76,10 @@ from elanus.index.native.graph import (
 )
 from elanus.index.parameters import INT32_MAX, IntegerParameter, Parameter, Setting
 from elanus.index.plans import Estimator, IndexPlanner, PlanningIndex
-from elanus.index.post_filter import PostFilter
 from elanus.index.scan.brute_force import best_among
 from elanus.index.scan.faiss_kernels import (
     LONG_BYTES,
+    FaissGraph,
     faiss_metric,
     fill_graph,
     library,
@@ -96,6 +96,7 @@ from elanus.index.scan.refine import (
     sets_candidates,
     with_native_quantizer,
 )
+from elanus.index.states import choose_planner
 from elanus.index.vectors import OwnVectors, Residency, Vectors, normalize, prepare
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -195,21 +196,26 @@ class HnswIndex(KernelSearchable, PlanningIndex):
             KERNEL.request()
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
-        if self.kernel_graph is None or not isinstance(vectors, Vectors):
-            return PostFilter(self, vectors)
+        return choose_planner(self, vectors)
+
+    def needs_estimates(self, vectors: Vectors) -> bool:
+        assert self.kernel_graph is not None
         is_verified = self.blocks is None or self.blocks.is_verified(0, self.size_bytes)
         can_estimate = WALK_CODES in self._trailer.sections or (self.kernel_graph.has_codes and not self.walks_column)
-        if can_estimate and (vectors.residency is Residency.DISK or not is_verified):
-            return DiskPlanner(self, vectors, self._build_estimator(self.kernel_graph, vectors))
-        return KernelPlanner(self, vectors)
+        return can_estimate and (vectors.residency is Residency.DISK or not is_verified)
 
-    def _build_estimator(self, graph: KernelGraph, vectors: Vectors) -> Estimator:
+    def build_estimator(self, vectors: Vectors) -> Estimator:
+        """Return what searches the graph by its two-bit codes, or by its SQ8 codes if the file has no others."""
+        graph = self.kernel_graph
+        assert graph is not None
         read, sections = partial(read_array, self._data, self._trailer), self._trailer.sections
         stored = vectors
         if ROW_CHECKSUMS in sections and vectors.is_local and not vectors.is_verified:
             stored = CheckedRows(vectors, read(ROW_CHECKSUMS))
         graph = graph.on_two_bits(read(WALK_CODES), read(WALK_BASIS)) if WALK_CODES in sections else graph.estimating()
-        return GraphEstimator(self, vectors, stored=stored, graph=graph, count_candidates=self._count_estimates)
+        return GraphEstimator(
+            cast("KernelIndex", self), vectors, stored=stored, graph=graph, count_candidates=self._count_estimates
+        )
 
     def _count_estimates(self, k: int) -> int:
         """Return how many of the best rows by their estimates include the best k."""
@@ -370,7 +376,7 @@ class HnswIndex(KernelSearchable, PlanningIndex):
 class LinkedGraph(NamedTuple):
     """A faiss `graph`, the `codes` that are its storage if it is quantized, and the bitmap of its `copies`."""
 
-    graph: Any
+    graph: FaissGraph
     codes: Any
     copies: np.ndarray | None
     trailer: Trailer
@@ -484,7 +490,7 @@ class HnswType(Declaration):
         return HnswIndex(self, data)
 
     def _calibrate(
-        self, graph: Any, values: Floats, trailer: Trailer, sample: Sample, copies: np.ndarray | None
+        self, graph: FaissGraph, values: Floats, trailer: Trailer, sample: Sample, copies: np.ndarray | None
     ) -> Trailer:
         """Return the trailer with the graph's calibration."""
         plain = _plain(trailer.metric)
@@ -562,7 +568,7 @@ def _wide_ladder(rank: int) -> Sequence[int]:
     return [*_ladder(rank), *(rank * ratio for ratio in EF_WIDE_RATIOS if rank * ratio <= EF_WIDE_MAX)]
 
 
-def with_storage(graph: Any, codes: Any, trailer: Trailer) -> Any:
+def with_storage(graph: FaissGraph, codes: Any, trailer: Trailer) -> Any:
     """Return the same graph with `codes` as its storage. `codes` must outlive it."""
     index = library().IndexHNSWFlat()
     index.d, index.ntotal, index.metric_type = trailer.dimension, trailer.row_count, graph.metric_type

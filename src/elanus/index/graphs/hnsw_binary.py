@@ -21,7 +21,7 @@ from elanus.index.contract import BestRows, Bytes
 from elanus.index.file import Trailer, map_faiss, write
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
 from elanus.index.parameters import Setting
-from elanus.index.scan.faiss_kernels import fill_graph, library, threads_set
+from elanus.index.scan.faiss_kernels import FaissIndex, fill_graph, library, threads_set
 from elanus.model.types import Metric
 
 GRAPH_METRICS: Final = frozenset({Metric.HAMMING, Metric.JACCARD})
@@ -43,7 +43,7 @@ class BitGraph:
         return nearest_bits(self._index, np.ascontiguousarray(queries, np.uint8), k, parameters)
 
 
-def nearest_bits(index: Any, queries: Bytes, k: int, parameters: Any) -> BestRows:
+def nearest_bits(index: FaissIndex, queries: Bytes, k: int, parameters: Any) -> BestRows:
     """Search a faiss binary graph as `BitGraph.search` does."""
     distances, rows = index.search(queries, max(k, parameters.efSearch), params=parameters)
     keys = np.where(rows < 0, _NOTHING, (distances.astype(np.int64) << _ROW_BITS) | rows)

@@ -9,13 +9,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
 from elanus.base.runtime.offload import INLINE_US_MAX
-from elanus.index.contract import BestRows, RowMask, SearchParams
-from elanus.index.native.graph import KERNEL, SLACK_EF_MAX, WALK_EFFORT, KernelGraph, KernelSearch, Widths
+from elanus.index.contract import BestRows, RowMask, SearchParams, VectorIndex
+from elanus.index.native.graph import KERNEL, SLACK_EF_MAX, WALK_EFFORT, KernelGraph, KernelSearch, Slack, Widths
 from elanus.index.plans import (
     MEMO_ENTRIES_MAX,
     NEARLY_ALL,
@@ -25,10 +25,11 @@ from elanus.index.plans import (
     VectorSearchPlan,
     estimate_scan_us,
 )
-from elanus.index.post_filter import PostFilter, plans_each_query
+from elanus.index.post_filter import plans_each_query
 from elanus.index.profiling import SQ8_SCAN, TWO_BIT_SCAN, note_index_search, note_scan
 from elanus.index.scan.brute_force import RowPart, pairs_cost_us
 from elanus.index.vectors import Vectors
+from elanus.index.ways import KernelWays, Way
 
 KERNEL_WIDENING_MAX: Final = 32
 """The most by which the graph kernel widens a walk beyond what the mask's selectivity suggests."""
@@ -38,6 +39,21 @@ USUAL_RANK_FACTOR: Final = 1.5
 """`Widths.usual_rank` over the expected rank of the k-th passing row."""
 FIRST_WIDTH_SHARE: Final = 0.75
 """A filtered walk starts with this share of the widening that the mask's selectivity suggests."""
+
+
+class KernelIndex(VectorIndex, Protocol):
+    """An index that is `KernelSearchable`, and has a graph for the kernel."""
+
+    kernel_graph: KernelGraph
+    null_count: int
+    walk_cost_factor: float
+    walks_column: bool
+
+    def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int: ...
+
+    def slack_for(self, k: int, rank: int | None, params: SearchParams) -> Slack: ...
+
+    def verify_all(self) -> None: ...
 
 
 class _WalkSize(NamedTuple):
@@ -52,14 +68,17 @@ class _WalkSize(NamedTuple):
 
 
 class KernelPlanner(IndexPlanner):
-    """Chooses between the walk and the scan of a graph. While the kernel cannot serve, it post-filters."""
+    """Chooses the cheapest of a graph's walk, the scan of its codes, and brute force.
+
+    The kernel must be compiled, and may read any vector. `ways` name the first two, by default as for a stored graph.
+    """
 
     vectors: Vectors
 
-    def __init__(self, index: Any, vectors: Vectors) -> None:
-        """`index` is a `VectorIndex` that is `KernelSearchable`, and has a `kernel_graph`."""
+    def __init__(self, index: KernelIndex, vectors: Vectors, ways: KernelWays | None = None) -> None:
         self.index = index
         self.vectors = vectors
+        self._ways = ways
         self._graph: KernelGraph | None = None
         self._row_count: int = len(vectors) - index.null_count
         self._all_rows_us = 0.0
@@ -71,8 +90,6 @@ class KernelPlanner(IndexPlanner):
         if passing <= request.k:
             return None
         graph = self._graph or self._describe_graph()
-        if graph is None:
-            return self._plan_without_kernel(request, mask)
         k, count = request.k, len(request.queries)
         rank = k * self._row_count / passing
         coded_us = graph.scan_us(k, passing)
@@ -101,30 +118,24 @@ class KernelPlanner(IndexPlanner):
         return self.plan(request, mask)
 
     def prepare_unfiltered(self, request: VectorSearch) -> Callable[[VectorSearch], BestRows]:
-        graph = self._describe_graph() if KERNEL.entries else None
-        if graph is None:
-            return PostFilter(self.index, self.vectors).prepare_unfiltered(request)
+        graph = self._graph or self._describe_graph()
         size = self._size_walk(request.k, request.k, request.params, is_filtered=False)
         return self._prepare_walk(graph, request, None, size, graph.rows_us(self._row_count))
 
-    def _describe_graph(self) -> KernelGraph | None:
-        """Return the graph with exact scores, or None if the kernel cannot search it yet."""
-        index, vectors = self.index, self.vectors
-        if not KERNEL.is_possible:
-            return None
-        # The kernel may read any vector, whereas post-filtering reads only the candidates'.
-        self.is_provisional = not (index.scores_exactly or vectors.is_verified)
-        if self.is_provisional:
-            return None
-        graph: KernelGraph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
+    def _describe_graph(self) -> KernelGraph:
+        """Return the graph with exact scores."""
+        index = self.index
+        graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(self.vectors)
         self._graph = graph.on_vectors() if index.walks_column else graph
         return self._graph
 
+    def _name_ways(self, graph: KernelGraph) -> KernelWays:
+        if self._ways is None:
+            self._ways = KernelWays(Way.SQ8_WALK if graph.walked_name == "sq8" else Way.VECTOR_WALK, Way.SQ8_SCAN)
+        return self._ways
+
     def _vector_scan_us(self, passing: int, query_count: int) -> float:
         return estimate_scan_us(self.vectors, passing, query_count)
-
-    def _plan_without_kernel(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
-        return None if request.is_exact else PostFilter(self.index, self.vectors).plan(request, mask)
 
     def _size_walk(self, k: int, rank: float, params: SearchParams, *, is_filtered: bool) -> _WalkSize:
         """Size the walk for k rows, of which the last is expected at this rank among all."""
@@ -179,7 +190,7 @@ class KernelPlanner(IndexPlanner):
         else:
             rows = mask.rows[part.slice_of(mask.count)]
         mask = RowMask.of_rows(rows, row_count)
-        note_scan(SQ8_SCAN, len(request.queries), self.vectors, mask)
+        note_scan(SQ8_SCAN, len(request.queries), self.vectors, mask, self._name_ways(graph).scan)
         return graph.scan(request.k, mask).run(request.queries)[0]
 
     def _run(
@@ -190,13 +201,10 @@ class KernelPlanner(IndexPlanner):
         walked: SearchParams | None,
         request: VectorSearch,
     ) -> BestRows:
-        """Search, without the kernel while that is being compiled. `walked` has the parameters of a walk."""
-        if not KERNEL.entries:
-            return (self._plan_without_kernel(request, mask) or self.plan_scan(request, mask)).run(request)
-        if walked is None:
-            note_scan(TWO_BIT_SCAN if graph.has_two_bits else SQ8_SCAN, len(request.queries), self.vectors, mask)
-        else:
-            note_index_search(self.index, len(request.queries), request.k, walked, graph.walked_name)
+        """Run a walk, which has the parameters `walked`, or a scan. Scan for the queries whose walk gives up."""
+        if not KERNEL.entries:  # Only for a planner that a program has made itself, without `choose_planner`.
+            return IndexPlanner(self.vectors).scan(mask, request)
+        self._note_search(graph, mask, walked, request)
         best, short = search.run(request.queries)
         if short:
             positions = np.flatnonzero(best.rows[:, -1] < 0)
@@ -205,3 +213,13 @@ class KernelPlanner(IndexPlanner):
             scan = by_vectors if by_vectors.cost_us + NUMPY_SETUP_US <= by_codes.cost_us else by_codes
             best.scores[positions], best.rows[positions] = scan.run(rest)
         return best
+
+    def _note_search(
+        self, graph: KernelGraph, mask: RowMask | None, walked: SearchParams | None, request: VectorSearch
+    ) -> None:
+        ways = self._name_ways(graph)
+        query_count = len(request.queries)
+        if walked is None:
+            note_scan(TWO_BIT_SCAN if graph.has_two_bits else SQ8_SCAN, query_count, self.vectors, mask, ways.scan)
+        else:
+            note_index_search(self.index, query_count, request.k, walked, graph.walked_name, ways.walk)

@@ -45,7 +45,7 @@ from elanus.index.inverted_file.list_ranges import UnverifiedLists
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.plans import IndexPlanner, PlanningIndex, VectorSearch
 from elanus.index.progress import report_progress
-from elanus.index.scan.faiss_kernels import faiss_metric, library, run_build_step, selector, threads_set
+from elanus.index.scan.faiss_kernels import FaissIndex, faiss_metric, library, run_build_step, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, sets_candidates, training_rows
 from elanus.index.vectors import FETCHED_BYTE_US, Vectors, prepare
 from elanus.model.types import Metric
@@ -164,7 +164,7 @@ class IvfType(Declaration):
             run_build_step(partial(index.add, prepare(values[start : start + step], metric)), values)
         return index
 
-    def _calibrate(self, index: Any, values: Floats, trailer: Trailer, query_count: int) -> tuple[Effort, ...]:
+    def _calibrate(self, index: FaissIndex, values: Floats, trailer: Trailer, query_count: int) -> tuple[Effort, ...]:
         coded = len(values) if self.is_coded(trailer.params) else 0
 
         def search(queries: np.ndarray, k: int, nprobe: int) -> BestRows:
@@ -174,7 +174,7 @@ class IvfType(Declaration):
         return calibrate_probes(search, sample, _probes_needed(index, sample), coded) if sample.truths else ()
 
 
-def _probes_needed(index: Any, sample: Sample) -> Rows:
+def _probes_needed(index: FaissIndex, sample: Sample) -> Rows:
     """Return the nprobe (q, largest rank) from which each query of the sample reaches each of its true rows."""
     faiss = library()
     lists, queries = faiss.extract_index_ivf(index), sample.queries

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import numpy as np
 
@@ -15,6 +15,7 @@ from elanus.index.profiling import SCAN, note_index_search, note_scan
 from elanus.index.rescoring import READ_ROW_US
 from elanus.index.scan.brute_force import best_among, search_rows, try_rescore
 from elanus.index.vectors import Vectors
+from elanus.index.ways import Way
 
 _ALL_LISTS: Final = {"nprobe": 1 << 16}
 LISTED_SCORES_MAX: Final = 256
@@ -27,13 +28,21 @@ def zero_nans(estimates: BestRows) -> BestRows:
     return estimates
 
 
+class ListIndex(VectorIndex, Protocol):
+    """An index of inverted lists. `parameters` is a faiss object."""
+
+    def prepare_parameters(self, params: SearchParams, mask: RowMask | None = None) -> Any: ...
+
+    def scan_lists(self, request: VectorSearch, count: int, parameters: Any) -> BestRows: ...
+
+
 class CodedVectors(Vectors):
     """A dense column as its index's codes approximate it. It implements `Estimator`."""
 
-    index: VectorIndex
+    index: ListIndex
     stored: Vectors
 
-    def __init__(self, index: VectorIndex, stored: Vectors) -> None:
+    def __init__(self, index: ListIndex, stored: Vectors) -> None:
         self.__dict__.update(index=index, stored=stored)  # Vectors is frozen
 
     def __len__(self) -> int:
@@ -61,7 +70,7 @@ class CodedVectors(Vectors):
         return search_rows(self.stored, queries, k, self.index.metric, mask.rows)
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
-        index, planner, k = self.index, _CodePlanner(self), request.k
+        index, planner, k = self.index, _ListEstimatePlanner(self), request.k
         if is_nearly_all(mask):
             params = planner.choose_first_attempt(request, mask).params
             request = request.with_params(params)
@@ -79,9 +88,9 @@ class CodedVectors(Vectors):
 class ListPlanner(PostFilter):
     """The planner of an `IvfIndex`. A scan of lists empties the CPU's cache, so each call around it is expensive."""
 
-    index: Any
+    index: ListIndex
 
-    def __init__(self, index: VectorIndex, vectors: Vectors | ScoredVectors) -> None:
+    def __init__(self, index: ListIndex, vectors: Vectors | ScoredVectors) -> None:
         super().__init__(index, vectors, bounds_fetches=True)
         self._prepared: dict[tuple[object, ...], tuple[int, Any]] = {}
         """The number of candidates and faiss's parameters, by the width and the parameters of an attempt."""
@@ -114,8 +123,8 @@ class ListPlanner(PostFilter):
         return CodedVectors(self.index, self.vectors)
 
 
-class _CodePlanner(ListPlanner):
-    """Takes the codes' scores for final."""
+class _ListEstimatePlanner(ListPlanner):
+    """Returns approximate scores from the lists' codes, without rescoring."""
 
     vectors: CodedVectors
 
@@ -127,7 +136,7 @@ class _CodePlanner(ListPlanner):
         return VectorSearchPlan(self.scan_us(request, mask), partial(self.scan, mask))
 
     def scan(self, mask: RowMask | None, request: VectorSearch) -> BestRows:
-        note_scan(SCAN, len(request.queries), self.vectors, mask)
+        note_scan(SCAN, len(request.queries), self.vectors, mask, Way.LISTS)
         return self.vectors.scan(request.queries, request.k, mask)
 
     def scan_us(self, request: VectorSearch, mask: RowMask | None) -> float:

@@ -17,7 +17,7 @@ from elanus.index.duplicates import find_originals
 from elanus.index.native.graph import KERNEL, SCRATCH_BYTES_MIN, link_fields, new_scratch, storage_fields
 from elanus.index.native.structs import BYTES, PATH_LEVELS, Graph, Insertion
 from elanus.index.progress import BuildProgress, report_progress
-from elanus.index.scan.faiss_kernels import library, run_build_step
+from elanus.index.scan.faiss_kernels import FaissGraph, library, run_build_step
 from elanus.model.types import Metric
 
 LEVEL_SEED: Final = 2016
@@ -41,12 +41,12 @@ class BaseGraph(NamedTuple):
     `new_rows` gives each of its rows the original that has the same vector now, or -1. No original occurs twice.
     """
 
-    graph: Any
+    graph: FaissGraph
     new_rows: Rows
 
 
 def build_graph(
-    index: Any, values: Floats, metric: Metric, threads: int, base: BaseGraph | None = None
+    index: FaissGraph, values: Floats, metric: Metric, threads: int, base: BaseGraph | None = None
 ) -> np.ndarray | None:
     """Add `values` to an empty, trained faiss HNSW index, over SQ8 codes or float32. The kernel must be ready.
 
@@ -76,7 +76,7 @@ def build_graph(
     return pack_bitmap(is_copy) if is_copy.any() else None
 
 
-def build_vamana(index: Any, points: Floats, entry: int, degree: int, threads: int) -> np.ndarray:
+def build_vamana(index: FaissGraph, points: Floats, entry: int, degree: int, threads: int) -> np.ndarray:
     """Return the links (n, degree) of distinct points by L2, padded with -1. The kernel must be ready.
 
     `index` is an empty, trained faiss HNSW index. It gives the encoding, the search list's size, and a row's slots.
@@ -133,7 +133,7 @@ def _without_rows_to_insert(base: BaseGraph, far: Rows) -> BaseGraph | None:
 
 
 def _link(
-    index: Any,
+    index: FaissGraph,
     values: Floats,
     metric: Metric,
     threads: int,
@@ -185,7 +185,7 @@ class _Build:
 
     def __init__(
         self,
-        index: Any,
+        index: FaissGraph,
         values: Floats,
         fields: dict[str, float],
         levels: np.ndarray,

@@ -21,7 +21,7 @@ from elanus.index.contract import BestRows, RowMask, SearchParams
 from elanus.index.native import structs
 from elanus.index.native.structs import BFLOAT16, BYTES, FLOAT16, FLOAT32, INT8, TWO_BITS, Graph, Request, Walk
 from elanus.index.scan.brute_force import SPARSE_SHARE
-from elanus.index.scan.faiss_kernels import library
+from elanus.index.scan.faiss_kernels import FaissGraph, library
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -152,7 +152,7 @@ class KernelGraph:
 
     @classmethod
     def of(
-        cls, index: Any, exact: Any, metric: Metric, alive: object, norm_max: float = math.inf
+        cls, index: FaissGraph, exact: Any, metric: Metric, alive: object, norm_max: float = math.inf
     ) -> KernelGraph | None:
         """Describe a faiss HNSW index, or return None if the kernel cannot read its storage.
 
@@ -282,6 +282,14 @@ class KernelSearchable:
     """The factor on the estimated cost of a walk. Tests lower it, so that even a tiny graph is walked."""
     walks_column = False
     """Whether the codes misrank, so that only a walk on the column's vectors keeps the recall."""
+    scores_exactly: bool
+
+    def needs_estimates(self, vectors: Vectors) -> bool:
+        """Return whether searches should estimate scores from the codes, since these vectors or the file are cold."""
+        return False
+
+    def verify_all(self) -> None:
+        """Verify the parts of the file that are not verified yet. Raises CorruptedError."""
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
         """Return the first pool of a top-k walk for the `rank` nearest rows; for None, what `params` ask for."""
@@ -292,7 +300,7 @@ class KernelSearchable:
         return Slack()
 
 
-def link_fields(index: Any, metric: Metric) -> dict[str, float]:
+def link_fields(index: FaissGraph, metric: Metric) -> dict[str, float]:
     """Describe the shape and the links of a faiss HNSW index."""
     links = index.hnsw
     return {

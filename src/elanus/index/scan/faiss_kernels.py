@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from types import ModuleType
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -27,6 +27,25 @@ T = TypeVar("T")
 
 LONG_BYTES: Final = 16 * MIB
 """From this size of its vectors, a build takes seconds, and runs in steps (`run_build_step`)."""
+
+
+class FaissIndex(Protocol):
+    """What Elanus uses of a faiss index, which has `ntotal` vectors of `d` dimensions. faiss has no type stubs."""
+
+    d: int
+    ntotal: int
+    metric_type: int
+
+    def add(self, vectors: np.ndarray) -> None: ...
+
+    def search(self, queries: np.ndarray, k: int, params: object = None) -> tuple[np.ndarray, Rows]: ...
+
+
+class FaissGraph(FaissIndex, Protocol):
+    """A faiss HNSW index. `hnsw` holds the links, and `storage` is the index that holds the vectors or their codes."""
+
+    hnsw: Any
+    storage: Any
 
 
 @cache
@@ -75,7 +94,7 @@ def threads_set(threads: int) -> Iterator[None]:
         initialize_thread(before)
 
 
-def fill_graph(index: Any, vectors: Floats | Bytes) -> None:
+def fill_graph(index: FaissGraph, vectors: Floats | Bytes) -> None:
     """Add all vectors to an empty faiss graph, as one step of a build."""
     run_build_step(partial(index.add, vectors), vectors)
 

@@ -19,10 +19,10 @@ from elanus.base.limits import MIB
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Bytes, Floats, RowMask, SearchParams
 from elanus.index.declaration import FLOAT_METRICS
-from elanus.index.graphs.kernel_plans import KernelPlanner
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN, KernelGraph, KernelSearchable
 from elanus.index.plans import IndexPlanner, PlanningIndex
 from elanus.index.scan.brute_force import search_exact
+from elanus.index.states import choose_planner
 from elanus.index.vectors import BLOCK_FLOATS, SAFE_SQUARE_MAX, Vectors, prepare
 from elanus.model.types import Metric
 
@@ -174,7 +174,7 @@ class CodeScan(KernelSearchable, PlanningIndex):
         self.kernel_graph = KernelGraph.of_codes(rows, codes.middle, codes.step, vectors, codes.metric, norm_max)
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
-        return KernelPlanner(self, self._vectors)
+        return choose_planner(self, self._vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         return search_exact(self._vectors, queries, k, self.metric, mask)

@@ -256,7 +256,7 @@ class GroupCollector:
                 costs = -candidates.scores if self._search.larger_is_better else candidates.scores
                 last = np.where(is_row, costs, -np.inf)[lines].argmax(axis=1)
             depths[lines, last] = candidates.depth
-        matrices = [candidates.scores, candidates.locations, depths]
+        matrices: list[np.ndarray] = [candidates.scores, candidates.locations, depths]
         if candidates.elements is not None:
             matrices.append(candidates.elements)
         return [queries[is_row.nonzero()[0]], *[matrix[is_row] for matrix in matrices]]

@@ -188,7 +188,7 @@ class Round:
         return self._build_searches(self._drop_costly_masks(batches))
 
     def _find_units(self, entries: Rows) -> Rows:
-        return self._search.unit_of[self._entries.locations[entries] >> ROW_BITS]
+        return self._search.unit_of.take(self._entries.locations[entries] >> ROW_BITS)
 
     def _find_reaches(self, frontiers: Rows, units: Rows) -> Rows:
         """Return, for each frontier, the last place up to which its unit has given all rows."""

@@ -1,0 +1,64 @@
+"""Chooses the planner for the state of a segment's vector field. This is the only place where state decides a way.
+
+A planner then compares costs, and may rely on its state: the planners of the graph kernel, for example, assume that the
+kernel is compiled. When each index chose its planner and each planner checked readiness, nobody could tell which search
+would run.
+"""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from elanus.index.columns.whole_query_scan import ScoredVectors
+from elanus.index.contract import VectorIndex
+from elanus.index.graphs.disk_plans import DiskPlanner, EstimableGraph
+from elanus.index.graphs.kernel_plans import KernelIndex, KernelPlanner
+from elanus.index.native.graph import KERNEL, KernelSearchable
+from elanus.index.plans import IndexPlanner
+from elanus.index.post_filter import PostFilter, as_planning
+from elanus.index.profiling import INTERIM_INDEX, UNVERIFIED_INDEX
+from elanus.index.vectors import Vectors
+from elanus.index.ways import KernelWays, SegmentState, Way
+
+_INTERIM_WAYS: Final = KernelWays(Way.INTERIM_WALK, Way.INTERIM_SQ8_SCAN)
+
+
+def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> SegmentState:
+    """Return the state of a field that has these vectors and this index, which may be an interim one."""
+    if index is None:
+        return SegmentState.UNINDEXED
+    if index.index_type == UNVERIFIED_INDEX:
+        return SegmentState.UNVERIFIED
+    is_interim = index.index_type == INTERIM_INDEX
+    if not (isinstance(index, KernelSearchable) and index.kernel_graph is not None and isinstance(vectors, Vectors)):
+        return SegmentState.GROWING if is_interim else SegmentState.OTHER_INDEX
+    if not KERNEL.entries:
+        return SegmentState.KERNEL_NOT_READY
+    if is_interim:
+        return SegmentState.GROWING
+    if index.needs_estimates(vectors):
+        return SegmentState.BEYOND_MEMORY
+    if index.scores_exactly or vectors.is_verified:
+        return SegmentState.IN_MEMORY
+    return SegmentState.KERNEL_NOT_READY
+
+
+def choose_planner(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+    """Return the planner for the field's state. If it `is_provisional`, choose again for the next search."""
+    if not isinstance(index, KernelSearchable):
+        return as_planning(index).planner(vectors)
+    graph = cast("KernelIndex", index)
+    if index.kernel_graph is None or not isinstance(vectors, Vectors):
+        return PostFilter(graph, vectors)
+    match find_state(graph, vectors):
+        case SegmentState.GROWING:
+            return KernelPlanner(graph, vectors, _INTERIM_WAYS)
+        case SegmentState.IN_MEMORY:
+            return KernelPlanner(graph, vectors)
+        case SegmentState.BEYOND_MEMORY:
+            return DiskPlanner(graph, vectors, cast("EstimableGraph", index).build_estimator(vectors))
+    # Post-filtering reads only the vectors of its candidates, and faiss walks for it until the kernel is compiled.
+    planner = PostFilter(graph, vectors)
+    planner.is_cheaper_for_fewer = index.kernel_graph.has_links
+    planner.is_provisional = KERNEL.is_possible
+    return planner

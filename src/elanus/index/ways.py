@@ -1,0 +1,56 @@
+"""The states that a segment's vector field can be in, and the ways in which it is searched.
+
+`states.choose_planner` maps a state to its planner, which chooses among that state's ways by cost. Brute force is open
+to every state. A way has this one name in the code, in EXPLAIN's `way` and in the table of `internals/indexes.md`.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+from typing import NamedTuple
+
+
+class SegmentState(StrEnum):
+    """What a search can use for one vector field of a segment."""
+
+    UNINDEXED = auto()
+    """The field has no index, and no interim index either."""
+    GROWING = auto()
+    """An interim index serves, because the rows are growing or their index is not built yet."""
+    UNVERIFIED = auto()
+    """The graph is built, but its file is not yet verified or fetched."""
+    KERNEL_NOT_READY = auto()
+    """The graph kernel is not compiled, or the vectors that it would read are not yet verified."""
+    IN_MEMORY = auto()
+    """The graph kernel may read the graph and the vectors at random."""
+    BEYOND_MEMORY = auto()
+    """The graph's links and codes are in memory, and reading a vector may read the disk."""
+    OTHER_INDEX = auto()
+    """The index is not for the graph kernel, and has one planner of its own."""
+
+
+class Way(StrEnum):
+    """How a search finds the nearest rows of one segment."""
+
+    BRUTE_FORCE = auto()
+    INTERIM_SQ8_SCAN = auto()
+    INTERIM_TWO_BIT_SCAN = auto()
+    INTERIM_WALK = auto()
+    UNVERIFIED_SCAN = auto()
+    POST_FILTERED_WALK = auto()
+    SQ8_WALK = auto()
+    VECTOR_WALK = auto()
+    SQ8_SCAN = auto()
+    TWO_BIT_WALK = auto()
+    TWO_BIT_SCAN = auto()
+    SQ8_ESTIMATES = auto()
+    LISTS = auto()
+    POSTINGS = auto()
+    OTHER_INDEX = auto()
+
+
+class KernelWays(NamedTuple):
+    """The names of the graph kernel's walk and scan in one state."""
+
+    walk: Way
+    scan: Way

@@ -1,0 +1,52 @@
+"""What the segments that have been searched tell the others: a row that scores worse than k known rows is no hit.
+
+Both bounds only save work, and never change the hits, so it does not matter in which order segments finish. Only a
+segment without repeated keys can set one, because k of its rows are k distinct hits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import gt, lt
+
+import numpy as np
+
+from elanus.index.contract import BestRows
+
+
+class Cutoffs:
+    """The k-th best score of each query in any one segment so far. It drops segments whose best rows are worse."""
+
+    __slots__ = ("_k", "_larger_is_better", "_scores")
+
+    def __init__(self, k: int, larger_is_better: bool) -> None:
+        self._k = k
+        self._larger_is_better = larger_is_better
+        self._scores: Sequence[float] = ()
+
+    def admit(self, nearest: BestRows, may_repeat_keys: bool) -> bool:
+        """Return whether one of a segment's nearest rows may be a hit. If so, tighten the cutoffs by its k-th rows."""
+        is_worse, better = (lt, max) if self._larger_is_better else (gt, min)
+        cutoffs = self._scores
+        if cutoffs and all(map(is_worse, nearest.scores[:, 0].tolist(), cutoffs)):
+            return False
+        if not may_repeat_keys and nearest.rows.shape[1] == self._k and nearest.is_full:
+            last = nearest.scores[:, -1].tolist()
+            self._scores = list(map(better, cutoffs, last)) if cutoffs else last
+        return True
+
+
+class ScoreFloor:
+    """The `score` that a row must exceed to be a hit of one sparse query. Posting lists skip rows at or below it."""
+
+    __slots__ = ("_k", "score")
+
+    def __init__(self, k: int) -> None:
+        self._k = k
+        self.score = -np.inf
+
+    def raise_by(self, nearest: BestRows) -> None:
+        """Raise the floor by the nearest rows of a segment without repeated keys, if those are k rows of one query."""
+        if nearest.rows.shape == (1, self._k) and nearest.is_full:
+            # Just below the worst score, because a row that ties with it may have a smaller key.
+            self.score = max(self.score, float(np.nextafter(nearest.scores[0, -1], np.float32(-np.inf))))

@@ -1,0 +1,158 @@
+"""The steps that search sources, which are the passing rows of one segment each.
+
+A source in memory gives exact scores. One whose vectors are on disk only estimates them from its codes, and the
+estimates of all such sources are rescored together (`index.rescoring`). Rescoring each alone would read the disk in
+proportion to the number of segments.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from elanus.base.runtime.offload import HIT_US, LoopBudget
+from elanus.base.telemetry.profile import stage
+from elanus.index.contract import BestRows
+from elanus.index.effort import apply_effort, plan_with_effort
+from elanus.index.planner import VectorSearch
+from elanus.index.rescoring import READ_ROW_US, EstimatedRows
+from elanus.index.splitting import split_search
+from elanus.model.reads import VectorQuery
+from elanus.search.candidates import Candidates, Source, locate_nearest, rescore_sources
+from elanus.search.cutoffs import ScoreFloor
+from elanus.search.plan.drivers import SEGMENT_US, Steps, run_together
+from elanus.search.profiling import note_vector_search
+from elanus.segment.reader import SegmentReader
+
+TRIMMED_SIZE_MIN: Final = 256
+"""The fewest results (queries times k) from which a range search drops its padding. Below, dropping costs more."""
+_NO_BUDGET: Final = LoopBudget(-1.0)
+
+
+class SourceSearcher(msgspec.Struct, kw_only=True):
+    """Searches the sources of one read. `request` is the search of `vector` as indexes take it.
+
+    A step may split its search among `threads` threads, of which `count_idle_threads` says how many are free.
+    """
+
+    readers: Sequence[SegmentReader]
+    vector: VectorQuery
+    request: VectorSearch
+    threads: int
+    count_idle_threads: Callable[[], int] | None
+    are_vectors_on_disk: bool
+    _floor: ScoreFloor | None = None
+
+    def is_estimated(self, source: Source) -> bool:
+        """Return whether the source is searched by `estimate`, and not by `score`."""
+        return self.are_vectors_on_disk and source.scorer.codes is not None
+
+    def search(self, sources: Sequence[Source], queries: np.ndarray, depth: int) -> Steps[Candidates]:
+        """Return the `depth` nearest rows of one source, or of several that are all estimated."""
+        request = self.request.for_queries(queries, depth)
+        if self.is_estimated(sources[0]):
+            return self._estimate_and_rescore(sources, request)
+        return self.find_candidates(sources[0], request)
+
+    def search_again(self, shallow: Candidates, request: VectorSearch) -> Steps[Candidates]:
+        """Return the candidates of another search of the sources that `shallow` came from."""
+        if shallow.are_rescored:
+            return self._estimate_and_rescore(shallow.sources, request)
+        return self.find_candidates(shallow.sources[0], request)
+
+    # --- exact scores -----------------------------------------------------------------------------------------------
+    def find_candidates(
+        self, source: Source, request: VectorSearch, budget: LoopBudget = _NO_BUDGET
+    ) -> Steps[Candidates]:
+        """Return the rows of `score` as candidates. In a grouped search they have a frontier unless no row is left."""
+        nearest = yield from self.score(source, request, budget)
+        needed_count = 0 if self.vector.grouping is None else source.passing
+        return locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys, needed_count)
+
+    def score(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
+        """Return the source's `request.k` nearest rows, and one more if a tie would have to be broken by key."""
+        may_repeat_keys = self.readers[source.position].may_repeat_keys
+        k = min(request.k + may_repeat_keys, source.passing)
+        floor = self._find_floor() if source.scorer.planner.index_planner.prunes_by_radius else None
+        if floor is not None and floor.score > (-np.inf if self.vector.radius is None else self.vector.radius):
+            request = replace(request, k=k, params={**request.params, "radius": floor.score})
+        elif k != request.k:
+            request = request.for_queries(request.queries, k)
+        nearest = yield from self._find_nearest(source, request, budget)
+        if floor is not None and not may_repeat_keys:
+            floor.raise_by(nearest)
+        if self.vector.radius is not None and nearest.rows.size >= TRIMMED_SIZE_MIN:
+            return _trim_padding(nearest)
+        return nearest
+
+    def _find_floor(self) -> ScoreFloor | None:
+        """Return the floor that the sparse segments share, if the read has one query that ranks by score alone."""
+        if self._floor is None and len(self.vector.queries) == 1 and self.vector.is_plain:
+            self._floor = ScoreFloor(self.vector.k)
+        return self._floor
+
+    def _find_nearest(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
+        """Plan the search, and run it inline if the budget covers it, or else on as many threads as it is worth."""
+        planner = source.scorer.planner
+        queries = request.queries
+        with stage("vector_search", k=request.k) as span:
+            if span is not None:
+                note_vector_search(span, self.readers[source.position], self.vector)
+            if self.vector.is_merged:  # A scan is cheaper for many queries, and would find other rows than an index.
+                single = request.for_queries(queries[:1], request.k)
+                plan = plan_with_effort(planner, single, source.mask)
+                plan = plan._replace(cost_us=plan.cost_us * len(queries))
+            else:
+                plan = plan_with_effort(planner, request, source.mask)
+            cost_us = SEGMENT_US + plan.cost_us + HIT_US * request.k * len(queries)
+            if budget.covers(cost_us):
+                return plan.run(request)
+            idle_threads = self.threads if self.count_idle_threads is None else self.count_idle_threads()
+            split = split_search(plan._replace(cost_us=cost_us), request, self.threads, idle_threads)
+            if split is None:
+                nearest: BestRows = yield cost_us, partial(plan.run, request)
+                return nearest
+            parts = yield cost_us, split.calls
+            joined: BestRows = yield HIT_US * sum(part.rows.size for part in parts), partial(split.join, parts)
+            return joined
+
+    # --- estimates --------------------------------------------------------------------------------------------------
+    def estimate(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:
+        """Return the rows that may be among the source's k nearest, with scores from their codes."""
+        codes = source.scorer.codes
+        assert codes is not None
+        request = apply_effort(source.scorer.planner.index, request)
+        with stage("vector_search", k=request.k) as span:
+            if span is not None:
+                note_vector_search(span, self.readers[source.position], self.vector)
+            plan = codes.plan(request, source.mask)
+            estimates: BestRows = yield SEGMENT_US + plan.cost_us, partial(plan.run, request)
+        return EstimatedRows.of(codes, estimates, request, source.mask)
+
+    def rescore(
+        self, sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch
+    ) -> Steps[Candidates]:
+        """Return the top k of all these sources by exact scores, given the estimates of each."""
+        cost_us = READ_ROW_US * sum(estimated.best.rows.size for estimated in estimates)
+        with stage("rescore", segments=len(sources)):
+            candidates: Candidates = yield cost_us, partial(rescore_sources, sources, estimates, request)
+        return candidates
+
+    def _estimate_and_rescore(self, sources: Sequence[Source], request: VectorSearch) -> Steps[Candidates]:
+        estimates = yield from run_together([self.estimate(source, request) for source in sources])
+        return (yield from self.rescore(sources, estimates, request))
+
+
+def _trim_padding(nearest: BestRows) -> BestRows:
+    """Drop the columns that hold only padding, except one, which shows that no row is left."""
+    rows = nearest.rows
+    width = 1 + bisect_left(range(rows.shape[1]), True, key=lambda column: bool(rows[:, column].max() < 0))
+    if width >= rows.shape[1]:
+        return nearest
+    return BestRows(nearest.scores[:, :width].copy(), rows[:, :width].copy())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,13 +10,16 @@ from typing import Final
 
 LIMITS: Final = ("memory.max", "memory.limit_in_bytes")
 
+_GROUP_NUMBERS = itertools.count()
+"""A comparison runs two servers at once, each in its own group."""
+
 
 def create_cgroup(bytes_max: int) -> Path | None:
     """Create a memory cgroup below this process's. Return None if that is not possible."""
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         _, kinds, name = line.split(":", 2)
         base = Path("/sys/fs/cgroup") / kinds / name.strip("/")
-        group = base / f"elanus-bench-{os.getpid()}"
+        group = base / f"elanus-bench-{os.getpid()}-{next(_GROUP_NUMBERS)}"
         if kinds not in ("", "memory") or not base.is_dir():
             continue
         try:

@@ -1,4 +1,4 @@
-"""Only the pages that the page cache lacks are prefetched, and all of them wherever it does not say which."""
+"""A read of many rows prefetches only those that the page cache lacks, and all wherever it does not say which."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def map_rows(path: Path) -> np.ndarray:
     return np.frombuffer(local_files().map(str(path)), np.float32).reshape(ROWS, -1)
 
 
-@pytest.mark.parametrize("count", [3, 40, 1000])
+@pytest.mark.parametrize("count", [17, 40, 1000])
 @pytest.mark.parametrize("missing_share", [0, 0.1, 1])
 @pytest.mark.parametrize("reader", ["vectors", "verified blocks", "unverified blocks"])
 def test_exactly_the_rows_with_a_missing_page_are_prefetched(

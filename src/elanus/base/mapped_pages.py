@@ -1,7 +1,8 @@
-"""Prefetches the pages of a mapped file that the page cache lacks.
+"""Finds the ranges of a mapped file that the page cache lacks, so that only those are prefetched.
 
 A prefetch is a system call for each range, even if the range is cached. The page cache reports on a whole span in one
-call, so a read of many cached rows costs next to nothing. Where it cannot be asked, every range is prefetched.
+call, so a read of many cached rows costs next to nothing. To ask about a single range costs more than to prefetch it.
+So few or widely scattered ranges are all prefetched, as they are wherever the page cache cannot be asked.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ import numpy.typing as npt
 from elanus.base.platform import SYSTEM
 
 FEW_RANGES: Final = 16
-"""Up to this many ranges, asking about each is cheaper than array operations."""
+"""Up to this many ranges, prefetching each is cheaper than the array operations that select them."""
 PAGES_PER_RANGE_MAX: Final = 64
-"""A report on this many pages costs about as much as one system call from Python."""
+"""A report on this many pages costs about as much as one prefetch."""
 
 
 class MappedPages:
@@ -31,14 +32,8 @@ class MappedPages:
     def _can_ask(self) -> bool:
         return SYSTEM.reports_cached_pages(self._address)
 
-    def prefetch(self, start: int, stop: int) -> None:
-        """Start reading the bytes [start, stop), unless they are cached."""
-        address, length = self._address + start, stop - start
-        if not self._can_ask or 0 in SYSTEM.cached_pages(address, length):
-            SYSTEM.prefetch_mapped(address, length)
-
     def select_uncached(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> npt.NDArray[np.intp]:
-        """Return the indexes of the ranges that may need `prefetch`: all, unless one report on their span is cheap."""
+        """Return the indexes of the ranges to prefetch: all, unless one report on their span is cheap."""
         low, high = int(starts.min()), int(stops.max())
         if not self._can_ask or high - low > PAGES_PER_RANGE_MAX * PAGESIZE * len(starts):
             return np.arange(len(starts))

@@ -252,12 +252,12 @@ class Vectors:
 
     def prefetch(self, rows: Rows) -> None:
         """Start reading these rows from disk, all at once and without those around them. `take` reads one by one."""
-        pages, row_bytes = self._pages, self.values.strides[0]
+        address, row_bytes = self.values.ctypes.data, self.values.strides[0]
         if len(rows) > FEW_RANGES:
             starts = rows.astype(np.int64) * row_bytes
-            rows = rows[pages.select_uncached(starts, starts + row_bytes)]
+            rows = rows[self._pages.select_uncached(starts, starts + row_bytes)]
         for row in rows.tolist():
-            pages.prefetch(row * row_bytes, (row + 1) * row_bytes)
+            SYSTEM.prefetch_mapped(address + row * row_bytes, row_bytes)
 
     @cached_property
     def _pages(self) -> MappedPages:

@@ -22,6 +22,7 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB
 from elanus.base.mapped_pages import FEW_RANGES, MappedPages
+from elanus.base.platform import SYSTEM
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, buffers
 
@@ -140,10 +141,10 @@ class BlockVerifier:
         """Start reading the bytes [start, stop) from disk, and the others that `verify` would read."""
         if self.pending_bytes(start, stop):
             start, stop = start - start % BLOCK_BYTES, min(stop + -stop % BLOCK_BYTES, len(self._body))
-        self._pages.prefetch(start, stop)
+        SYSTEM.prefetch_mapped(self._address + start, stop - start)
 
     def prefetch_ranges(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> None:
-        """Like `prefetch` for many ranges."""
+        """Like `prefetch` for those of many ranges that may not be cached."""
         if len(starts) > FEW_RANGES:
             if self.is_verified(int(starts.min()), int(stops.max())):
                 selected = self._pages.select_uncached(starts, stops)

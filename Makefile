@@ -35,6 +35,9 @@ CORE_WORKERS_MAX := 8
 SERVED := tests/client tests/clients tests/reads tests/lifecycle tests/wire/rest tests/vector_types \
 	tests/access/test_authorization_served.py tests/access/test_oidc.py tests/bad_input/test_requests.py \
 	tests/functions/test_models_served.py tests/quotas/test_server.py
+CI_TARGETS := test-single-core test-rest test-extended test-timed test-concurrent test-workers test-older-client
+# Options of the runs that repeat the client suites. `make ci` repeats a third of the modules, chosen by the commit.
+REPEATS :=
 # Which extended tests run; `make test-long` lifts the restriction.
 TIER := extended and not soak
 
@@ -99,11 +102,16 @@ test-rest: $(READY_TESTS) ## The other tests that need neither; part of `make ci
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: test-single-core test-rest test-extended test-timed test-concurrent test-workers test-older-client ## What CI runs after `make test`: the other short tests, extended tests, a cluster, brokers, the wheel
+ci: ## What CI runs after `make test`: the other short tests, extended tests, a cluster, brokers, the wheel
+	@status=0; summary=; for target in $(CI_TARGETS); do \
+		started=$$(date +%s); outcome=passed; \
+		$(MAKE) REPEATS=--third-of-modules=$$(git rev-parse HEAD) $$target || { status=1; outcome=FAILED; }; \
+		summary="$$summary== $$target: $$outcome after $$((($$(date +%s) - started + 30) / 60)) min\n"; \
+	done; printf "$$summary"; exit $$status
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, the short tests on the newest Python: hours
 	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
-	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare test-newest-python
+	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-workers test-older-client test-bare test-newest-python
 	@CI=1 $(PY) tools/test_brokers.py --clusters
 	@$(PY) tools/check_wheel.py --all
 	@$(PY) tools/check_environments.py pipelines
@@ -148,11 +156,11 @@ test-waiting: test-serial
 test-newest: test-older-client
 
 test-workers: $(READY_TESTS) ## Client-facing tests through a read worker, which a server has from four cores on; Linux only; part of `make ci`
-	@TEST_READ_WORKER=1 $(PY) -m pytest $(WORKERS) -m "not extended" $(SERVED)
+	@TEST_READ_WORKER=1 $(PY) -m pytest $(WORKERS) $(REPEATS) -m "not extended" $(SERVED)
 
 test-older-client: $(READY_OLDER) ## Client-facing tests with pymilvus 2.6 in the server, in the client and in both; part of `make ci`
-	@ELANUS_OTHER_CLIENT=$(OLDER) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
-	@ELANUS_OTHER_CLIENT=$(PY) $(OLDER) -m pytest $(WORKERS) -m "not extended" tests/client tests/clients tests/wire tests/bad_input tests/reads tests/access/test_authorization_matrix.py
+	@ELANUS_OTHER_CLIENT=$(OLDER) $(PY) -m pytest $(WORKERS) $(REPEATS) -m "not extended" tests/clients
+	@ELANUS_OTHER_CLIENT=$(PY) $(OLDER) -m pytest $(WORKERS) $(REPEATS) -m "not extended" tests/client tests/clients tests/wire tests/bad_input tests/reads tests/access/test_authorization_matrix.py
 
 test-versions: $(READY_DEV) ## Smoke-test every feature with the lowest and the newest versions of all dependencies; part of `make ci`
 	@$(PY) tools/check_environments.py lowest newest

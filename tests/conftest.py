@@ -8,6 +8,7 @@ import os
 import re
 import sys
 import time
+import zlib
 from collections.abc import Callable, Generator, Iterator, ValuesView
 from functools import cache
 from pathlib import Path
@@ -62,6 +63,10 @@ def pytest_xdist_auto_num_workers() -> int:
     return max(1, min(WORKERS_A_CORE * available_cores(), machine_memory_bytes() // WORKER_BYTES))
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--third-of-modules", metavar="SEED", help="run every third module, starting where this text says")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Hypothesis looks for what refers to its own generator, and cannot see objects that `gc.freeze` has exempted."""
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
@@ -111,6 +116,14 @@ def mark_unsampled_cases(items: list[pytest.Item]) -> None:
                 item.add_marker(pytest.mark.soak)
 
 
+def keep_third_of_modules(config: pytest.Config, items: list[pytest.Item], seed: str) -> None:
+    """Deselect two of every three modules. A module stays whole, since its tests share servers."""
+    modules = sorted({item.path for item in items})
+    kept = set(modules[zlib.crc32(seed.encode()) % min(3, max(1, len(modules))) :: 3])
+    config.hook.pytest_deselected(items=[item for item in items if item.path not in kept])
+    items[:] = [item for item in items if item.path in kept]
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect tests whose message broker is not configured, then group and order the rest for `--dist loadgroup`.
 
@@ -118,6 +131,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     test run first, so that none delays the end of the run; other `apart` tests run last and fill the gaps.
     """
     mark_unsampled_cases(items)
+    if seed := config.getoption("--third-of-modules"):
+        keep_third_of_modules(config, items, seed)
     marks = {item: {mark.name for mark in item.iter_markers()} for item in items}
     hidden = {item.path.name for item in items if "extended" in marks[item] and not has_extended_tests(item.path)}
     if hidden:

@@ -25,8 +25,7 @@ def test_the_server_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 40, choose_config(seed))
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 30))])
 def test_a_server_on_a_bucket_with_a_tiny_cache_agrees_with_the_model(tmp_path: Path, seed: int) -> None:
     run_model(tmp_path, seed, 30, replace(choose_config(seed), deployment="bucket"))
 

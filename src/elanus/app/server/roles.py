@@ -251,10 +251,14 @@ class Roles:
         return node
 
     def query(self) -> QueryNode:
+        return self.new_query_node(self.context.objects)
+
+    def new_query_node(self, objects: ObjectStore) -> QueryNode:
+        """Create a query node with the server's settings, which reads its files from `objects`."""
         context = self.context
         node = self.query_kind(
             context.runtime,
-            context.objects,
+            objects,
             self.execution,
             context.settings.segment.loaded_bytes_max,
             interim_indexes=context.settings.index.interim_enabled,

@@ -79,5 +79,4 @@ class CachingRoles(Roles):
         context = self.context
         cache = open_small_cache(context.runtime, context.objects, f"/cache-{len(self.caches)}", self.cache_bytes_max)
         self.caches.append(cache)
-        interim = context.settings.index.interim_enabled
-        return self.query_kind(context.runtime, cache, self.execution, interim_indexes=interim)
+        return self.new_query_node(cache)

@@ -99,7 +99,7 @@ class Parts:
         return StreamingNode(*arguments)
 
     def query(self, runtime: Runtime, objects: ObjectStore, execution: SegmentExecutor) -> QueryNode:
-        """Create a query node."""
+        """Create a query node. Unless this is overridden, the server's own factory does so, with its settings."""
         return QueryNode(runtime, objects, execution)
 
     def data(self, runtime: Runtime, objects: ObjectStore) -> DataNode:
@@ -122,6 +122,8 @@ class _RolesOfParts(Roles):
         self.streaming_kind = parts.streaming
 
     def query(self) -> QueryNode:
+        if getattr(self._parts.query, "__func__", None) is Parts.query:
+            return super().query()
         return self._parts.query(self.context.runtime, self.context.objects, self.execution)
 
     def data(self) -> DataNode:

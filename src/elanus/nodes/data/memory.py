@@ -48,7 +48,7 @@ class _WaitingTask:
 class TaskMemory:
     """Reserves memory for index builds, compactions and imports."""
 
-    def __init__(self, clock: Clock, budget: MemoryBudget, events: Events = QUIET) -> None:
+    def __init__(self, clock: Clock, budget: MemoryBudget, *, events: Events = QUIET) -> None:
         self._clock = clock
         self._events = events
         self._waiting: list[_WaitingTask] = []

@@ -111,7 +111,7 @@ class DataNode:
         self._services = services or Services(runtime)
         self._objects = objects
         self._threads = threads
-        self._memory = TaskMemory(runtime.clock, runtime.memory, self._services.events)
+        self._memory = TaskMemory(runtime.clock, runtime.memory, events=self._services.events)
         self.warn_of_memory = self._memory.list_warnings
         self.importer = Importer(runtime, objects, self._services, self._memory, threads)
         self._builds: dict[BuildProgress, BuildTask] = {}

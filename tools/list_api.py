@@ -335,6 +335,9 @@ def call_breaks(owner: Any, name: str, released: str) -> Iterator[Break]:
         return
     aliases = getattr(function, "renamed_arguments", {})
     then = [one for one in parse_parameters(released) if one.default is one.empty or not one.name.startswith("_")]
+    positional, separator, _ = released.partition(",*,")
+    if separator and format_parameters(parameters).startswith(f"({positional},*,"):  # No position has changed.
+        parameters = [one for one in parameters if one.default is one.empty or not one.name.startswith("_")]
     if adapter := getattr(function, "adapter", ""):
         adapted = inspect.signature(import_module("elanus.base.compat").load(adapter)).parameters
         if compare_parameters(then, [one for one in adapted.values() if one.name != "self"]) == ("", {}):

@@ -77,9 +77,9 @@ def open_interim_graph() -> VectorIndex:
     return InterimGraphIndex(link_rows(None, Vectors(VALUES), None, Metric.IP, ROWS), Vectors(VALUES), 0.0)
 
 
-def open_other(index_type: str, **params: Any) -> VectorIndex:
+def open_other(index_type: str, shown_type: str = "", **params: Any) -> VectorIndex:
     index = registry.load(memoryview(build(index_type, **params)))
-    vars(index).update(cost_us=lambda k, params: 0.0)
+    vars(index).update(cost_us=lambda k, params: 0.0, index_type=shown_type or index_type)
     return index
 
 
@@ -98,7 +98,7 @@ CASES = {
     Way.TWO_BIT_SCAN: Case(SegmentState.BEYOND_MEMORY, open_graph, Residency.DISK, FEW_ROWS),
     Way.SQ8_ESTIMATES: Case(SegmentState.BEYOND_MEMORY, lambda: open_graph(allows_column_graph=False), Residency.DISK),
     Way.LISTS: Case(SegmentState.OTHER_INDEX, lambda: open_other("IVF_FLAT", nlist=16)),
-    Way.OTHER_INDEX: Case(SegmentState.OTHER_INDEX, lambda: open_other("FAISS", faiss_index_name="SQ8")),
+    Way.OTHER_INDEX: Case(SegmentState.OTHER_INDEX, lambda: open_other("IVF_FLAT", "PLUGIN", nlist=16)),
 }
 TESTED_APART = {Way.POST_FILTERED_WALK, Way.POSTINGS}
 
@@ -132,7 +132,7 @@ def test_a_scorer_changes_its_way_once_the_kernel_is_ready(monkeypatch: pytest.M
 def test_sparse_vectors_are_searched_by_postings() -> None:
     column, _ = zipf_column(100, 1)
     request = VectorSearch(zipf_queries(1, 5, 1)[0], 10, Metric.IP)
-    assert find_first_way(lambda: search_planned(opened(column), SparseVectors.of(column), request)) == Way.POSTINGS
+    assert find_first_way(lambda: search_planned(opened(column), SparseVectors(column), request)) == Way.POSTINGS
 
 
 def test_the_table_lists_every_way() -> None:

@@ -104,7 +104,9 @@ class BoundSearch:
 
     def _search(self, reader: SegmentReader, queries: np.ndarray) -> BestRows:
         vector = replace(self._plan.vector, queries=queries)
-        plan: Any = replace(self._plan, readers=[reader], parts={}, vector=vector, _shares=None, _cutoffs=None)
+        plan: Any = replace(
+            self._plan, readers=[reader], parts={}, vector=vector, _held=None, _shares=None, _cutoffs=None
+        )
         run_steps(plan.read_segment(0, LoopBudget(inf)))
         if not (plan.parts or plan._held):
             return BestRows(np.empty((1, 0), np.float32), np.empty((1, 0), np.int64))

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
+from elanus.base.lru import LruCache
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.index.contract import BestRows, RowMask, SearchParams, VectorIndex
 from elanus.index.native.graph import KERNEL, SLACK_EF_MAX, WALK_EFFORT, KernelGraph, KernelSearch, Slack, Widths
@@ -82,7 +83,7 @@ class KernelPlanner(IndexPlanner):
         self._graph: KernelGraph | None = None
         self._row_count: int = len(vectors) - index.null_count
         self._all_rows_us = 0.0
-        self._efs: dict[tuple[int, int | None], int] = {}
+        self._efs = LruCache[tuple[int, int | None], int](MEMO_ENTRIES_MAX)
         self.is_cheaper_for_fewer = index.kernel_graph.has_links
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
@@ -167,12 +168,7 @@ class KernelPlanner(IndexPlanner):
         return partial(self._run, graph, graph.walk(request.k, mask, widths), mask, shown)
 
     def _ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        ef = self._efs.get((k, rank))
-        if ef is None:
-            if len(self._efs) >= MEMO_ENTRIES_MAX:
-                self._efs = {}
-            ef = self._efs[k, rank] = self.index.ef_for(k, rank, params)
-        return ef
+        return self._efs.peek((k, rank)) or self._efs.put((k, rank), self.index.ef_for(k, rank, params))
 
     def _plan_kernel_scan(self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan a scan of the passing rows' codes."""

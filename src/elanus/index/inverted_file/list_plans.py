@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol
 
 import numpy as np
 
+from elanus.base.lru import LruCache
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Floats, RowMask, SearchParams, VectorIndex
 from elanus.index.plans import MEMO_ENTRIES_MAX, Estimator, VectorSearch, VectorSearchPlan, is_nearly_all
@@ -92,14 +93,14 @@ class ListPlanner(PostFilter):
 
     def __init__(self, index: ListIndex, vectors: Vectors | ScoredVectors) -> None:
         super().__init__(index, vectors, bounds_fetches=True)
-        self._prepared: dict[tuple[object, ...], tuple[int, Any]] = {}
+        self._prepared = LruCache[tuple[object, ...], tuple[int, Any]](MEMO_ENTRIES_MAX)
         """The number of candidates and faiss's parameters, by the width and the parameters of an attempt."""
 
     def find_nearest(self, request: VectorSearch, width: int, params: SearchParams) -> BestRows:
         index, vectors = self.index, self.vectors
         assert isinstance(vectors, Vectors)
         key = (width, *params.items())
-        count, parameters = self._prepared.get(key) or self._prepare(key, width, params)
+        count, parameters = self._prepared.peek(key) or self._prepare(key, width, params)
         note_index_search(index, len(request.queries), count, params)
         nearest: BestRows = index.scan_lists(request, count, parameters)
         if not self._rescores:
@@ -111,11 +112,8 @@ class ListPlanner(PostFilter):
 
     def _prepare(self, key: tuple[object, ...], width: int, params: SearchParams) -> tuple[int, Any]:
         index = self.index
-        if len(self._prepared) >= MEMO_ENTRIES_MAX:
-            self._prepared = {}
         count = min(index.row_count, index.candidates(width, params)) if self._rescores else width
-        prepared = self._prepared[key] = count, index.prepare_parameters(params)
-        return prepared
+        return self._prepared.put(key, (count, index.prepare_parameters(params)))
 
     def estimator(self) -> Estimator | None:
         if self.index.scores_exactly or not isinstance(self.vectors, Vectors):

@@ -3,7 +3,7 @@
 A document has 20 chunks with UUID keys, one tenant (Zipf) and one of 100 areas of subject. No call repeats its vector
 or its filter. The servers take turns of ten calls, and a cell is the median CPU time of a call, with its recall. The
 previous release builds the stores, and each server gets a copy. qdrant-edge runs in this process, without a network,
-at the least width that gives a recall of 0.95.
+at the least width that gives a recall of 0.95, or else exactly.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ OWNERS: Final = 5000
 BATCH_ROWS: Final = 5000
 TURN_CALLS: Final = 10
 RECALL_MIN: Final = 0.95
-WIDTHS: Final = (32, 64, 128, 256, 512, 1024)
+WIDTHS: Final = (32, 64, 128, 256, 512, 1024, 0)
+"""The last stands for an exact search."""
 FIELD, KEY, PREVIOUS, QDRANT = "Plain field", "Partition key", ", previous release", "qdrant-edge"
 TOP, DOCUMENTS = "Top 10 of all tenants", "10 documents"
 LOOSE, STRICT = "10 documents of up to 3 chunks", "10 documents of 3 chunks, strict"
@@ -195,7 +196,7 @@ class Qdrant:
             match = edge.MatchValue(*call.values) if len(call.values) == 1 else edge.MatchAny(list(call.values))
             condition = edge.Filter(must=[edge.FieldCondition(call.field, match=match)])
         rescoring = edge.QuantizationSearchParams(rescore=True, oversampling=2.0)
-        params = edge.SearchParams(hnsw_ef=self.width, quantization=rescoring)
+        params = edge.SearchParams(hnsw_ef=self.width or None, exact=not self.width, quantization=rescoring)
         query = edge.Query.Nearest(call.vectors[0].tolist())
         return [hit.score for hit in self._shard.search(edge.SearchRequest(query, K, 0, condition, params))]
 

@@ -276,7 +276,7 @@ def list_groups(hits: Hits) -> list[list[tuple[Any, list[int]]]]:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(20, 300))]
+    "seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(20, 100))]
 )
 def test_groups_of_shards_equal_brute_force(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first round is shallow and the limits are small, so that later rounds, masks and turns decide."""

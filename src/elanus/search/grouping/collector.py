@@ -22,7 +22,14 @@ from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Rows, concatenate
 from elanus.model.reads import Hits, VectorQuery
 from elanus.search.candidates import Candidates, Source
-from elanus.search.grouping.keys import find_groups, group_values, make_lenient, row_groups, row_groups_us
+from elanus.search.grouping.keys import (
+    cached_groups,
+    find_groups,
+    group_values,
+    make_lenient,
+    row_groups,
+    row_groups_us,
+)
 from elanus.search.grouping.reduce import group_codes
 from elanus.search.grouping.rounds import (
     DeeperSearch,
@@ -50,7 +57,7 @@ class _Outcome(NamedTuple):
     None of them counts if there are `duplicates`: for a query, a source of unseen rows with the keys of its hits.
     """
 
-    hits: Entries
+    hits: Entries | None
     entries: Entries
     searches: list[DeeperSearch]
     duplicates: list[tuple[int, Source]]
@@ -89,6 +96,8 @@ class GroupCollector:
             may_exclude=not self._finds_elements,  # A mask of all elements costs more than one row's would.
         )
         self._needs_keys = True
+        self._known_codes: Rows | None = None
+        """Each row's group number, in place of its value, if only one segment is searched and caches them."""
         self._masked = {source.position: source for source in unmasked}
         """The sources, by position, of which a mask has hidden rows."""
 
@@ -96,6 +105,11 @@ class GroupCollector:
         """Return the groups, with locations in place of fields, given the first candidates of each unit."""
         is_alone = len(first) == 1 and len(self._masked) <= 1
         self._needs_keys = not is_alone or first[0].are_rescored or not self._search.units[0].has_ties
+        if not (self._needs_keys or self._grouping.among is not None or self._grouping.is_strict_cast):
+            known = cached_groups(self._readers[self._search.units[0].sources[0].position], self._grouping)
+            if known is not None:
+                self._known_codes = known.codes
+                self._search = replace(self._search, has_codes=True)
         queries = np.arange(len(self._queries))
         parts = yield from self._settle((yield from self._read([(queries, candidates) for candidates in first])))
         hits: Hits = yield HIT_US * sum(len(part.scores) for part in parts), partial(self._as_hits, parts)
@@ -115,7 +129,8 @@ class GroupCollector:
                 waiting.append(first.take(np.isin(first.queries, entries.queries).nonzero()[0]))
                 continue
             hits, entries, searches, _ = outcome
-            parts.append(hits)
+            if hits is not None:
+                parts.append(hits)
             is_large = sum(search.depth * len(search.queries) for search in searches) > ENTRIES_MAX
             if is_large and entries.queries.min() < entries.queries.max():
                 waiting += yield cost_us, partial(_halve, entries)
@@ -125,18 +140,21 @@ class GroupCollector:
 
     def _run_round(self, entries: Entries, is_sorted: bool) -> _Outcome:
         round_ = Round(self._search, entries, is_sorted=is_sorted)
-        hits = entries.take(round_.hits)
-        duplicates = self._find_hidden_duplicates(entries, hits)
-        searches = [] if duplicates else round_.plan_searches()
+        if duplicates := self._find_hidden_duplicates(entries, round_.hits):
+            return _Outcome(None, entries, [], duplicates)
+        searches = round_.plan_searches()
         if not searches:
-            return _Outcome(hits, entries, searches, duplicates)
+            return _Outcome(entries.take(round_.hits), entries, searches, [])
+        if len(self._queries) == 1:
+            return _Outcome(None, entries, searches, [])
         is_open = np.zeros(len(self._queries), np.bool_)
         is_open[np.concatenate([search.queries for search in searches])] = True
+        hits = entries.take(round_.hits[~is_open[entries.queries[round_.hits]]])
         kept = is_open[entries.queries].nonzero()[0]
         if len(kept) < len(entries.queries):
             entries = entries.take(kept)
             searches = [search._replace(frontiers=kept.searchsorted(search.frontiers)) for search in searches]
-        return _Outcome(hits.take((~is_open[hits.queries]).nonzero()[0]), entries, searches, duplicates)
+        return _Outcome(hits, entries, searches, [])
 
     def _deepen(self, entries: Entries, searches: Sequence[DeeperSearch]) -> Steps[Entries]:
         """Return the entries with the candidates of the deeper searches, which have the new frontiers."""
@@ -184,11 +202,13 @@ class GroupCollector:
             mask = source.scorer.lists.elements_in(mask) or mask
         return mask if source.mask is None else source.mask.intersect(mask.keep)
 
-    def _find_hidden_duplicates(self, entries: Entries, hits: Entries) -> list[tuple[int, Source]]:
+    def _find_hidden_duplicates(self, entries: Entries, chosen: Rows) -> list[tuple[int, Source]]:
         """Return, for a query, the rows of a masked source that have a hit's key, another group, and no entry."""
         duplicates: list[tuple[int, Source]] = []
-        if hits.keys is None or self._finds_elements:  # Elements are grouped by their key.
+        if not self._masked or entries.keys is None or self._finds_elements:  # Elements are grouped by their key.
             return duplicates
+        hits = entries.take(chosen)
+        assert hits.keys is not None
         for position, source in self._masked.items():
             owners, rows = self._find_in_other_groups(source, hits, hits.keys)
             for query in set(hits.queries[owners].tolist()):
@@ -235,15 +255,19 @@ class GroupCollector:
     def _read_entries(self, searched: Sequence[tuple[Rows, Candidates]]) -> Entries:
         columns = zip(*[self._flatten(queries, candidates) for queries, candidates in searched], strict=True)
         queries, scores, locations, depths, *elements = map(np.concatenate, columns)
+        element_column = elements[0] if elements else None
+        if self._known_codes is not None:
+            codes = Column(self._known_codes[locations & ROW_MASK])
+            return Entries(queries, scores, locations, depths, element_column, codes, None)
         distinct, inverse = locations, None
         if len(self._queries) > 1:  # The queries of a batch may share most of their rows.
             distinct, inverse = np.unique(locations, return_inverse=True)
         located = LocatedRows(self._readers, distinct)
-        groups = located.compute(lambda reader, rows: group_values(reader, self._grouping, rows))
+        groups = located.compute(self._take_groups)
         keys = self._take_keys(located) if self._needs_keys else None
         if inverse is not None:
             groups, keys = groups.take(inverse), None if keys is None else keys.take(inverse)
-        return Entries(queries, scores, locations, depths, elements[0] if elements else None, groups, keys)
+        return Entries(queries, scores, locations, depths, element_column, groups, keys)
 
     def _flatten(self, queries: Rows, candidates: Candidates) -> list[np.ndarray]:
         """Return the queries, scores, locations and depths of the candidates, and their elements if they have any."""
@@ -261,6 +285,9 @@ class GroupCollector:
             matrices.append(candidates.elements)
         return [queries[is_row.nonzero()[0]], *[matrix[is_row] for matrix in matrices]]
 
+    def _take_groups(self, reader: SegmentReader, rows: Rows) -> Column:
+        return group_values(reader, self._grouping, rows)
+
     def _take_keys(self, located: LocatedRows) -> Column:
         (keys,) = located.take((self._readers[0].primary_id,)).values()
         return keys
@@ -271,12 +298,18 @@ class GroupCollector:
         if len(parts) > 1:
             hits = concatenate_entries(parts)
             hits = hits.take(hits.queries.argsort(kind="stable"))
+        keys, groups = hits.keys, hits.groups
+        if keys is None:
+            located = LocatedRows(self._readers, hits.locations)
+            keys = self._take_keys(located)
+            if self._known_codes is not None:
+                groups = located.compute(self._take_groups)
         return Hits(
             counts=np.bincount(hits.queries, minlength=len(self._queries)),
-            keys=self._take_keys(LocatedRows(self._readers, hits.locations)) if hits.keys is None else hits.keys,
+            keys=keys,
             scores=hits.scores,
             fields={LOCATIONS_ID: Column(hits.locations)},
-            groups=hits.groups,
+            groups=groups,
             elements=hits.elements,
         )
 

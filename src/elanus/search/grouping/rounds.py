@@ -66,6 +66,8 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
     units: Sequence[Unit]
     unit_of: Rows
     may_exclude: bool
+    has_codes: bool = False
+    """Whether the entries have small numbers in place of their groups' values."""
 
 
 class Entries(NamedTuple):
@@ -144,7 +146,7 @@ class Round:
             distinct = drop_repeated_keys(self._order, entries.queries, ranks)
         if search.grouping.among is not None:
             distinct = distinct[is_among(entries.groups, search.grouping.among)[distinct]]
-        self._codes = group_codes(entries.groups)
+        self._codes = entries.groups.values if search.has_codes else group_codes(entries.groups)
         self.hits, members = grouped_rows(distinct, entries.queries, self._codes, search.limit, search.grouping.size)
         self._is_first = members == 0
         self._firsts = self.hits[self._is_first]
@@ -248,14 +250,18 @@ class Round:
             queries = self._entries.queries[frontiers]
             key = (batch.codes, batch.is_restricted, queries.tobytes())  # Units with the same queries share a filter.
             if batch.codes and key not in filters:
-                bounds = ordered_queries.searchsorted(queries), ordered_queries.searchsorted(queries, "right")
-                own = np.concatenate([self._order[start:stop] for start, stop in zip(*bounds, strict=True)])
-                filters[key] = self._build_filter(batch, own[np.isin(self._codes[own], batch.codes)])
+                filters[key] = self._build_filter(batch, queries, ordered_queries)
             searches.append(DeeperSearch(batch.unit, queries, batch.depth, filters.get(key), frontiers))
         return searches
 
-    def _build_filter(self, batch: _Batch, members: Rows) -> GroupFilter:
-        """Return the filter for the groups of a batch, given their entries."""
+    def _build_filter(self, batch: _Batch, queries: Rows, ordered_queries: Rows) -> GroupFilter:
+        """Return the filter for the groups of a batch, from the entries of its queries."""
+        own = self._order
+        if self._search.query_count > 1:
+            bounds = ordered_queries.searchsorted(queries), ordered_queries.searchsorted(queries, "right")
+            own = np.concatenate([own[start:stop] for start, stop in zip(*bounds, strict=True)])
+        codes, own_codes = np.array(batch.codes), self._codes[own]
+        members = own[codes.take(codes.searchsorted(own_codes), mode="clip") == own_codes]
         values = None
         if batch.is_restricted:
             values = self._entries.groups.take(members[np.unique(self._codes[members], return_index=True)[1]])

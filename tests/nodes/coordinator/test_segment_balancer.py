@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 
 import pytest
 from hypothesis import given, settings
@@ -20,6 +22,7 @@ from elanus.nodes.coordinator.balance.segment_balancer import (
     plan_groups,
     plan_replicas,
     plan_segment_locations,
+    relative_capacities,
     replicas_by_holders,
 )
 
@@ -159,6 +162,57 @@ def test_shards_of_a_large_cluster_share_its_nodes() -> None:
     assert sum(widths_on(60)) <= 8 * 11
     cluster.places = {one: (position % 30,) for position, one in enumerate(cluster.sizes)}
     assert max(widths_on(30)) <= SCATTERED * 4
+
+
+@pytest.mark.parametrize(("before", "after"), [(2, 3), (2, 8), (8, 16)])
+def test_one_plan_fills_all_new_nodes_and_moves_no_more_than_needed(before: int, after: int) -> None:
+    rng = random.Random(1)
+    cluster = Cluster([{number: int(rng.uniform(0.7, 1) * (1 << 30)) for number in range(240)}])
+    cluster.settle((tuple(range(before)),))
+    old, groups = dict(cluster.places), (tuple(range(after)),)
+    planned = plan_segment_locations(cluster.sizes, old, groups, loads_of(cluster.sizes, old))
+    assert plan_segment_locations(cluster.sizes, planned, groups, loads_of(cluster.sizes, planned)) == planned
+    fetched = loads_of(cluster.sizes, {one: nodes for one, nodes in planned.items() if nodes != old[one]})
+    assert sorted(fetched) == list(range(before, after))
+    assert max(fetched.values()) <= 1.05 * sum(cluster.sizes.values()) / after
+
+
+@settings(deadline=None)
+@given(st.lists(st.integers(8, 64), min_size=2, max_size=5), st.booleans())
+def test_shares_follow_capacity(capacities_gib: list[int], is_loaded: bool) -> None:
+    sizes, nodes = dict.fromkeys(range(400), 1 << 26), tuple(range(len(capacities_gib)))
+    rooms = {node: size << 30 for node, size in enumerate(capacities_gib)}
+    current: SegmentNodes = dict.fromkeys(sizes, (0,)) if is_loaded else {}
+    loads = loads_of(sizes, plan_segment_locations(sizes, current, (nodes,), loads_of(sizes, current), rooms=rooms))
+    fullness = [loads[node] / capacity for node, capacity in relative_capacities(nodes, rooms).items()]
+    assert max(fullness) <= 1.05 * UNEVEN * min(fullness)
+
+
+def test_nodes_within_a_tenth_or_without_a_capacity_count_as_equal() -> None:
+    assert set(relative_capacities([1, 2, 3, 4], {1: 100, 2: 91, 3: 108, 4: 0}).values()) == {1.0}
+    assert relative_capacities([1, 2, 3, 4], {1: 135, 2: 145, 3: 20}) == {1: 1.4, 2: 1.4, 3: 0.2, 4: 1.0}
+
+
+@settings(deadline=None)
+@given(SIZES, NODES, st.data())
+def test_any_cache_report_leaves_a_plan_that_is_balanced_and_stable(
+    sizes: dict[int, int], nodes: list[int], data: st.DataObject
+) -> None:
+    cached = {segment_id: data.draw(st.sets(st.integers(1, 12), max_size=3)) for segment_id in sizes}
+    plan = partial(plan_segment_locations, sizes, groups=(tuple(nodes),))
+    first = plan({}, loads={}, cached_on=cached.__getitem__, reclaims=True)
+    second = plan(first, loads=loads_of(sizes, first), cached_on=cached.__getitem__)
+    assert plan(second, loads=loads_of(sizes, second)) == second
+
+
+def test_restarted_node_gets_the_segments_that_it_has_cached() -> None:
+    sizes, groups = dict.fromkeys(range(30), 1 << 30), ((1, 2, 3),)
+    current = {segment_id: (1 + segment_id % 2,) for segment_id in sizes}
+    planned = plan_segment_locations(
+        sizes, current, groups, loads_of(sizes, current), cached_on=lambda segment_id: [3] * (segment_id >= 20)
+    )
+    moved_ids = [segment_id for segment_id in sizes if planned[segment_id] != current[segment_id]]
+    assert len(moved_ids) >= 9 and min(moved_ids) >= 20
 
 
 def test_small_nodes_share_a_shard() -> None:

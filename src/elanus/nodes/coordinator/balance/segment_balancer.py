@@ -4,7 +4,8 @@ A collection's replicas in one resource group split that group's query nodes amo
 segment once. Where zones allow it, no two replicas share one, so that losing a zone loses no segment.
 
 Within a replica a shard's segments are colocated, because every read of the shard costs work on each node that holds
-part of it. The even share is the average load per node.
+part of it. A node's load is its weight relative to its capacity, and the even share is the load that all nodes would
+have if they were equally full.
 
 1. A new segment goes to the node with most of its shard. If that node already has `COLOCATED_BYTES` of the shard and
    its even share overall, it goes to another node with part of the shard, or else to the least loaded node.
@@ -13,6 +14,9 @@ part of it. The even share is the average load per node.
    only from parts larger than `COLOCATED_BYTES`.
 3. A shard that spans more than `SCATTERED` times the nodes it needs is consolidated. This happens when it was loaded
    onto empty nodes, or by an earlier version that balanced each shard separately.
+4. Where these rules leave a choice, a segment goes to a node that has it in its cache.
+
+A plan has all of a shard's moves, so that no segment is fetched by a node that would only pass it on.
 
 Balancing converges: a move never makes the target fuller than the source was, and never scatters a shard enough to
 trigger consolidation. A new leader that finds a balanced cluster moves nothing.
@@ -21,8 +25,11 @@ trigger consolidation. A new leader that finds a balanced cluster moves nothing.
 from __future__ import annotations
 
 import math
+from bisect import insort
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache
+from statistics import fmean
 from typing import Final, NamedTuple
 
 from elanus.base.limits import MIB
@@ -35,8 +42,8 @@ CAPACITY_SHARE: Final = 4
 """`COLOCATED_BYTES` is capped at a node's memory and cache capacity divided by this."""
 UNEVEN: Final = 1.25
 SCATTERED: Final = 2
-MOVES_MAX: Final = 4
-"""Moves per shard in one plan; further moves wait for the next plan."""
+EQUAL_CAPACITY: Final = 0.9
+"""A node with this share of another's capacity counts as equal to it."""
 
 Groups = tuple[tuple[int, ...], ...]
 SegmentNodes = dict[int, tuple[int, ...]]
@@ -198,66 +205,139 @@ def plan_segment_locations(
     rooms: Mapping[int, int] = {},
     *,
     rebalances: bool = True,
+    cached_on: Callable[[int], Collection[int]] | None = None,
+    reclaims: bool = False,
 ) -> SegmentNodes:
     """Choose one node per group for each segment of a shard.
 
     `sizes`: bytes by segment id. `current`: the nodes that hold each segment. `loads`: each node's total weight,
     including these segments. `others`: the collection's other segments, which every group will also hold. `rooms`: each
     node's capacity in bytes, if it reports one. Without `rebalances`, loaded segments stay where they are.
+
+    `cached_on` returns the nodes that would not have to fetch a segment. A plan that `reclaims` puts segments on those
+    however full they are, and makes no move that needs a fetch. It is for when `loads` still lack other shards.
     """
     colocated_bytes = min([COLOCATED_BYTES, *(free // CAPACITY_SHARE for free in rooms.values() if free)])
     all_sizes = {**others, **sizes}
     locations: dict[int, list[int]] = {segment_id: [] for segment_id in sizes}
+    largest_first = sorted(sizes, key=lambda one: (-sizes[one], one))
+    cached_on = None if cached_on is None else cache(cached_on)
     for group in groups:
         weights = {node: loads.get(node, 0) for node in group}
         there = {one: next((node for node in current.get(one, ()) if node in weights), None) for one in all_sizes}
         missing = sum(all_sizes[one] + SEGMENT_WEIGHT for one, node in there.items() if node is None)
-        shard = _Shard(weights, (sum(weights.values()) + missing) / len(group), colocated_bytes)
-        for segment_id in sorted(sizes, key=lambda one: (there[one] is None, -sizes[one], one)):
-            shard.add(segment_id, sizes[segment_id] + SEGMENT_WEIGHT, there[segment_id])
+        even = (sum(weights.values()) + missing) / len(group)
+        shard = _Shard(sizes, weights, relative_capacities(group, rooms), even, colocated_bytes, cached_on)
+        for segment_id in largest_first:
+            if (node := there[segment_id]) is not None:
+                shard.keep(segment_id, node)
+        shard.place([one for one in largest_first if there[one] is None], overfills=reclaims and rebalances)
         if rebalances:
-            shard.settle()
+            shard.settle(fetches=not reclaims)
         for segment_id, node in shard.nodes.items():
             locations[segment_id].append(node)
     return {segment_id: tuple(nodes) for segment_id, nodes in locations.items()}
+
+
+def relative_capacities(nodes: Sequence[int], capacities: Mapping[int, int]) -> dict[int, float]:
+    """Return each node's capacity divided by the average. A node that reports none counts as average.
+
+    Nodes that are within `EQUAL_CAPACITY` of each other get the same value.
+    """
+    classes: list[list[int]] = []
+    for node in sorted(filter(capacities.get, nodes), key=capacities.__getitem__):
+        if not classes or capacities[classes[-1][-1]] < EQUAL_CAPACITY * capacities[node]:
+            classes.append([])
+        classes[-1].append(node)
+    relative = dict.fromkeys(nodes, 1.0)
+    if len(classes) > 1:
+        average = fmean(capacities[node] for members in classes for node in members)
+        for members in classes:
+            relative |= dict.fromkeys(members, fmean(capacities[node] for node in members) / average)
+    return relative
 
 
 class _Shard:
     """The planned locations of a shard's segments within one replica.
 
     `_weights`: each node's total weight. `_even`: the even share. `_parts`: the shard's weight on each node that holds
-    part of it.
+    part of it, and `_segments` its segments there, largest first.
     """
 
-    def __init__(self, weights: dict[int, int], even: float, colocated_bytes: int) -> None:
+    def __init__(
+        self,
+        sizes: Mapping[int, int],
+        weights: dict[int, int],
+        capacities: Mapping[int, float],
+        even: float,
+        colocated_bytes: int,
+        cached_on: Callable[[int], Collection[int]] | None,
+    ) -> None:
         self.nodes: dict[int, int] = {}
-        self._sizes: dict[int, int] = {}
+        self._sizes = sizes
         self._weights = weights
+        self._capacities = capacities
         self._even = even
         self._colocated_bytes = colocated_bytes
+        self._cached_on = cached_on
         self._parts: Counter[int] = Counter()
+        self._segments: dict[int, list[int]] = {node: [] for node in weights}
 
-    def add(self, segment_id: int, weight: int, node: int | None) -> None:
-        """Add a segment that is loaded on `node`, or choose a node for it if that is None."""
-        self._sizes[segment_id] = weight
-        if node is None:
-            node = self._home(weight)
-            self._weights[node] += weight
+    def keep(self, segment_id: int, node: int) -> None:
+        """Add a segment that the node's weight includes. Segments must come largest first."""
         self.nodes[segment_id] = node
-        self._parts[node] += weight
+        self._parts[node] += self._sizes[segment_id] + SEGMENT_WEIGHT
+        self._segments[node].append(segment_id)
 
-    def settle(self) -> None:
-        """Consolidate and rebalance, in at most `MOVES_MAX` moves."""
-        for _ in range(MOVES_MAX):
-            if not (self._gather() or self._unload_fullest_node()):
-                return
+    def place(self, segment_ids: Sequence[int], *, overfills: bool) -> None:
+        """Choose nodes for segments that have none. With `overfills`, a cached copy counts more than the balance."""
+        if self._cached_on is not None:
+            candidates = {segment_id: self._list_caching([segment_id]) for segment_id in segment_ids}
+            for segment_id in sorted(filter(candidates.get, segment_ids), key=lambda one: len(candidates[one])):
+                weight = self._weigh([segment_id])
+                node = self._home(weight, candidates[segment_id])
+                if overfills or self._is_as_balanced(node, weight):
+                    self._put(segment_id, node)
+        for segment_id in segment_ids:
+            if segment_id not in self.nodes:
+                self._put(segment_id, self._home(self._weigh([segment_id]), self._weights))
 
-    def _home(self, weight: int) -> int:
+    def settle(self, *, fetches: bool) -> None:
+        """Rebalance and consolidate: first with the moves that need no fetch, and if it `fetches`, with any."""
+        if self._cached_on is not None:
+            for node in sorted(self._parts, key=lambda one: (-self._load(one), one)):
+                self._return_cached(node)
+        while fetches and (self._gather() or self._unload_fullest_node()):
+            pass
+
+    def _load(self, node: int, added: int = 0) -> float:
+        """Return the weight that would fill a node of the average capacity as much."""
+        return (self._weights[node] + added) / self._capacities[node]
+
+    def _weigh(self, segment_ids: Iterable[int]) -> int:
+        return sum(self._sizes[segment_id] + SEGMENT_WEIGHT for segment_id in segment_ids)
+
+    def _list_caching(self, segment_ids: Sequence[int]) -> list[int]:
+        """Return the replica's nodes that have at least half the weight of these segments in their caches."""
+        assert self._cached_on is not None
+        cached = Counter[int]()
+        for segment_id in segment_ids:
+            cached.update(dict.fromkeys(self._cached_on(segment_id), self._weigh([segment_id])))
+        weight = self._weigh(segment_ids)
+        return [node for node in cached if node in self._weights and 2 * cached[node] >= weight]
+
+    def _home(self, weight: int, candidates: Collection[int]) -> int:
         """Choose the node for a new segment."""
         for node in sorted(self._parts, key=lambda one: (-self._parts[one], one)):
-            if self._parts[node] + weight <= self._colocated_bytes or self._weights[node] + weight <= self._even:
+            has_room = self._parts[node] + weight <= self._colocated_bytes or self._load(node, weight) <= self._even
+            if has_room and node in candidates:
                 return node
-        return min(self._weights, key=lambda one: (self._weights[one], one))
+        return min(candidates, key=lambda one: (self._load(one, weight), one))
+
+    def _is_as_balanced(self, node: int, weight: int) -> bool:
+        """Return whether a new segment would leave this node not much fuller than the one that rule 1 chooses."""
+        usual = self._home(weight, self._weights)
+        return self._load(node, weight) <= max(self._even, UNEVEN * self._load(usual, weight))
 
     @property
     def _count_max(self) -> int:
@@ -268,40 +348,70 @@ class _Shard:
         """Move a scattered shard's smallest part to another of its nodes, if one has capacity."""
         if len(self._parts) <= self._count_max:
             return False
-        least = min(self._parts, key=lambda one: (self._parts[one], one))
-        free = UNEVEN * self._even - self._parts[least]
-        open_ = [one for one in self._parts if one != least and self._weights[one] <= free]
-        return bool(open_) and self._move(self._segments_on(least), max(open_, key=self._rank))
+        least = min(self._parts, key=lambda one: (self._parts[one], -self._load(one), one))
+        weight = self._parts[least]
+        targets = [one for one in self._parts if one != least and self._load(one, weight) <= UNEVEN * self._even]
+        if targets:
+            self._move(self._segments[least], self._choose_target(targets, weight))
+        return bool(targets)
 
     def _unload_fullest_node(self) -> bool:
         """Move segments off the fullest node that holds part of the shard, if it is overloaded."""
-        most = max(self._parts, key=lambda one: (self._weights[one], one), default=None)
-        if most is None or self._weights[most] <= max(self._even, UNEVEN * min(self._weights.values())):
+        most = max(self._parts, key=lambda one: (self._load(one), one), default=None)
+        if most is None or not self._is_overloaded(most):
             return False
-        leaving, targets = [self._segments_on(most)], list(self._weights)
-        if self._parts[most] > self._colocated_bytes:
-            leaving = [[one] for one in sorted(leaving[0], key=lambda one: (-self._sizes[one], one))]
-            targets = targets if len(self._parts) < self._count_max else list(self._parts)
-        for segment_ids in leaving:
-            weight = sum(self._sizes[one] for one in segment_ids)
-            emptier = [one for one in targets if self._weights[one] + 2 * weight <= self._weights[most]]
-            if emptier:
-                return self._move(segment_ids, max(emptier, key=self._rank))
-        return False
+        return any(self._try_move(segment_ids, self._weights) for segment_ids in self._list_units(most))
 
-    def _rank(self, node: int) -> tuple[int, int, int]:
-        """Rank target nodes: most of the shard first, then least loaded."""
-        return self._parts.get(node, 0), -self._weights[node], -node
+    def _return_cached(self, node: int) -> None:
+        """Move segments off an overloaded node, to nodes that have them cached."""
+        for segment_id in list(self._segments[node]):
+            if not self._is_overloaded(node):
+                return
+            if self._parts[node] <= self._colocated_bytes:
+                self._try_move(self._segments[node], self._list_caching(self._segments[node]))
+                return
+            self._try_move([segment_id], self._list_caching([segment_id]))
 
-    def _segments_on(self, node: int) -> list[int]:
-        return [segment_id for segment_id, at in self.nodes.items() if at == node]
+    def _is_overloaded(self, node: int) -> bool:
+        return self._load(node) > max(self._even, UNEVEN * min(map(self._load, self._weights)))
 
-    def _move(self, segment_ids: Sequence[int], target: int) -> bool:
-        for segment_id in segment_ids:
-            source, weight = self.nodes[segment_id], self._sizes[segment_id]
-            self.nodes[segment_id] = target
-            for weights in (self._weights, self._parts):
-                weights[source] -= weight
-                weights[target] += weight
-            self._parts += Counter()  # Drops nodes whose count is now zero.
-        return True
+    def _list_units(self, node: int) -> Iterable[list[int]]:
+        """Return what may leave the node in one move: its part of the shard, or each segment of a large part."""
+        segment_ids = self._segments[node]
+        return [segment_ids] if self._parts[node] <= self._colocated_bytes else ([one] for one in segment_ids)
+
+    def _try_move(self, segment_ids: Sequence[int], candidates: Iterable[int]) -> bool:
+        """Move a unit to the best candidate that stays emptier than its source. Return whether there was one."""
+        source, weight = self.nodes[segment_ids[0]], self._weigh(segment_ids)
+        if self._parts[source] > self._colocated_bytes and len(self._parts) >= self._count_max:
+            candidates = [one for one in candidates if one in self._parts]
+        source_load = self._load(source, -weight)
+        targets = [one for one in candidates if self._load(one, weight) <= source_load]
+        if targets:
+            self._move(segment_ids, self._choose_target(targets, weight))
+        return bool(targets)
+
+    def _choose_target(self, nodes: Sequence[int], weight: int) -> int:
+        """Prefer a node that stays within its even share, since any other would pass segments on.
+
+        Among those, prefer the one with most of the shard, and then the least loaded.
+        """
+        fitting = [node for node in nodes if self._load(node, weight) <= self._even]
+        return max(fitting or nodes, key=lambda node: (self._parts[node], -self._load(node), -node))
+
+    def _move(self, segment_ids: Sequence[int], target: int) -> None:
+        for segment_id in list(segment_ids):
+            source, weight = self.nodes[segment_id], self._weigh([segment_id])
+            self._segments[source].remove(segment_id)
+            self._weights[source] -= weight
+            self._parts[source] -= weight
+            if not self._segments[source]:
+                del self._parts[source]
+            self._put(segment_id, target)
+
+    def _put(self, segment_id: int, node: int) -> None:
+        weight = self._sizes[segment_id] + SEGMENT_WEIGHT
+        self.nodes[segment_id] = node
+        self._weights[node] += weight
+        self._parts[node] += weight
+        insort(self._segments[node], segment_id, key=lambda one: (-self._sizes[one], one))

@@ -31,10 +31,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import heapq
 import math
 import re
 from collections import Counter, OrderedDict
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final, NamedTuple
 
@@ -99,6 +100,11 @@ class CacheLimits(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes_max: int = 64 * MIB
     memory_object_bytes_max: int = 256 * 1024
 
+    @classmethod
+    def for_pinned(cls, pinned_bytes: int, disk_bytes_min: int) -> CacheLimits:
+        """Return limits of at least `disk_bytes_min`, within which this much can be pinned."""
+        return cls(disk_bytes_max=max(disk_bytes_min, math.ceil(pinned_bytes / _PINNED_SHARE)))
+
 
 class _Copy(NamedTuple):
     """A file in the cache directory."""
@@ -117,10 +123,19 @@ class _Partial(msgspec.Struct):
 
 
 class CachedObjectStore:
-    """An `ObjectStore` that caches another one. Create it with `open_cache`."""
+    """An `ObjectStore` that caches another one. Create it with `open_cache`.
+
+    `list_abandoned` returns the paths of the files in this store's other caches that no process uses. It may block.
+    """
 
     def __init__(
-        self, runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits, events: Events = QUIET
+        self,
+        runtime: Runtime,
+        remote: ObjectStore,
+        root: str,
+        limits: CacheLimits,
+        events: Events = QUIET,
+        list_abandoned: Callable[[], _Keys] | None = None,
     ) -> None:
         check(is_absolute(root), f"{root!r} is not an absolute path")
         self._runtime = runtime
@@ -129,6 +144,7 @@ class CachedObjectStore:
         self._root = root.rstrip("/")
         self._limits = limits
         self._events = events
+        self._list_abandoned = list_abandoned
         self._disk_bytes_max = limits.disk_bytes_max
         """The configured limit, or less on a volume that lacks the space."""
         self._has_warned = False
@@ -159,7 +175,7 @@ class CachedObjectStore:
         for name in self._files.list(self._root):
             path = f"{self._root}/{name}"
             match = _COPY.fullmatch(name)
-            if match is not None and self._files.size(path) == int(match[2]) and match[1] not in self._copies:
+            if match is not None and self._has_size(path, int(match[2])) and match[1] not in self._copies:
                 self._copies[match[1]] = _Copy(path, int(match[2]), int(match[3], 16))
                 self.disk_bytes += int(match[2])
             else:
@@ -167,6 +183,12 @@ class CachedObjectStore:
         self._follow_free_space()
         for path in self._free_space():
             self._files.remove(path)
+
+    def _has_size(self, path: str, size_bytes: int) -> bool:
+        try:
+            return self._files.size(path) == size_bytes
+        except FileNotFoundError:  # Another process is purging this directory.
+            return False
 
     @property
     def directory(self) -> str:
@@ -272,17 +294,33 @@ class CachedObjectStore:
         copy = self._copies.get(_name(key))
         return None if copy is None else copy.path
 
+    def list_fingerprints(self, count_max: int) -> tuple[int, ...]:
+        """Return the `fingerprint_key` of the largest complete copies."""
+        largest = heapq.nlargest(count_max, self._copies, key=lambda name: self._copies[name].size_bytes)
+        return tuple(map(_fingerprint, largest))
+
     async def purge(self) -> None:
-        """Drop every copy except those of the collections' existing files, since the others may hold erased rows."""
+        """Drop every copy except those of the collections' existing files, since the others may hold erased rows.
+
+        The same goes for the files that `list_abandoned` returns.
+        """
         self._small.clear()
         await self._remove_evicted()
         if self._fetching:
             await asyncio.wait(list(self._fetching.values()))
-        names = {*self._copies, *self._partials}  # before the listing, which may miss newer objects
-        if names:
-            keys = await self._remote.list(paths.COLLECTIONS_PREFIX)
-            for name in sorted(await self._runtime.compute.run_io(names.difference, map(_name, keys))):
-                await self._drop(name)
+        # Before the listing, which may miss newer objects.
+        abandoned = await self._runtime.compute.run_io(self._list_abandoned) if self._list_abandoned else []
+        names = {*self._copies, *self._partials}
+        if not names and not abandoned:
+            return
+        keys = await self._remote.list(paths.COLLECTIONS_PREFIX)
+        existing: set[str] = await self._runtime.compute.run_io(set, map(_name, keys))
+        for name in sorted(names - existing):
+            await self._drop(name)
+        for path in abandoned:
+            match = _COPY.fullmatch(path.rpartition("/")[2])
+            if match is None or match[1] not in existing:
+                await self._remove(path)
 
     # --- pinning ----------------------------------------------------------------------------------------------------
     @property
@@ -566,6 +604,15 @@ def _name(key: str) -> str:
     return hashlib.sha256(key.encode()).hexdigest()[:40]
 
 
+def fingerprint_key(key: str) -> int:
+    """Return 60 bits that identify an object. Of an earlier process's copies, a cache knows these but not the keys."""
+    return _fingerprint(_name(key))
+
+
+def _fingerprint(name: str) -> int:
+    return int(name[:15], 16)
+
+
 def _is_whole(mapped: memoryview, copy: _Copy) -> bool:
     """Return whether the copy has its recorded size and checksum. Blocking: it reads the whole file."""
     return len(mapped) == copy.size_bytes and _checksum(mapped) == copy.checksum
@@ -579,9 +626,14 @@ def _checksum(data: memoryview) -> int:
 
 
 async def open_cache(
-    runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits | None = None, events: Events = QUIET
+    runtime: Runtime,
+    remote: ObjectStore,
+    root: str,
+    limits: CacheLimits | None = None,
+    events: Events = QUIET,
+    list_abandoned: Callable[[], _Keys] | None = None,
 ) -> CachedObjectStore:
     """Return `remote` with a cache in the absolute directory `root`, which only one process may use at a time."""
-    store = CachedObjectStore(runtime, remote, root, limits or CacheLimits(), events)
+    store = CachedObjectStore(runtime, remote, root, limits or CacheLimits(), events, list_abandoned)
     await runtime.compute.run_io(store.prepare)
     return store

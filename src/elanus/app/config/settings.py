@@ -481,12 +481,16 @@ class ClusterSettings(Section, frozen=True, kw_only=True):
         str,
         Meta(
             description="Cache directory, the only one that a process writes to; nothing is lost if it is deleted. "
-            "Empty: the user's cache directory."
+            "Empty: a query node and a server on a bucket use the user's cache directory, and a data node has no cache."
         ),
     ] = ""
     cache_bytes_max: Annotated[
         int,
-        Meta(ge=MIB, description="Size limit of a process's disk cache of remote objects; the least used are evicted."),
+        Meta(
+            ge=MIB,
+            description="Size limit of a process's disk cache of remote objects; the least used are evicted. A query "
+            "node without `cluster.cache` raises it to its memory budget.",
+        ),
     ] = 16 * GIB
     host: Annotated[str, Meta(description="Address on which a process listens for other nodes.")] = "127.0.0.1"
     port: Annotated[Port, Meta(description="Port for other nodes; 0 picks a free one.")] = 0

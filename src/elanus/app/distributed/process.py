@@ -1,7 +1,7 @@
 """A cluster process as `elanus run` starts it: the shared stores, the transport, and one role.
 
 It keeps no durable state on local disk. The only directory that it writes to, `cluster.cache`, holds disposable data,
-so the root file system may be read-only.
+so the root file system may be read-only. Without that setting, a query node uses a `default_cache` if it can.
 
 On shutdown, a proxy stops accepting connections and lets its calls finish. Any other role first drains, handing over
 its work, and gives up after `server.stop_grace_s` without progress. A killed process is noticed when its lease expires.
@@ -21,6 +21,7 @@ from typing import cast
 import elanus
 from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
 from elanus.app.config.store_urls import etcd_options, is_etcd, open_log, open_meta, open_objects
+from elanus.app.distributed.default_cache import DefaultCache
 from elanus.app.distributed.member import ClusterProcess
 from elanus.app.distributed.start_wait import StartWait
 from elanus.app.prefork.shared_metrics import PUBLISH_INTERVAL_S, MetricsSlot
@@ -37,10 +38,12 @@ from elanus.app.server.start_checks import (
     record_secured,
 )
 from elanus.app.server.telemetry import ProcessIdentity
+from elanus.base.errors import DiskFullError, StorageError
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
+from elanus.model.status import StatusWarning
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
@@ -70,6 +73,7 @@ class Node:
         self._leaving = False
         self._node_id = 0
         self._cache: CachedObjectStore | None = None
+        self._default_cache: DefaultCache | None = None
         self._wire: HttpServer | None = None
 
     @classmethod
@@ -154,7 +158,7 @@ class Node:
         context = ProcessContext(
             host.runtime,
             self._meta,
-            await self._add_cache(objects),
+            await self._add_cache(objects, cluster_id),
             log,
             host.events,
             settings,
@@ -192,15 +196,45 @@ class Node:
             if message := unsafe_version_message((await upkeep.status()).version):
                 host.events.warning("etcd.unsafe", note=message)
 
-    async def _add_cache(self, objects: ObjectStore) -> ObjectStore:
+    async def _add_cache(self, objects: ObjectStore, cluster_id: str) -> ObjectStore:
         """Wrap the object store in the disk cache, for roles that read whole files. The WAL never uses the cache."""
         cluster = self._settings.cluster
-        if not cluster.cache or self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
+        if self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
             return objects
-        limits = CacheLimits(disk_bytes_max=cluster.cache_bytes_max)
-        root = f"{absolute(cluster.cache)}/objects"
-        self._cache = await open_cache(self._host.runtime, objects, root, limits, self._host.events)
-        return self._cache
+        if cluster.cache:
+            limits = CacheLimits(disk_bytes_max=cluster.cache_bytes_max)
+            root = f"{absolute(cluster.cache)}/objects"
+            self._cache = await open_cache(self._host.runtime, objects, root, limits, self._host.events)
+        elif self.role_name == "query":
+            try:
+                self._cache = await self._open_default_cache(objects, cluster_id)
+            except (StorageError, DiskFullError) as error:
+                self._warn_of_missing_cache(error.message)
+        return objects if self._cache is None else self._cache
+
+    async def _open_default_cache(self, objects: ObjectStore, cluster_id: str) -> CachedObjectStore:
+        """Open a cache that holds at least what the node could hold in memory without one."""
+        runtime = self._host.runtime
+        default = await runtime.compute.run_io(DefaultCache, runtime.files, cluster_id)
+        limits = CacheLimits.for_pinned(runtime.memory.limit_bytes, self._settings.cluster.cache_bytes_max)
+        try:
+            cache = await open_cache(
+                runtime, objects, default.objects_directory, limits, self._host.events, default.list_abandoned
+            )
+        except BaseException:
+            default.release()
+            raise
+        self._default_cache = default
+        return cache
+
+    def _warn_of_missing_cache(self, reason: str) -> None:
+        warning = StatusWarning(
+            kind="cache_missing",
+            message=f"it has no disk cache, so it holds all its segments in memory: {reason}",
+            advice="Name a writable directory with cluster.cache (--cache).",
+        )
+        self._host.events.warning("cache.missing", note=warning.message, advice=warning.advice)
+        self._host.telemetry.monitor.warners.append(lambda: [warning])
 
     async def _keep_history(self) -> None:
         host, cluster = self._host, self._settings.cluster
@@ -213,7 +247,7 @@ class Node:
     def _identify(self) -> ProcessIdentity:
         address = "" if self._wire is None else self.address
         is_open = bool(address) and is_unauthenticated(self._settings)
-        directory = self._settings.cluster.cache
+        directory = self._settings.cluster.cache if self._default_cache is None else self._default_cache.directory
         return ProcessIdentity("cluster", self._node_id, (self.role_name,), directory, address, is_open, self._cache)
 
     def fault(self) -> str:
@@ -299,6 +333,8 @@ class Node:
         await self._host.runtime.stop_tasks()
         await self._meta.close()
         await self._host.close()
+        if self._default_cache is not None:
+            self._default_cache.release()
 
 
 def absolute(path: str) -> str:

@@ -653,6 +653,8 @@ class SegmentLoad(msgspec.Struct, frozen=True, kw_only=True):
     """Whether reads of the collection wait for this load, which therefore does not wait for warmup."""
     cold_fields: tuple[int, ...] = ()
     """The ids of the fields whose index has warmup disabled, also if it is not built yet."""
+    is_move: bool = False
+    """Whether another node serves the one segment meanwhile. Only a failover of that segment ends its warmup early."""
 
 
 class DeleteRange(msgspec.Struct, frozen=True, kw_only=True):
@@ -689,6 +691,12 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The part of `memory_bytes` that stays in the object store, because it has no warmup and no read needed it."""
     is_beyond_memory: bool = False
     """Whether the vectors and their indexes exceed the page cache, so that searches read vectors from disk."""
+    fetched_cold_bytes: dict[int, int] = {}
+    """By segment, the part of `memory_bytes` that has no warmup, but that reads have fetched."""
+    warm_bytes: int = 0
+    """The size of the files that warmup is to keep in the disk cache."""
+    cache_bytes_max: int = 0
+    """How much of its disk cache the node can fill with those; 0 if it has none."""
 
     @property
     def resident_bytes(self) -> int:
@@ -727,6 +735,11 @@ class Query(SegmentReading, Protocol):
     @reads
     async def key_filter(self, segment_id: int) -> np.ndarray:
         """Return the Bloom filter of a loaded segment's keys (`segment.key_filter`). Raises SegmentNotFoundError."""
+        ...
+
+    @reads
+    async def list_cached_files(self) -> tuple[int, ...]:
+        """Return the fingerprints (`objects.cache.fingerprint_key`) of the largest files in the node's disk cache."""
         ...
 
     @reads

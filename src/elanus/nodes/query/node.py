@@ -46,6 +46,7 @@ from elanus.nodes.query.interim_indexes import InterimIndexes
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.query.sealed_reader import SealedReader
 from elanus.nodes.query.warmup import Outage, Warmer
+from elanus.objects.cache import CachedObjectStore
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import StartedRead
@@ -61,6 +62,7 @@ LOADS_AT_ONCE: Final = 4
 """Segments opened concurrently, since their files come over the network."""
 FAILOVER_LOADS_AT_ONCE: Final = 32
 """More in a failover, which waits only for their footers."""
+REPORTED_FILES_MAX: Final = 16_384
 LOADING_COLLECTIONS_MAX: Final = 256
 LOADING_PAUSE_S_MAX: Final = 5.0
 """A collection counts as loading for this long after a segment was added, while the next call may be on its way."""
@@ -291,7 +293,13 @@ class QueryNode(LocalSegments):
         opening = {files.collection_id for one, files in self._loaded.files.items() if one not in self._loaded.segments}
         return tuple(sorted(opening.union(one for one, at_s in self._loaded_s.items() if at_s >= since_s)))
 
+    async def list_cached_files(self) -> tuple[int, ...]:
+        if not isinstance(self._objects, CachedObjectStore):
+            return ()
+        return self._objects.list_fingerprints(REPORTED_FILES_MAX)
+
     async def status(self) -> NodeStatus:
+        file_cache = self._loaded.file_cache
         return NodeStatus(
             segments={segment_id: segment.deletes_through for segment_id, segment in self._loaded.segments.items()},
             indexes={segment_id: segment.index_ids for segment_id, segment in self._loaded.segments.items()},
@@ -302,6 +310,9 @@ class QueryNode(LocalSegments):
             cold_bytes=self._warmer.cold_bytes(),
             loading=self._loading_collections(),
             is_beyond_memory=self._loaded.is_beyond_memory,
+            fetched_cold_bytes=self._warmer.fetched_cold_bytes(),
+            warm_bytes=self._warmer.warm_bytes(),
+            cache_bytes_max=int(file_cache.bytes_max) if file_cache.is_limited else 0,
         )
 
 

@@ -1,13 +1,15 @@
 """Warmup: fetches a loaded segment's files ahead of its reads, as the `warmup` properties say.
 
 With a disk cache it runs in the background. A load waits for the `sync` files of a new segment or index, since others
-serve those rows meanwhile. During a failover nobody does, so no load of that collection waits any longer.
+serve those rows meanwhile. During a failover nobody does, so no load of that collection waits any longer. A move
+goes on waiting, unless its own segment has lost its node.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 from weakref import WeakValueDictionary
@@ -25,6 +27,7 @@ from elanus.nodes.query.index_files import IndexFiles
 from elanus.nodes.query.interim_indexes import InterimIndexes, try_prefetch
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.cache.file_warmup import default_index_files, file_warmups
 from elanus.segment.memory_estimate import file_footprints
 from elanus.segment.sealed import SealedSegment
 
@@ -54,6 +57,8 @@ class Warmer:
         self._index_files = index_files
         self._outages: WeakValueDictionary[int, Outage] = WeakValueDictionary()
         """By collection id, while one of its loads is in flight."""
+        self._move_outages: WeakValueDictionary[int, Outage] = WeakValueDictionary()
+        """By segment id, while it is being moved here."""
         self._background_slots = asyncio.Semaphore(BACKGROUND_SEGMENTS_MAX)
         self._jobs: dict[int, Job] = {}
         """The background warmups, by segment id."""
@@ -63,9 +68,14 @@ class Warmer:
     def begin(self, load: SegmentLoad) -> Outage:
         """Return the outage that this load shares with the collection's others. A failover makes it happen."""
         collection_id = load.manifest.collection_id
+        if load.is_move:
+            return self._move_outages.setdefault(load.manifest.segments[0].segment_id, create_detached_future())
         outage = self._outages.setdefault(collection_id, create_detached_future())
         if load.is_failover and self._loaded.file_cache.is_limited:
             settle(self._outages.pop(collection_id), None)
+            for entry in load.manifest.segments:
+                if (move_outage := self._move_outages.pop(entry.segment_id, None)) is not None:
+                    settle(move_outage, None)
         return outage
 
     async def warm(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage) -> None:
@@ -106,12 +116,32 @@ class Warmer:
 
     def cold_bytes(self) -> int:
         """Implement `NodeStatus.cold_bytes`."""
-        total_bytes = 0.0
+        return int(sum(absent_bytes for _, absent_bytes, _ in self._measure_cold_files()))
+
+    def fetched_cold_bytes(self) -> dict[int, int]:
+        """Implement `NodeStatus.fetched_cold_bytes`."""
+        fetched = Counter[int]()
+        for segment_id, _, present_bytes in self._measure_cold_files():
+            fetched[segment_id] += int(present_bytes)
+        return dict(+fetched)
+
+    def warm_bytes(self) -> int:
+        """Implement `NodeStatus.warm_bytes`."""
+        total_bytes = 0
+        for segment_id, cold_files in self._cold_files.items():
+            if segment_id in self._loaded.segments:
+                files = self._loaded.files[segment_id].all
+                total_bytes += sum(file.size_bytes for file in files if file.may_leave and file not in cold_files)
+        return total_bytes
+
+    def _measure_cold_files(self) -> Iterator[tuple[int, float, float]]:
+        """Yield for each file without warmup its segment's id, and the absent and the present part of its footprint."""
         for segment_id in self._cold_files.keys() & self._loaded.segments.keys():
             footprints = dict(file_footprints(self._loaded.segments[segment_id].entry))
             for file in self._cold_files[segment_id]:
-                total_bytes += footprints.get(file.ref, 0) * file.absent_bytes / file.size_bytes
-        return int(total_bytes)
+                size_bytes = footprints.get(file.ref, 0)
+                absent_bytes = size_bytes * file.absent_bytes / file.size_bytes
+                yield segment_id, absent_bytes, size_bytes - absent_bytes
 
     def forget(self, *segment_ids: int) -> None:
         """Stop the background warmup of these segments."""
@@ -175,10 +205,10 @@ class Warmer:
         """
         if not self._loaded.file_cache.is_limited:
             needed = {*entry.data_files, *(index.file for index in entry.indexes)}
-            needed -= {*entry.text_files, *self._deferred_indexes(files, entry, load), *_default_index_files(entry)}
+            needed -= {*entry.text_files, *self._deferred_indexes(files, entry, load), *default_index_files(entry)}
             needed.difference_update(_indexed_term_vectors(entry))
             return [file for file in files.all if file.ref in needed] if when is Warmup.SYNC else ()
-        warmups = _warmups(entry, load) if load.field_warmup else {}
+        warmups = file_warmups(entry, load.schema, load.field_warmup, load.index_warmup) if load.field_warmup else {}
         return [file for file in files.all if warmups.get(file.ref) == when]
 
     def _deferred_indexes(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> list[FileRef]:
@@ -196,28 +226,7 @@ def _absent_bytes(files: CachedSegmentFiles) -> int:
     return sum(file.absent_bytes for file in files.all)
 
 
-def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]:
-    """Return the warmup policy of each of the segment's files. Scalar fields, except texts, share one file."""
-    sharing = (field for field in load.schema.fields if not field.data_type.is_vector)
-    scalars = [field.field_id for field in sharing if field.field_id not in entry.texts]
-    soonest = min((load.field_warmup.get(one, Warmup.SYNC) for one in scalars), key=list(Warmup).index)
-    warmups: dict[FileRef, Warmup] = {entry.scalars: soonest}
-    warmups |= {file: load.field_warmup.get(field_id, Warmup.DISABLE) for field_id, file in entry.vectors.items()}
-    for field_id, texts in entry.texts.items():
-        warmups |= {one.file: load.field_warmup.get(field_id, Warmup.DISABLE) for one in texts}
-    warmups |= {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
-    for index in entry.indexes:
-        if (vectors := entry.rescoring_file(index)) is not None:
-            warmups[vectors] = min(warmups[vectors], warmups[index.file], key=list(Warmup).index)
-    return warmups | dict.fromkeys(_default_index_files(entry), Warmup.DISABLE)
-
-
 def _indexed_term_vectors(entry: SegmentEntry) -> list[FileRef]:
     """Return the outputs of BM25 functions that no search reads, because they have postings."""
     indexed_ids = {index.field_id for index in entry.indexes if index.metric_type == Metric.BM25}
     return [file for field_id, file in entry.vectors.items() if field_id in indexed_ids]
-
-
-def _default_index_files(entry: SegmentEntry) -> list[FileRef]:
-    """Return the files that only a filter on their field opens, so that they delay no load."""
-    return [index.file for index in entry.indexes if is_default_index(index.index_id)]

@@ -1,0 +1,33 @@
+"""Applies the warmup policies of fields and indexes to a segment's files."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from elanus.index.scalars.default_indexes import is_default_index
+from elanus.model.index import Warmup
+from elanus.model.schema import CollectionSchema
+from elanus.model.segment import FileRef, SegmentEntry
+
+
+def file_warmups(
+    entry: SegmentEntry, schema: CollectionSchema, by_field: Mapping[int, Warmup], by_index: Mapping[int, Warmup]
+) -> dict[FileRef, Warmup]:
+    """Return the warmup policy of each of the segment's files. Scalar fields, except texts, share one file."""
+    sharing = (field for field in schema.fields if not field.data_type.is_vector)
+    scalars = [field.field_id for field in sharing if field.field_id not in entry.texts]
+    soonest = min((by_field.get(one, Warmup.SYNC) for one in scalars), key=list(Warmup).index)
+    warmups: dict[FileRef, Warmup] = {entry.scalars: soonest}
+    warmups |= {file: by_field.get(field_id, Warmup.DISABLE) for field_id, file in entry.vectors.items()}
+    for field_id, texts in entry.texts.items():
+        warmups |= {one.file: by_field.get(field_id, Warmup.DISABLE) for one in texts}
+    warmups |= {one.file: by_index.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
+    for index in entry.indexes:
+        if (vectors := entry.rescoring_file(index)) is not None:
+            warmups[vectors] = min(warmups[vectors], warmups[index.file], key=list(Warmup).index)
+    return warmups | dict.fromkeys(default_index_files(entry), Warmup.DISABLE)
+
+
+def default_index_files(entry: SegmentEntry) -> list[FileRef]:
+    """Return the files that only a filter on their field opens, so that they delay no load."""
+    return [index.file for index in entry.indexes if is_default_index(index.index_id)]

@@ -110,6 +110,8 @@ class SyntheticCluster:
         for count in range(1, ROUNDS_MAX):
             if await self.reconcile():
                 return count
+            while any(self.placement.mover.list_unfinished(self._manifests)):
+                await self.placement.mover.wait_for_progress()
         raise AssertionError("placement does not settle")
 
 
@@ -148,6 +150,9 @@ class _Node:
 
     async def release(self, *arguments: object) -> None:
         self._receive("release", *arguments)
+
+    async def list_cached_files(self) -> tuple[int, ...]:
+        return ()
 
     async def set_target(self, target: ShardTarget) -> None:
         self._receive("set_target", target)

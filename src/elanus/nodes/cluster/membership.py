@@ -114,11 +114,16 @@ class Peers:
         return {node_id: record.zone for node_id, record in self.records.items() if record.zone}
 
     async def call_while_member(
-        self, tasks: Tasks, node_id: int, call: Coroutine[Any, Any, T], is_obsolete: Callable[[], bool] = lambda: False
+        self,
+        tasks: Tasks,
+        node_id: int,
+        call: Coroutine[Any, Any, T],
+        is_obsolete: Callable[[], bool] = lambda: False,
+        other_changes: ChangeNotifier | None = None,
     ) -> T:
         """Await a call to a node. Raises ReplyLostError if the node leaves first, so a paused node cannot block it.
 
-        It also does if the call `is_obsolete` after another change of the members.
+        It also does if the call `is_obsolete` after another change of the members, or one of the `other_changes`.
         """
         outcome: asyncio.Future[T] = create_detached_future()
 
@@ -127,14 +132,15 @@ class Peers:
             if not there:
                 settle(outcome, ReplyLostError(f"node {node_id} has left"))
             elif is_obsolete():
-                settle(outcome, ReplyLostError(f"the call to node {node_id} was abandoned, as the members changed"))
+                settle(outcome, ReplyLostError(f"the call to node {node_id} was abandoned for a failover"))
 
         job = spawn_awaiting(tasks, settle_by(outcome, call), call, name=f"call to node {node_id}")
-        leave = self.changes.subscribe(look)
+        subscriptions = [changes.subscribe(look) for changes in (self.changes, other_changes) if changes is not None]
         try:
             return await outcome
         finally:
-            leave()
+            for unsubscribe in subscriptions:
+                unsubscribe()
             job.cancel()
 
 

@@ -54,6 +54,7 @@ from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.coordinator.balance.dormancy import Dormancy
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.balance.segment_moves import Move
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.cache_invalidation import CacheInvalidator
 from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
@@ -79,6 +80,8 @@ from elanus.quotas.storage import StorageQuotas
 
 SETTLE_S: Final = 0.1
 SETTLE_S_MAX: Final = 2.0
+SHOW_MOVES_S: Final = 0.25
+"""The moves of a shard that end within this time are shown together, since a read restarts with each new location."""
 FAULT_S: Final = 60.0
 """Retry interval after an unexpected error."""
 PLACEMENTS_MAX: Final = 8
@@ -146,7 +149,9 @@ class Leader:
         self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)
         self.ddl_lock = DdlLog(context, self.ids, self.snapshots, self.channels, pchannel_name(0), self.term)
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
-        self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
+        self.placement = Placement(
+            context, self.catalog, self.channels, peers, self.node_groups, self.term, self._move_ended
+        )
         self.dormancy = Dormancy(context, self.catalog, self.placement, peers, limits.open_shards_max, self._mark_first)
         self.idle = IdleCollections(
             context,
@@ -372,6 +377,18 @@ class Leader:
     def _mark_first(self, collection_id: int) -> None:
         self.mark(collection_id)
         self._queue.add(collection_id, is_first=True)
+
+    def _move_ended(self, move: Move, error: ElanusError | None) -> None:
+        """Schedule the round that shows a moved segment, or look for the damage behind a failure."""
+        manifest = move.order.manifest
+        collection_id = manifest.collection_id
+        if error is not None:
+            self.quarantine.suspect(collection_id, error)
+        elif any(self.placement.mover.list_unfinished([manifest.vchannel])):
+            self._queue.add_at(collection_id, self.context.runtime.clock.monotonic_s() + SHOW_MOVES_S)
+        else:
+            self._queue.state(collection_id).backoff = None  # The old node is waiting for its release.
+            self._queue.add(collection_id)
 
     def _mark_open(self) -> None:
         """Schedule the collections that a change of the nodes can concern."""

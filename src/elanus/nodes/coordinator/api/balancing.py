@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Set
 
 from elanus.base.errors import UnavailableError
 from elanus.meta.catalog import create_or_replace, fetch, run
-from elanus.meta.records import BALANCING, Balancing
+from elanus.meta.records import BALANCING, Balancing, Collection
 from elanus.model.errors import BadParameterError, CollectionNotLoadedError
 from elanus.model.resource_groups import MoveSegmentsRequest
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement, ShardState
 from elanus.nodes.coordinator.balance.segment_balancer import Groups
+from elanus.nodes.coordinator.balance.segment_moves import Move
 from elanus.nodes.protocols.balancing import BalanceReport, NodeWork
 
 
@@ -73,14 +75,36 @@ class BalanceService(Service):
         moves = _plan_moves(request, placement, groups, states)
         for state, segment_id, node_id in moves:
             state.manual_moves[segment_id], state.manual_for, state.settled_for = node_id, groups, None
+        segment_ids = {segment_id for _, segment_id, _ in moves}
         try:
-            await leader.reconcile(record.collection_id)
+            failure = await self._wait_for_moves(record, segment_ids)
         finally:
             for state, segment_id, _ in moves:
                 state.manual_moves.pop(segment_id, None)
         if any(request.source_id in state.locations.get(segment_id, ()) for state, segment_id, _ in moves):
-            reason = leader.load_failure(record.collection_id) or "the nodes have changed"
+            for state in states:
+                placement.mover.withdraw(state.manifest.vchannel, lambda move: move.entry.segment_id in segment_ids)
+                state.settled_for = None
+            leader.mark(record.collection_id)
+            reason = failure or leader.load_failure(record.collection_id) or "the nodes have changed"
             raise UnavailableError(f"not all segments have moved: {reason}")
+
+    async def _wait_for_moves(self, record: Collection, segment_ids: Set[int]) -> str:
+        """Start the moves of these segments, and show them once they have ended. Return the error if one fails."""
+        leader, mover = self.leader, self.leader.placement.mover
+
+        def list_unfinished() -> list[Move]:
+            return [move for move in mover.list_unfinished(record.vchannels) if move.entry.segment_id in segment_ids]
+
+        await leader.reconcile(record.collection_id)
+        while True:
+            while (moves := list_unfinished()) and not any(move.error for move in moves):
+                await mover.wait_for_progress()
+            await leader.reconcile(record.collection_id)
+            moves = list_unfinished()
+            failure = next((move.error for move in moves if move.error), "")
+            if failure or not moves:
+                return failure
 
 
 def _plan_moves(

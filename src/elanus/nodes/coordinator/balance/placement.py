@@ -6,6 +6,9 @@
 2. Tell the delegators to serve that manifest, and which nodes hold its segments.
 3. Release the segments that no read can still use.
 
+Step 1 waits only for segments that no live node holds. Any other stays where it is served while `segment_moves` loads
+it on its planned node, and the round after that shows the new location.
+
 Shards go through these steps concurrently, as many as a replica has nodes. In a cluster, only new and changed segments
 are sent whole. A node that lacks what such a message builds on says so, and is then sent everything.
 
@@ -35,7 +38,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from elanus.base.errors import CorruptedError, ElanusError, QuarantinedError, UnavailableError
+from elanus.base.errors import CorruptedError, ElanusError, QuarantinedError, UnavailableError, suppress_transient
 from elanus.base.runtime.tasks import gather_all, run_concurrently
 from elanus.index.registry import plugin_fault, resolve
 from elanus.meta.manifests import Head
@@ -45,7 +48,8 @@ from elanus.model.errors import ChannelNotAvailableError, MemoryLimitError
 from elanus.model.index import MMAP, IndexDefinition, Warmup, is_mapped, warmup_of
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
-from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.cluster.membership import ChangeNotifier, Peers
+from elanus.nodes.coordinator.balance.cache_reports import CacheReports
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.segment_balancer import (
     SEGMENT_WEIGHT,
@@ -56,6 +60,7 @@ from elanus.nodes.coordinator.balance.segment_balancer import (
     plan_segment_locations,
     replicas_by_holders,
 )
+from elanus.nodes.coordinator.balance.segment_moves import Move, SegmentMover, Urgency, match_sources
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.protocols.contracts import (
@@ -120,6 +125,14 @@ class ShardState:
     """For each segment that an operator is moving, its new node."""
     manual_for: Groups = ()
     """The replicas' nodes at an operator's last move. The shard is not rebalanced while they stay the same."""
+    moved_for: tuple[Groups, bool] = ((), True)
+    """The replicas' nodes, and whether balancing was on, when the shard's moves were planned."""
+    arrivals: set[tuple[int, int]] = field(default_factory=set)
+    """(segment, node) pairs that the last plan preferred to the segment's location, until they are shown."""
+    has_inherited_view: bool = False
+    """Whether a new owner, whose `served_version` is -1, still serves the view that it had as a follower."""
+    freed_versions: dict[int, int] = field(default_factory=dict)
+    """The last manifest that each follower got while the collection was not loaded."""
 
 
 class _PlanInputs(NamedTuple):
@@ -133,6 +146,7 @@ class _PlanInputs(NamedTuple):
     groups: Groups
     departures: int
     rebalances: bool
+    reclaim_pass: int
 
 
 class _LoadedShard(NamedTuple):
@@ -179,7 +193,10 @@ class NodeSegments(UserDict[int, LoadedSegment]):
 
 
 class Placement:
-    """Reconciles the segments loaded on query nodes with the catalog and the manifests."""
+    """Reconciles the segments loaded on query nodes with the catalog and the manifests.
+
+    `move_ended` is called after each attempt of a move, with its error or None. It is to schedule the next round.
+    """
 
     def __init__(
         self,
@@ -189,6 +206,7 @@ class Placement:
         peers: Peers,
         node_groups: GroupReconciler,
         term: int,
+        move_ended: Callable[[Move, ElanusError | None], None] = lambda *_: None,
     ) -> None:
         self._tasks = context.runtime.tasks
         self._events = context.events
@@ -224,6 +242,10 @@ class Placement:
         """By job id, the collection of each import that may have committed and is not shown yet."""
         self._shown_imports: dict[int, int] = {}
         """By collection, the job that was last shown."""
+        self._move_ended = move_ended
+        self.mover = SegmentMover(context.runtime, context.events, self._load_moved, self._end_move)
+        self._cache_reports = CacheReports(context.runtime, peers, lambda: catalog.loads.keys() - self.dormant)
+        self._view_losses = ChangeNotifier()
 
     async def start(self) -> None:
         """Ask the query nodes what they have loaded under earlier leaders."""
@@ -338,8 +360,10 @@ class Placement:
         state = self.shards.get(vchannel)
         if state is not None:
             state.targets.pop(node_id, None)
+            state.freed_versions.pop(node_id, None)
             if (node_id,) == self._owners.delegators(pchannel_of(vchannel))[:1]:
-                state.served_version = -1
+                state.served_version, state.has_inherited_view = -1, False
+                self._view_losses.notify()
 
     def serving_followers(self, vchannel: str, followers: Sequence[int]) -> tuple[int, ...]:
         """Return the followers that have been sent a target for the shard."""
@@ -356,6 +380,9 @@ class Placement:
     @property
     def is_draining_node(self) -> bool:
         """Whether segments of a draining node are being loaded elsewhere."""
+        moves = self.mover.list_moves(self.mover.shards)
+        if any(move.source_id in self._peers.draining and self.mover.is_progressing(move) for move in moves):
+            return True
         draining = [self._held_by(node_id) for node_id in self._peers.draining]
         loading = (self.shards[vchannel].manifest for vchannel in self._vacating)
         return any(entry.segment_id in held for one in loading for entry in one.segments for held in draining)
@@ -474,40 +501,72 @@ class Placement:
     # --- reconciliation ---------------------------------------------------------------------------------------------
     async def reconcile(self, collection: Collection, load: LoadRecord | None) -> bool:
         """Bring a collection's shards to the state in the catalog. Return whether no work remains."""
-        self._forget_gone()
+        collection_id, reports = collection.collection_id, self._cache_reports
         if load is None or collection.state is not CollectionState.CREATED:
             await self._unload(collection)
+            if collection.state is CollectionState.CREATED:
+                await self._free_followers(collection)
             return True
-        if collection.collection_id in self.dormant:
+        if collection_id in self.dormant:
             return await self._close(collection)
+        await reports.refresh()
+        reclaim_pass = reports.reclaim_pass
+        has_owners = all(self._owners.delegators(pchannel_of(vchannel)) for vchannel in collection.vchannels)
+        try:
+            settled = await self._serve(collection, load)
+        finally:
+            if has_owners:  # Otherwise nothing was planned.
+                reports.note_round(collection_id, reclaim_pass, is_open=True)
+        return settled and not reclaim_pass and self.mover.shards.keys().isdisjoint(collection.vchannels)
+
+    async def _serve(self, collection: Collection, load: LoadRecord) -> bool:
+        """Load and show the shards of an open collection. Return whether they need no further round for now."""
+        self._forget_gone()
         for vchannel in collection.vchannels:
             await self.shard_as_seen(vchannel)
+        await self._find_inherited_views(collection)
         replicas = self._replicas[collection.collection_id] = self.replicas(collection, load)
         groups = tuple(one.nodes for one in replicas if one.nodes)
-        settled, is_importing = True, False
+        self._withdraw_outdated_moves(collection, groups)
+        is_importing = False
+        states: list[ShardState] = []
 
         async def reconcile_shard(vchannel: str) -> None:
-            nonlocal settled, is_importing
+            nonlocal is_importing
             state = await self.shard_as_seen(vchannel)
+            if state is None:
+                return
+            states.append(state)
             if collection.collection_id in self.committing_imports.values():
                 is_importing = True
-            elif state is not None and not self._is_settled(collection, load, state, groups):
+            elif not self._is_settled(collection, load, state, groups):
                 inputs, state.settled_for = self._inputs(collection, load, state, groups), None
-                if await self._show(collection, await self._load(collection, load, state, state.manifest, groups)):
+                loaded = await self._load(collection, load, state, state.manifest, groups)
+                is_released = await self._show(collection, loaded)
+                if is_released and not any(move.is_done for move in self.mover.list_moves([vchannel])):
                     state.settled_for = inputs
-                else:
-                    settled = False
 
         await run_concurrently([partial(reconcile_shard, one) for one in collection.vchannels], _count_at_once(groups))
         if is_importing:
-            await self._serve_together(collection, load, groups)
-            settled = False  # The next round sees to the rest.
-        if self._catalog.loads.get(collection.collection_id) is not None:
+            await self._serve_together(collection, load, groups)  # The next round sees to the rest.
+        awaits_moves = any(move.is_awaited for move in self.mover.list_moves(collection.vchannels))
+        if collection.collection_id in self._catalog.loads and not awaits_moves:
             self._expected.discard(collection.collection_id)
         if collection.collection_id not in self.dormant:
             self._waking.discard(collection.collection_id)
             self.open_shard_counts[collection.collection_id] = len(collection.vchannels)
-        return settled
+        return not is_importing and all(state.settled_for is not None for state in states)
+
+    async def _find_inherited_views(self, collection: Collection) -> None:
+        """Ask new owners whether they can serve. If so, their shards need not show a segment before it is warm."""
+
+        async def ask(state: ShardState) -> None:
+            with suppress(QuarantinedError), suppress_transient():
+                state.has_inherited_view = (await self.owner_status(state.manifest.vchannel)).served_version >= 0
+
+        states = (self.shards[vchannel] for vchannel in collection.vchannels if vchannel in self.shards)
+        if moved := [state for state in states if state.served_version < 0 and state.locations]:
+            await gather_all([ask(state) for state in moved])
 
     async def _close(self, collection: Collection) -> bool:
         """Take a dormant collection's views away, and release its segments. Return False if reads still use them.
@@ -515,8 +574,7 @@ class Placement:
         Each new manifest is sent to the delegators too: a follower then frees the flushed rows, and a view that this
         coordinator does not know of ends before garbage collection deletes its files.
         """
-        self._progress.pop(collection.collection_id, None)
-        self._replicas.pop(collection.collection_id, None)
+        self._stop_placing(collection)
         settled = True
         for vchannel in collection.vchannels:
             state = await self.shard_as_seen(vchannel)
@@ -536,6 +594,17 @@ class Placement:
             settled &= await self._release(state, state.served_version + 1)
         return settled
 
+    def _stop_placing(self, collection: Collection) -> None:
+        """Drop the plans and moves of a collection whose segments are about to be released."""
+        self._forget_gone()
+        self._progress.pop(collection.collection_id, None)
+        self._replicas.pop(collection.collection_id, None)
+        self._cache_reports.note_round(collection.collection_id, self._cache_reports.reclaim_pass, is_open=False)
+        for vchannel in collection.vchannels:
+            self.mover.assign(vchannel, ())
+            if vchannel in self.shards:
+                self.shards[vchannel].arrivals.clear()
+
     def _require_delegators(self, vchannel: str) -> tuple[int, ...]:
         delegators = self._owners.delegators(pchannel_of(vchannel))
         if not delegators:
@@ -546,7 +615,8 @@ class Placement:
         delegators = self._owners.delegators(pchannel_of(state.manifest.vchannel))
         load_id = self._catalog.load_id(collection.collection_id)
         return _PlanInputs(
-            state.manifest.version, delegators, collection, load, load_id, groups, self._departures, self.rebalances
+            *(state.manifest.version, delegators, collection, load, load_id, groups),
+            *(self._departures, self.rebalances, self._cache_reports.reclaim_pass),
         )
 
     def _is_settled(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
@@ -556,7 +626,6 @@ class Placement:
 
     async def quarantine(self, collection: Collection, reason: str) -> None:
         """Unload a collection, and have its delegators fail reads with `reason`."""
-        self._forget_gone()
         for vchannel in collection.vchannels:
             with suppress(CorruptedError, ObjectNotFoundError):
                 await self.shard_as_seen(vchannel)
@@ -620,7 +689,7 @@ class Placement:
     async def _load(
         self, collection: Collection, load: LoadRecord, state: ShardState, manifest: Manifest, groups: Groups
     ) -> _LoadedShard:
-        """Choose nodes for the manifest's segments, and load them there."""
+        """Choose nodes for the manifest's segments. Load those that no node holds, and start to move the others."""
         delegators = self._require_delegators(manifest.vchannel)
         desired = entries_to_load(manifest, load)
         if desired and delegators[0] not in state.targets:  # Reads wait for the load instead of failing.
@@ -631,8 +700,18 @@ class Placement:
         unplanned = [one for one in siblings if one.manifest.vchannel not in self._vacating]
         unsettled = [one for one in unplanned if not self._is_settled(collection, load, one, groups)]
         others = [entry for sibling in unsettled for entry in _unplaced(sibling, load, groups)]
-        locations = self._plan(state, desired, others, groups)
-        requested = {(segment_id, node_id) for segment_id, nodes in locations.items() for node_id in nodes}
+        planned = self._plan(state, desired, others, groups)
+        requested = {(segment_id, node_id) for segment_id, nodes in planned.items() for node_id in nodes}
+        changed = [entry for entry in desired if not self._is_in_place(state, entry, planned[entry.segment_id])]
+        if self._cache_reports.reclaim_pass:
+            self._cache_reports.note_plan(has_placed=self._uses_new_copy(state, changed, planned))
+        if self._note_arrivals(state, changed, planned):
+            for sibling in siblings:  # One move may call for further moves, also in other shards.
+                sibling.settled_for = None
+        serving, moves = self._plan_moves(collection, state, manifest, changed, planned, groups)
+        self.mover.assign(manifest.vchannel, moves)
+        locations = planned | serving
+        requested.update((segment_id, node_id) for segment_id, nodes in serving.items() for node_id in nodes)
         state.requested |= requested
         self._vacating[manifest.vchannel] = state.requested - requested
         try:
@@ -645,7 +724,7 @@ class Placement:
         return [self.shards[one] for one in collection.vchannels if one != vchannel and one in self.shards]
 
     async def _show(self, collection: Collection, shard: _LoadedShard) -> bool:
-        """Swap the delegators' views, and release what those no longer have. Return whether no work remains."""
+        """Swap the delegators' views, and release what those no longer have. Return False if reads still use it."""
         state, manifest, locations, requested, partition_ids, delegators = shard
         target = ShardTarget(
             manifest=manifest,
@@ -662,18 +741,14 @@ class Placement:
                     await self._set_target(state, node_id, target)
         finally:
             del self._vacating[manifest.vchannel]
-        before, state.locations = state.locations, locations
+        state.locations = locations
         state.served_version, state.served_segments = manifest.version, manifest.segments
         state.surplus |= state.requested - requested
         if state.surplus:
             self._releasing[manifest.vchannel] = state
         state.requested = requested
-        # One move may call for further moves, also in other shards.
-        has_moved = any(locations.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
-        if has_moved:
-            for sibling in self._list_siblings(collection, manifest.vchannel):
-                sibling.settled_for = None
-        return await self._release(state, state.served_version) and not has_moved
+        state.arrivals = {(one, node_id) for one, node_id in state.arrivals if node_id not in locations[one]}
+        return await self._release(state, state.served_version)
 
     def _plan(
         self, state: ShardState, target: Sequence[SegmentEntry], others: Sequence[SegmentEntry], groups: Groups
@@ -684,16 +759,28 @@ class Placement:
         # List the serving location first: a moved segment also stays on its old node until reads there finish.
         current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*target, *others)}
         self._add_holders(current)
+        moves = self.mover.shards.get(state.manifest.vchannel, {})
+        for segment_id, node_id in sorted(state.arrivals):
+            is_coming = (segment_id, node_id) in moves or segment_id in self._held_by(node_id)
+            if is_coming and segment_id in current:
+                current[segment_id].insert(0, node_id)
         for segment_id in state.manual_moves.keys() & current.keys():
             current[segment_id].insert(0, state.manual_moves[segment_id])
         loads = dict(self._loading_weight)
         for node_id, segments in self.held.items():
             loads[node_id] = loads.get(node_id, 0) + segments.weight
+        for node_id in self._peers.query:
+            loads[node_id] = loads.get(node_id, 0) + self.mover.weight_changes[node_id]
+        for move in moves.values():
+            if move.entry.segment_id not in current and move.source_id is not None:  # It is counted as leaving below.
+                loads[move.source_id] = loads.get(move.source_id, 0) + SEGMENT_WEIGHT + move.entry.size_bytes
         leaving = {pair for one in self._releasing.values() for pair in one.surplus}.union(*self._vacating.values())
         leaving |= {(one, node_id) for one, nodes in state.locations.items() if one not in current for node_id in nodes}
         for segment_id, node_id in leaving:
             held = self._held_by(node_id).get(segment_id)
             loads[node_id] = loads.get(node_id, 0) - (0 if held is None else held.weight)
+        reports = self._cache_reports
+        entries = {entry.segment_id: entry for entry in target} if reports else {}
         return plan_segment_locations(
             {entry.segment_id: entry.size_bytes for entry in target},
             current,
@@ -702,25 +789,109 @@ class Placement:
             others={entry.segment_id: entry.size_bytes for entry in others},
             rooms={one: self._peers.records[one].capacity for one in self._peers.query if one in self._peers.records},
             rebalances=self.rebalances and state.manual_for != groups,
+            cached_on=(lambda segment_id: reports.find_nodes(entries[segment_id])) if reports else None,
+            reclaims=bool(reports.reclaim_pass),
         )
 
-    async def _load_all(
-        self, collection: Collection, manifest: Manifest, target: Sequence[SegmentEntry], locations: SegmentNodes
-    ) -> None:
-        """Load each segment on its nodes with this manifest's indexes and deletes. Nodes load concurrently."""
-        by_node: dict[int, list[SegmentEntry]] = {}
-        for entry in target:
-            for node_id in locations[entry.segment_id]:
-                held = self._held_by(node_id).get(entry.segment_id)
-                if held is None or held.deletes_through != manifest.flushed_through or held.entry != entry:
-                    by_node.setdefault(node_id, []).append(entry)
-        total = max(1, sum(map(len, locations.values())))
-        progress = self._progress.setdefault(collection.collection_id, {})
-        progress[manifest.vchannel] = 1 - sum(map(len, by_node.values())) / total
-        if not by_node:
-            return
+    # --- moving -----------------------------------------------------------------------------------------------------
+    def _is_in_place(self, state: ShardState, entry: SegmentEntry, nodes: tuple[int, ...]) -> bool:
+        """Return whether exactly these nodes serve the segment."""
+        if state.locations.get(entry.segment_id) != nodes:
+            return False
+        return all(node_id in self.held and entry.segment_id in self.held[node_id].data for node_id in nodes)
+
+    def _note_arrivals(self, state: ShardState, changed: Sequence[SegmentEntry], planned: SegmentNodes) -> bool:
+        """Remember the plan's new locations. Return whether it sends a served segment somewhere new."""
+        arrivals = {
+            (entry.segment_id, node_id)
+            for entry in changed
+            for node_id in planned[entry.segment_id]
+            if node_id not in state.locations.get(entry.segment_id, planned[entry.segment_id])
+        }
+        new_arrivals, state.arrivals = arrivals - state.arrivals, arrivals
+        return bool(new_arrivals)
+
+    def _uses_new_copy(self, state: ShardState, changed: Sequence[SegmentEntry], planned: SegmentNodes) -> bool:
+        """Return whether the plan is the first to give one of these segments to a node that has it cached."""
+        return any(
+            node_id in self._cache_reports.find_nodes(entry)
+            for entry in changed
+            for node_id in planned[entry.segment_id]
+            if (entry.segment_id, node_id) not in state.requested and entry.segment_id not in self._held_by(node_id)
+        )
+
+    def _plan_moves(
+        self,
+        collection: Collection,
+        state: ShardState,
+        manifest: Manifest,
+        changed: Sequence[SegmentEntry],
+        planned: SegmentNodes,
+        groups: Groups,
+    ) -> tuple[SegmentNodes, list[Move]]:
+        """Return the moves that the plan needs, and the nodes that serve their segments meanwhile."""
+        holders: dict[int, list[int]] = {entry.segment_id: [] for entry in changed}
+        self._add_holders(holders)
+        held_entries = [entry for entry in changed if holders[entry.segment_id]]
+        if not held_entries:
+            return {}, []
+        order = msgspec.structs.replace(self._make_order(collection, manifest), is_failover=False, is_move=True)
+        is_loading = collection.collection_id in self._expected
+        serving: SegmentNodes = {}
+        moves: list[Move] = []
+        for entry in held_entries:
+            segment_id, nodes = entry.segment_id, planned[entry.segment_id]
+            shown = state.locations.get(segment_id, ())
+            live = sorted(holders[segment_id], key=lambda node_id: node_id not in shown)
+            ready = [one for one in nodes if one in live and (one in shown or self._has_files(one, entry))]
+            sources = match_sources(nodes, [one for one in nodes if one not in ready], live, groups)
+            stand_ins = tuple(one for one in map(sources.get, nodes, nodes) if one is not None)
+            if not stand_ins:
+                continue  # Only planned nodes hold it, and the round brings them up to date.
+            serving[segment_id] = stand_ins
+            state.arrivals.update((segment_id, target_id) for target_id in sources)
+            for target_id, source_id in sources.items():
+                is_in_replica = source_id in groups[nodes.index(target_id)]
+                if source_id is None:
+                    urgency = Urgency.MISSING_REPLICA
+                elif is_in_replica and segment_id not in state.manual_moves:
+                    urgency = Urgency.BALANCE
+                else:
+                    urgency = Urgency.REQUIRED
+                is_awaited = is_loading and not is_in_replica and source_id not in self._peers.draining
+                is_refresh = target_id in live
+                moves.append(Move(entry, order, source_id, target_id, urgency, is_awaited, is_refresh))
+        return serving, moves
+
+    def _has_files(self, node_id: int, entry: SegmentEntry) -> bool:
+        """Return whether a node that holds the segment needs no further file for this entry, as far as is known."""
+        held = self.held[node_id][entry.segment_id].entry
+        return held is None or (held.indexes == entry.indexes and held.data_files == entry.data_files)
+
+    def _withdraw_outdated_moves(self, collection: Collection, groups: Groups) -> None:
+        """Have the moves that have not started planned again, if the nodes have changed or balancing was suspended."""
+        for vchannel in collection.vchannels:
+            state = self.shards.get(vchannel)
+            if state is not None and state.moved_for != (groups, self.rebalances):
+                state.moved_for, state.settled_for = (groups, self.rebalances), None
+                self.mover.withdraw(vchannel, lambda move: move.job is None and not move.is_done)
+
+    async def _load_moved(self, move: Move) -> None:
+        entry, manifest = move.entry, move.order.manifest
+        order = msgspec.structs.replace(move.order, manifest=msgspec.structs.replace(manifest, segments=(entry,)))
+        await self._peers.call_while_member(self._tasks, move.target_id, self._node(move.target_id).load(order))
+        self.held.setdefault(move.target_id, NodeSegments())[entry.segment_id] = _held(entry, manifest)
+
+    def _end_move(self, move: Move, error: ElanusError | None) -> None:
+        if error is None:
+            self.shards[move.order.manifest.vchannel].settled_for = None
+        self._move_ended(move, error)
+
+    # --- loading ----------------------------------------------------------------------------------------------------
+    def _make_order(self, collection: Collection, manifest: Manifest) -> SegmentLoad:
+        """Return how the manifest's segments are to be loaded, without any of them."""
         warmups = index_warmup(collection)
-        order = SegmentLoad(
+        return SegmentLoad(
             schema=collection.schema,
             manifest=msgspec.structs.replace(manifest, segments=()),
             in_memory=tuple(index.index_id for index in collection.indexes if not index.is_mapped),
@@ -735,6 +906,24 @@ class Placement:
             load_id=self._catalog.load_id(collection.collection_id),
             coordinator_term=self.term,
         )
+
+    async def _load_all(
+        self, collection: Collection, manifest: Manifest, target: Sequence[SegmentEntry], locations: SegmentNodes
+    ) -> None:
+        """Load each segment on its nodes with this manifest's indexes and deletes. Nodes load concurrently."""
+        by_node: dict[int, list[SegmentEntry]] = {}
+        for entry in target:
+            for node_id in locations[entry.segment_id]:
+                held = self.held[node_id].data.get(entry.segment_id) if node_id in self.held else None
+                if held is None or held.deletes_through != manifest.flushed_through or held.entry != entry:
+                    by_node.setdefault(node_id, []).append(entry)
+        moving_count = sum(move.is_awaited for move in self.mover.list_unfinished([manifest.vchannel]))
+        total = max(1, moving_count + sum(map(len, locations.values())))
+        progress = self._progress.setdefault(collection.collection_id, {})
+        progress[manifest.vchannel] = 1 - (moving_count + sum(map(len, by_node.values()))) / total
+        if not by_node:
+            return
+        order = self._make_order(collection, manifest)
 
         def delays_failover() -> bool:
             return not order.is_failover and self._is_failing_over(collection)
@@ -753,7 +942,8 @@ class Placement:
                 batch = tuple(entries[start : start + LOAD_BATCH_MAX])
                 whole = msgspec.structs.replace(order, manifest=msgspec.structs.replace(manifest, segments=batch))
                 call = self._node(node_id).load(whole)
-                await self._peers.call_while_member(self._tasks, node_id, call, delays_failover)
+                with self.mover.yielding(node_id):
+                    await self._peers.call_while_member(self._tasks, node_id, call, delays_failover, self._view_losses)
                 record(node_id, batch)
 
         with self._counted(by_node):
@@ -767,7 +957,7 @@ class Placement:
         is_loaded = collection.collection_id not in self._expected
         for vchannel in self.shards.keys() & collection.vchannels:
             state = self.shards[vchannel]
-            if is_loaded and state.served_version < 0:
+            if is_loaded and state.served_version < 0 and not state.has_inherited_view:
                 return True
             if any(map(live_nodes.isdisjoint, set(state.locations.values()))):
                 return True
@@ -841,7 +1031,7 @@ class Placement:
                     return False
         for node_id in sorted({node_id for _, node_id in state.surplus}):
             pairs = {pair for pair in state.surplus if pair[1] == node_id}
-            if unused := sorted(one for one, _ in pairs if node_id not in state.locations.get(one, ())):
+            if unused := sorted(segment_id for segment_id, _ in pairs - state.requested):
                 await self._release_at(node_id, tuple(unused))
             state.surplus -= pairs
         self._releasing.pop(vchannel, None)
@@ -857,8 +1047,7 @@ class Placement:
     async def _unload(self, collection: Collection) -> None:
         self._forget_dormancy(collection.collection_id)
         self._shown_imports.pop(collection.collection_id, None)
-        self._progress.pop(collection.collection_id, None)
-        self._replicas.pop(collection.collection_id, None)
+        self._stop_placing(collection)
         for vchannel in collection.vchannels:
             state = self.shards.get(vchannel)
             if state is None:
@@ -868,7 +1057,7 @@ class Placement:
                     if node_id in self._owners.delegators(pchannel_of(vchannel)):
                         await self._set_target(state, node_id, ShardTarget(manifest=state.manifest, loaded=False))
             state.targets.clear()
-            state.served_version = -1
+            state.served_version, state.has_inherited_view = -1, False
             requested = state.requested | state.surplus
             segments = {segment_id for segment_id, _ in requested}
             for node_id in sorted({*self.held, *(one for _, one in requested)}):
@@ -882,6 +1071,20 @@ class Placement:
             self._releasing.pop(vchannel, None)
             if collection.state is not CollectionState.CREATED:
                 del self.shards[vchannel]
+
+    async def _free_followers(self, collection: Collection) -> None:
+        """Send an unloaded collection's manifests to the followers, which only then free the rows that were flushed."""
+        for vchannel in collection.vchannels:
+            followers = self._owners.delegators(pchannel_of(vchannel))[1:]
+            state = await self.shard_as_seen(vchannel) if followers else None
+            if state is None or state.manifest.flushed_through == ORIGIN:
+                continue
+            target = ShardTarget(manifest=state.manifest, loaded=False)
+            for node_id in followers:
+                if state.freed_versions.get(node_id) != target.manifest.version:
+                    await self._set_target(state, node_id, target)
+                    state.targets.pop(node_id)  # It does not serve the shard.
+                    state.freed_versions[node_id] = target.manifest.version
 
 
 def entries_to_load(manifest: Manifest, load: LoadRecord) -> list[SegmentEntry]:

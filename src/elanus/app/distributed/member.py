@@ -10,6 +10,7 @@ lease expires. One that is alive but broken is noticed by its checks (`nodes.clu
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -291,6 +292,7 @@ class ClusterProcess:
         """Mark this node as draining and wait until it holds nothing. Return whether that happened in time.
 
         It gives up after `retry_timeout_s` without progress, and `cluster.handover_s_max` later at the latest.
+        A handover that is in progress outlasts a failover of the coordinator.
         `is_busy` tells whether it serves a long-running call, which a data node or a coordinator finishes first.
         """
         runtime, clock = self._context.runtime, self._context.runtime.clock
@@ -305,24 +307,30 @@ class ClusterProcess:
         if self._registration is not None:
             await self._registration.drain()
 
-        async def extend() -> None:
-            nonlocal end_s
+        failover_s = self._context.settings.cluster.lease_s + TAKE_OVER_S_MAX
+        progresses_until_s = -math.inf
+
+        async def watch_progress() -> None:
+            nonlocal progresses_until_s
             coordinator = self._active(0.0)
             while True:
                 await clock.sleep(PROGRESS_POLL_S)
-                with suppress(ElanusError):  # Without a coordinator that reports, there is no sign of progress.
-                    if self.role_name in (await coordinator.balance_report()).handing_over:
-                        end_s = min(last_s, clock.monotonic_s() + retry_timeout_s)
-                        self.handover_steps += 1
+                with suppress(ElanusError):  # The last report holds until another coordinator can have taken over.
+                    is_progressing = self.role_name in (await coordinator.balance_report()).handing_over
+                    progresses_until_s = clock.monotonic_s() + failover_s if is_progressing else -math.inf
 
-        extending = runtime.tasks.spawn(extend(), name="progress of the handover")
+        watching = runtime.tasks.spawn(watch_progress(), name="progress of the handover")
         try:
             while await self._holds(is_busy):
-                if clock.monotonic_s() >= end_s:
+                now_s = clock.monotonic_s()
+                if now_s < progresses_until_s:
+                    end_s = min(last_s, now_s + retry_timeout_s)
+                    self.handover_steps += 1
+                if now_s >= end_s:
                     return False
                 await clock.sleep(DRAIN_POLL_S)
         finally:
-            extending.cancel()
+            watching.cancel()
         return True
 
     def _has_other(self, nodes: Mapping[int, object]) -> bool:

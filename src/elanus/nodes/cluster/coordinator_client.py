@@ -77,17 +77,22 @@ class _LeaderClient:
                     request = partial(getattr(found.client, name), *positional, **named)
                     return await (self._call_while_leading(found, request) if traits.is_idempotent else request())
                 except UnavailableError as error:
+                    self._forget(found)
                     leader_is_older = cached is None and isinstance(error, NotOfferedError)
                     if leader_is_older or self._clock.monotonic_s() >= end_s:
                         raise
                 except (ReplyLostError, FencedError) as error:
+                    self._forget(found)
                     if not traits.is_idempotent or self._clock.monotonic_s() >= end_s:
                         raise OutcomeUnknownError(f"{name}: {error.message}") from error
-                if self._found is found:
-                    self._found = None
                 await self._clock.sleep(PAUSE_S)
 
         return call
+
+    def _forget(self, leader: _Leader | None) -> None:
+        """Have the next attempt look the leader up again, also if it is that of another call."""
+        if self._found is leader:
+            self._found = None
 
     async def _call_while_leading(self, leader: _Leader, request: Callable[[], Awaitable[Any]]) -> Any:
         if self._tasks is None:

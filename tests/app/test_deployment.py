@@ -20,6 +20,7 @@ from elanus.app.cli import parser
 from elanus.app.commands import flags
 from elanus.app.config import settings
 from elanus.app.config.store_urls import kafka_location
+from elanus.app.distributed.member import ROLE_NAMES
 from elanus.wal.mq.pulsar_settings import client_properties, pulsar_location
 from tests.support.servers import LocalServer
 
@@ -56,12 +57,28 @@ def test_dockerfile_copies_existing_paths() -> None:
                 assert (ROOT / name).exists(), name
 
 
+def unit_arguments(text: str, instance: str) -> list[str]:
+    """Return the arguments of a unit's command. systemd replaces specifiers first, and then variables."""
+    (command,) = re.findall(r"^ExecStart=/opt/elanus/bin/elanus (.*)$", text, re.M)
+    variables = dict(
+        pair.split("=", 1) for line in re.findall(r"^Environment=(.*)$", text, re.M) for pair in line.split()
+    )
+    return re.sub(
+        r"\$\{(\w+)}", lambda match: variables.get(match[1], match[0]), command.replace("%i", instance)
+    ).split()
+
+
+def test_each_role_of_the_cluster_unit_has_its_own_metrics_port() -> None:
+    text = (DEPLOY / "systemd" / "elanus@.service").read_text()
+    commands = [unit_arguments(text, role) for role in ROLE_NAMES]
+    ports = {int(arguments[arguments.index("--metrics-port") + 1]) for arguments in commands}
+    assert len(ports) == len(ROLE_NAMES) and min(ports) > 1024
+
+
 @pytest.mark.parametrize("unit", sorted((DEPLOY / "systemd").glob("*.service")), ids=lambda unit: unit.name)
 def test_systemd_unit_is_valid_and_its_command_exists(unit: Path, tmp_path: Path) -> None:
     text = unit.read_text()
-    command = re.search(r"^ExecStart=/opt/elanus/bin/elanus (.*)$", text, re.M)
-    assert command is not None
-    command_line().parse_args(command[1].replace("%i", "query").split())
+    command_line().parse_args(unit_arguments(text, "query"))
     verify = tool("systemd-analyze", "apt-get install systemd")
     (tmp_path / unit.name).write_text(text.replace("/opt/elanus/bin/elanus", "/bin/true"))
     done = subprocess.run([verify, "verify", tmp_path / unit.name], capture_output=True, text=True)

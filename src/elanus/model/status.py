@@ -98,9 +98,9 @@ class Totals(StatusValue, frozen=True, kw_only=True):
 
 
 class JobSummary(StatusValue, frozen=True, kw_only=True):
-    """A collection's background work of one kind (`index`, `compaction`, `backfill` or `load`), or a client's job.
+    """A collection's work of one kind (`index`, `compaction`, `backfill`, `load`, `move`), or a client's job.
 
-    Only the latter has an `id`, and may have a last `error`; see `elanus jobs`. `progress` is 0 to 1.
+    Only the latter has an `id`; see `elanus jobs`. It and a move may have a last `error`. `progress` is 0 to 1.
     """
 
     kind: str
@@ -231,6 +231,10 @@ class StatusReport(StatusValue, frozen=True, kw_only=True):
     channels: tuple[ChannelSummary, ...] = ()
     requests: RequestCounts = RequestCounts()
     backup: BackupStatus | None = None
+    loaded_bytes: int = 0
+    """The memory that the segments of all open collections need, with replicas, wherever they are now."""
+    moving_bytes: int = 0
+    """The size of the segments that are left to move between query nodes."""
 
     def list_groups(self) -> list[CollectionGroup]:
         """Return all collections: each listed one as a group of its own, and the unlisted ones."""

@@ -17,6 +17,7 @@ from elanus.wire.telemetry.collection_counts import OTHER, Labels
 
 STATES: Final = ("loaded", "loading", "released", "quarantined")
 JOB_KINDS: Final = ("index", "compaction", "backfill", "load", *(kind.value for kind in JobKind))
+"""Data nodes scale on `elanus_jobs`, so it leaves out the moves between query nodes."""
 ROLES: Final = ("proxy", "coordinator", "streaming", "query", "data")
 
 
@@ -115,7 +116,9 @@ def _add_state(registry: Registry, report: StatusReport) -> None:
             labels = (role, str(node.id), node.unfit.check, str(node.unfit.evicted).lower())
             unfit.of(*labels).set(max(0, report.at_ms - node.unfit.since_ms) / 1000)
     loaded = registry.gauge("elanus_loaded_bytes", "Memory that the segments on all query nodes need, with replicas.")
-    loaded.of().set(sum(one.segment_bytes for one in report.nodes))
+    loaded.of().set(report.loaded_bytes)
+    moving = registry.gauge("elanus_moving_bytes", "Size of the segments that are left to move between query nodes.")
+    moving.of().set(report.moving_bytes)
     warnings = registry.gauge("elanus_warnings", "The warnings that `elanus status` shows.", ("severity", "kind"))
     warnings.of(CRITICAL, "writes_refused")  # Series that exist while all is well, for dashboards.
     warnings.of(WARNING, "index_failed")

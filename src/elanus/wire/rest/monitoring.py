@@ -106,6 +106,8 @@ def visible_status(privileges: Authorizer, user: str, report: StatusReport) -> S
         nodes=(),
         channels=(),
         requests=RequestCounts(),
+        loaded_bytes=0,
+        moving_bytes=0,
     ).summed()
 
 

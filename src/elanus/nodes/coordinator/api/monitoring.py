@@ -37,6 +37,7 @@ from elanus.nodes.coordinator.status.clocks import ClockOffset, warn_of_clocks
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
 from elanus.nodes.coordinator.status.jobs import summarize_job, warn_of_jobs
 from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
+from elanus.nodes.coordinator.status.placement import MemoryNeed, MoveStatus, warn_of_caches
 from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
@@ -61,6 +62,7 @@ class StoreMonitor(Service):
         self._health = health
         self._sums: dict[str, SealedSums] = {}
         self._last_backup: LastBackup | None = None
+        self._memory_need = MemoryNeed()
 
     async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
         leader = self.leader
@@ -89,6 +91,7 @@ class StoreMonitor(Service):
         )
         channels = tuple(self._channels(records, wals, counts))
         jobs, now_ms = leader.jobs.list_unfinished(), leader.context.runtime.clock.now_ms()
+        moves = MoveStatus(leader)
         found = [
             *map(warn_of_verdict, verdicts),
             *map(warnings.of_condition, conditions),
@@ -97,6 +100,8 @@ class StoreMonitor(Service):
             *warn_of_clocks(clock_offsets, leader.peers.records),
             *warnings.of_backup(backup),
             *warn_of_jobs(jobs, now_ms),
+            *moves.warnings(),
+            *warn_of_caches(loaded),
             *warn_of_protections(leader, records),
             *warn_of_pooling(model_users, reports.values(), leader.catalog.database_name),
             *(warning for one in collections for warning in one.warnings()),
@@ -107,11 +112,13 @@ class StoreMonitor(Service):
             warnings=tuple(sorted(found, key=lambda one: one.severity != CRITICAL)),
             collections=tuple(sorted(summaries, key=lambda one: (one.database, one.name))),
             unlisted=unlisted,
-            jobs=(*(job for one in collections for job in one.jobs()), *map(summarize_job, jobs)),
+            jobs=(*(job for one in collections for job in one.jobs()), *moves.jobs(), *map(summarize_job, jobs)),
             nodes=nodes,
             channels=channels,
             requests=_summed_requests(list(reports.values())),
             backup=backup,
+            loaded_bytes=self._memory_need.measure(leader, loaded),
+            moving_bytes=moves.remaining_bytes,
         ).summed()
 
     async def segment_list(self, request: CollectionRequest) -> SegmentList:

@@ -39,6 +39,7 @@ from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.memory_log import MemoryLog
 from elanus.testing.fakes.network import Network
+from elanus.testing.fakes.slow_link import LinkedObjectStore, SlowLink
 from elanus.testing.fakes.virtual_time import InlineCompute, SeededRandom, VirtualClock, VirtualLoop
 from elanus.testing.harness.options import StoreOptions
 from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog, RecordingObjects
@@ -48,7 +49,7 @@ CALM_S: Final = 3.0
 
 
 class ClusterOptions(StoreOptions, frozen=True, kw_only=True):
-    """The number of processes per role, and the settings of the same names."""
+    """The number of processes per role, the speed of a query node's link, and the settings of the same names."""
 
     codec: bool = True
     coordinators: int = 1
@@ -60,6 +61,7 @@ class ClusterOptions(StoreOptions, frozen=True, kw_only=True):
     reply_bytes_max: int = 64 * 1024 * 1024
     access: bool = False
     handover_s_max: float = ClusterSettings().handover_s_max
+    link_bytes_per_s: float = 10e6
 
     def settings(self) -> Settings:
         cluster = ClusterSettings(
@@ -159,7 +161,7 @@ class GatedMeta:
 
 @dataclass(slots=True)
 class Member:
-    """A simulated process and its private resources."""
+    """A simulated process and its private resources. Only a query node has a `link` to the object store."""
 
     name: str
     runtime: Runtime
@@ -167,6 +169,7 @@ class Member:
     meta: GatedMeta
     log: RecordingLog
     process: ClusterProcess
+    link: SlowLink | None = None
 
 
 class ClusterWorld:
@@ -225,10 +228,12 @@ class ClusterWorld:
         if zone:
             labelled = msgspec.structs.replace(settings.cluster, labels=f"zone={zone}")
             settings = msgspec.structs.replace(settings, cluster=labelled)
-        context = ProcessContext(runtime, meta, self.objects, log, events, settings, lambda: 1 << 40, checks_plans=True)
+        link = SlowLink(self.clock, self.options.link_bytes_per_s) if role == "query" else None
+        objects = self.objects if link is None else LinkedObjectStore(self.objects, link)
+        context = ProcessContext(runtime, meta, objects, log, events, settings, lambda: 1 << 40, checks_plans=True)
         transport = self.network.transport(tasks, name, codec=self.options.codec)
         process = await ClusterProcess.start(self._make(context), transport, role)
-        self.members[name] = Member(name, runtime, tasks, meta, log, process)
+        self.members[name] = Member(name, runtime, tasks, meta, log, process, link)
         return self.members[name]
 
     async def kill(self, name: str) -> None:

@@ -28,6 +28,7 @@ from elanus.objects.store import (
     buffers,
     ignore_request,
 )
+from elanus.testing.fakes.slow_link import SlowLink
 from elanus.testing.history import ObjectHistory
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.loop import current_incarnation, nap
@@ -147,9 +148,10 @@ class Bucket:
 
 
 class BucketClient:
-    """The `store.ObjectStore` of one process."""
+    """The `store.ObjectStore` of one process. With a `link`, its reads take time in proportion to their bytes."""
 
-    def __init__(self, bucket: Bucket, host: Host) -> None:
+    def __init__(self, bucket: Bucket, host: Host, link: SlowLink | None = None) -> None:
+        self._link = link
         self._bucket = bucket
         self.host = host
         self._faults = bucket.faults(host.name)
@@ -187,13 +189,18 @@ class BucketClient:
 
     async def get(self, key: str) -> bytes:
         await self._call(key)
-        return self._as_damaged(key, await self._bucket.store.get(key))
+        return await self._receive(key, self._as_damaged(key, await self._bucket.store.get(key)))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
         await self._call(key)
         if key in self._bucket.damaged:
             return self._as_damaged(key, await self._bucket.store.get(key))[offset : offset + length]
-        return await self._bucket.store.get_range(key, offset, length)
+        return await self._receive(key, await self._bucket.store.get_range(key, offset, length))
+
+    async def _receive(self, key: str, data: bytes) -> bytes:
+        if self._link is not None:
+            await self._link.carry(key, len(data))
+        return data
 
     def _as_damaged(self, key: str, data: bytes) -> bytes:
         damage, middle = self._bucket.damaged.get(key), len(data) // 2

@@ -41,6 +41,7 @@ from elanus.nodes.cluster.protocol_version import (
 from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.testing.fakes.slow_link import SlowLink
 from elanus.testing.harness.standalone import World
 from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog
 from elanus.testing.invariants import check_all
@@ -82,11 +83,18 @@ class Cluster:
         self.hosts = {
             name: Host(name, role, plan.seed, trace, plan.thresholds) for name, role in CLUSTER_MACHINES.items()
         }
+        self.links = {
+            name: SlowLink(host.clock, plan.link_bytes_per_s)
+            for name, host in self.hosts.items()
+            if host.role == "query"
+        }
         self.processes: dict[str, ClusterProcess] = {}
         self._logs: dict[str, Log] = {}
         self._releases = dict.fromkeys(self.hosts, 0)
         for install in plan.installs:
             network.later(install.at_s, partial(self.install, install))
+        for at_s, name in plan.terminations:
+            network.later(at_s, partial(self.terminate, name))
         self.exits = 0
         self.moves = 0
         self._owners: dict[str, int] = {}
@@ -123,7 +131,8 @@ class Cluster:
 
     async def _run(self, host: Host) -> None:
         runtime = host.runtime(self._exit)
-        meta, objects = MetaClient(self.meta_server, host, runtime), BucketClient(self.bucket, host)
+        meta = MetaClient(self.meta_server, host, runtime)
+        objects = BucketClient(self.bucket, host, self.links.get(host.name))
         events = Events(runtime.clock.now_ms, level=Level.INFO, sink=self._noting(host))
         newest = NEWEST_VERSION + self._releases[host.name]
         protocol = ClusterProtocol(newest - 1, newest)
@@ -181,10 +190,14 @@ class Cluster:
         self.network.later(self._rng.random() * DOWN_S_MAX, lambda: self._begin(host))
 
     def install(self, install: Install) -> None:
-        """Restart a host with another release, as SIGTERM does. A process that is still starting is killed."""
-        host, process = self.hosts[install.host], self.processes.get(install.host)
-        self._releases[host.name] = install.release
-        self.trace.note(host.name, "installs", f"release {install.release}")
+        """Restart a host with another release."""
+        self._releases[install.host] = install.release
+        self.trace.note(install.host, "installs", f"release {install.release}")
+        self.terminate(install.host)
+
+    def terminate(self, name: str) -> None:
+        """Have a host's process hand over and restart, as SIGTERM does. One that is still starting is killed."""
+        host, process = self.hosts[name], self.processes.get(name)
         if host.incarnation is not None and process is not None:
             host.incarnation.start(self._leave(host, process), "leave")
         elif host.is_up:

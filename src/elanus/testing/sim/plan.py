@@ -76,6 +76,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` and `open_shards_max` are
     the settings of those names.
     `inline_us_max` is a read's budget on the event loop. `has_small_caches` makes a cluster's query nodes evict files.
+    `link_bytes_per_s` is how fast each of those fetches segments (0: at once). `terminations` has the times at which
+    hosts get SIGTERM.
     """
 
     seed: int
@@ -99,6 +101,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     inline_us_max: float = INLINE_US_MAX
     thresholds: Thresholds = DEFAULT_THRESHOLDS
     has_small_caches: bool = False
+    link_bytes_per_s: float = 0.0
+    terminations: tuple[tuple[float, str], ...] = ()
 
 
 INDEXED_EVERY: Final = 8
@@ -111,6 +115,12 @@ OFFLOADED_EVERY: Final = 7
 """One in this many seeds lets a read take only a step or two inline, so that threads take over in the middle."""
 EVICTING_EVERY: Final = 4
 """One in this many seeds gives a cluster's query nodes less cache than they have files."""
+RESIZED_EVERY: Final = 3
+"""One in this many seeds has slow loads, and stops a query node and another process at about the same time."""
+LINK_BYTES_PER_S: Final = (4000.0, 12_000.0, 40_000.0)
+"""A segment has about 4,000 bytes."""
+EVICTING_LINK_BYTES_PER_S: Final = 200_000.0
+"""With a small cache, every read fetches segments, and the clients would not finish behind a slower link."""
 _CHEAP: Final = ("", "upsert", "patch", "delete", "insert", "query")
 _COSTLY: Final = ("flush", "compact", "balance")
 """Operations that each cause dozens of messages in a cluster."""
@@ -301,6 +311,8 @@ def plan_of(seed: int, shape: str) -> Plan:
     plan = SHAPES[shape].draw(seed)
     thresholds = draw_thresholds(random.Random(f"{seed} {shape} thresholds"))
     plan = msgspec.structs.replace(plan, thresholds=thresholds, has_small_caches=seed % EVICTING_EVERY == 0)
+    if plan.shape == "cluster" and seed % RESIZED_EVERY == RESIZED_EVERY - 1:
+        plan = resized(plan)
     if seed % DEFERRED_EVERY == 0:
         plan = msgspec.structs.replace(plan, eager_shards_max=0)
     if seed % DORMANT_EVERY == DORMANT_EVERY - 1:
@@ -310,6 +322,17 @@ def plan_of(seed: int, shape: str) -> Plan:
     if seed % INDEXED_EVERY == INDEXED_EVERY // 2:
         return indexed(plan, "IVF_SQ8")
     return plan if seed % INDEXED_EVERY else indexed(plan)
+
+
+def resized(plan: Plan) -> Plan:
+    """Return the plan with a slow handover of a query node, during which another process hands over too."""
+    rng = random.Random(f"{plan.seed} resizing")
+    at_s = round(rng.uniform(LASTS_S / 4, LASTS_S * 3 / 4), 3)
+    query_host = rng.choice([name for name, role in CLUSTER_MACHINES.items() if role == "query"])
+    other_host = rng.choice([name for name, role in CLUSTER_MACHINES.items() if role in ("streaming", "coordinator")])
+    terminations = ((at_s, query_host), (round(at_s + rng.random() / 2, 3), other_host))
+    link_bytes_per_s = EVICTING_LINK_BYTES_PER_S if plan.has_small_caches else rng.choice(LINK_BYTES_PER_S)
+    return msgspec.structs.replace(plan, link_bytes_per_s=link_bytes_per_s, terminations=terminations)
 
 
 def indexed(plan: Plan, index_type: str = "HNSW") -> Plan:

@@ -94,5 +94,5 @@ def regression_test(outcome: Outcome) -> str:
 _DEFAULT: Final = Plan(seed=0)
 _VARIED: Final = (
     *("pchannel_count", "shard_count", "growing_bytes_max", "growing_idle_s", "deleted_ratio_min"),
-    *("log_on_broker", "installs", "thresholds", "has_small_caches"),
+    *("log_on_broker", "installs", "thresholds", "has_small_caches", "link_bytes_per_s", "terminations"),
 )

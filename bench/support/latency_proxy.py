@@ -19,6 +19,7 @@ WRITE_S: Final = 0.05
 """Also the latency of a listing."""
 CONNECTION_BYTES_PER_S: Final = 90e6
 CHUNK_BYTES: Final = 1 << 20
+LINK_TURN_BYTES: Final = 1 << 15
 
 
 class Request(NamedTuple):
@@ -65,7 +66,10 @@ class Traffic(list[Request]):
 
 
 class LatencyProxy(socketserver.ThreadingTCPServer):
-    """Forwards to a port on the loopback interface. Each request takes `slowdown` times as long as on S3."""
+    """Forwards to a port on the loopback interface. Each request takes `slowdown` times as long as on S3.
+
+    The files of segments share a link of `link_bytes_per_s`, unless that is 0.
+    """
 
     daemon_threads = True
     request_queue_size = 1024
@@ -75,8 +79,20 @@ class LatencyProxy(socketserver.ThreadingTCPServer):
         self.port = self.server_address[1]
         self.target_port = target_port
         self.slowdown = 0.0
+        self.link_bytes_per_s = 0.0
+        self._link_lock, self._link_free_s = threading.Lock(), 0.0
         self.requests: list[Request] = []
         threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def send_over_link(self, connection: socket.socket, data: bytes) -> None:
+        """Send data, in turns with the other connections."""
+        for start in range(0, len(data), LINK_TURN_BYTES):
+            if bytes_per_s := self.link_bytes_per_s:
+                with self._link_lock:
+                    turn_s = min(LINK_TURN_BYTES, len(data) - start) / bytes_per_s
+                    due_s = self._link_free_s = max(self._link_free_s, time.monotonic()) + turn_s
+                time.sleep(max(0.0, due_s - time.monotonic()))
+            connection.sendall(data[start : start + LINK_TURN_BYTES])
 
     @contextmanager
     def record(self, slowdown: float, path_pattern: str = "") -> Iterator[Traffic]:
@@ -118,7 +134,10 @@ class _Connection(socketserver.StreamRequestHandler):
         time.sleep(max(0.0, due_s - time.monotonic()))
         self.server.requests.append(Request(start_s, time.monotonic(), method, path, size_bytes))
         for chunk in (response_head, *body):
-            self.connection.sendall(chunk)
+            if self.server.link_bytes_per_s and "/segments/" in path:
+                self.server.send_over_link(self.connection, chunk)
+            else:
+                self.connection.sendall(chunk)
 
 
 def _read_head(stream: BufferedIOBase) -> bytes:

@@ -21,7 +21,7 @@ ROWS = [row(key, name=("ada", "bo")[key % 2], day=key % 4) for key in range(12)]
 
 @pytest.mark.slow
 def test_a_cluster_offers_paths_once_its_protocol_has_risen() -> None:
-    protocol = ClusterProtocol(newest=COMPUTES_ON_PATHS - 1)
+    protocol = ClusterProtocol(oldest=COMPUTES_ON_PATHS - 1, newest=COMPUTES_ON_PATHS - 1)
     params = {"function": "exp", "origin": 0, "scale": 1}
     decay = ChainOperation(
         name="map", function="decay", arguments=("day",), outputs=("$score",), function_params=params

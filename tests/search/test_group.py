@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.reads import Boost, BoostSet, Grouping, Hits, ShardRead, VectorQuery
@@ -32,6 +33,7 @@ from elanus.segment.formats.files import SegmentData
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
+from elanus.testing.conformance.datasets import entries_of
 from elanus.testing.fakes.virtual_time import run
 from tests.segment.segment_worlds import sealed_of
 from tests.support.seeded_random import choices
@@ -293,6 +295,7 @@ def test_groups_of_shards_equal_brute_force(seed: int, monkeypatch: pytest.Monke
         is_strict, queries = rng.random() < 0.7, (rng.integers(60, size=rng.integers(1, 5)) + 0.25).tolist()
         read = asked(msgspec.structs.replace(GROUPINGS[kind], size=size, is_strict=is_strict), limit + offset, queries)
         assert read.vector is not None
+        read.vector.params.update({"nprobe": 1} if seed % 4 == 0 else {})
         hits = merge_searched([search(segments, read) for segments, _ in shards], read.vector)
         if needs_filling(read, hits):
             further = further_reads(read, hits)
@@ -303,6 +306,29 @@ def test_groups_of_shards_equal_brute_force(seed: int, monkeypatch: pytest.Monke
             assert [(group, keys[0]) for group, keys in groups] == [(group, best[0][1]) for group, best in expected]
             if is_strict:
                 assert [keys for _, keys in groups] == [[key for _, key in best[:size]] for _, best in expected]
+
+
+def test_a_duplicate_key_without_a_term_of_the_query_ends_the_search() -> None:
+    """Three groups are too few, so they are masked out, and the mask hides a second row of the best hit's key."""
+    fields = (FIELDS[0], FieldSchema(VECTOR, "v", DataType.SPARSE_FLOAT_VECTOR), FIELDS[2])
+    schema, keys = CollectionSchema("c", fields), np.r_[np.arange(300), 299]
+    weights = np.zeros((301, 2), np.float32)
+    weights[:300, 0], weights[300, 1] = np.arange(1, 301), 1
+    columns = {
+        KEY: Column(keys),
+        VECTOR: Column(pa.array(list(map(entries_of, weights)), pa.large_binary())),
+        NUMBER: Column(np.r_[np.arange(300) % 3, 9].astype(np.int16)),
+    }
+    segment = GrowingSegment(1, schema)
+    segment.append(Batch(301, columns), np.ones(301, np.int64), 6, Position(1, 1))
+    queries = pack_sparse_queries([entries_of(weights[0])])
+    vector = VectorQuery(field_id=VECTOR, metric="IP", k=10, queries=queries, grouping=GROUPINGS["number"])
+    read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, vector=vector)
+
+    async def main(runtime: Runtime) -> Hits:
+        return await SegmentExecutor(runtime.compute, runtime.random, 1).read([segment.reader()], read, schema, SEEN)
+
+    assert run(main).keys.values.tolist() == [299, 298, 297]
 
 
 def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -93,6 +93,7 @@ class GroupCollector:
             larger_is_better=larger_is_better,
             units=units,
             unit_of=unit_of,
+            has_fixed_probes="nprobe" in vector.params,
             may_exclude=not self._finds_elements,  # A mask of all elements costs more than one row's would.
         )
         self._needs_keys = True
@@ -100,6 +101,8 @@ class GroupCollector:
         """Each row's group number, in place of its value, if only one segment is searched and caches them."""
         self._masked = {source.position: source for source in unmasked}
         """The sources, by position, of which a mask has hidden rows."""
+        self._scored: set[tuple[int, int]] = set()
+        """The query and location of each duplicate that was scored. One without a term of the query has no entry."""
 
     def collect(self, first: Sequence[Candidates]) -> Steps[Hits]:
         """Return the groups, with locations in place of fields, given the first candidates of each unit."""
@@ -118,24 +121,25 @@ class GroupCollector:
     # --- rounds -----------------------------------------------------------------------------------------------------
     def _settle(self, first: Entries) -> Steps[list[Entries]]:
         """Return the hits, in parts of some queries each."""
-        parts, waiting = [], [first]
+        parts = []
+        waiting = [(first, not self._needs_keys)]
         while waiting:
-            entries = waiting.pop()
-            is_sorted = entries is first and not self._needs_keys
+            entries, is_sorted = waiting.pop()
             cost_us = HIT_US * len(entries.scores) + VISIT_US * len(self._masked)
             outcome: _Outcome = yield cost_us, partial(self._run_round, entries, is_sorted)
             if outcome.duplicates:
                 first = concatenate_entries([first, (yield from self._score_duplicates(outcome.duplicates))])
-                waiting.append(first.take(np.isin(first.queries, entries.queries).nonzero()[0]))
+                waiting.append((first.take(np.isin(first.queries, entries.queries).nonzero()[0]), False))
                 continue
             hits, entries, searches, _ = outcome
             if hits is not None:
                 parts.append(hits)
             is_large = sum(search.depth * len(search.queries) for search in searches) > ENTRIES_MAX
             if is_large and entries.queries.min() < entries.queries.max():
-                waiting += yield cost_us, partial(_halve, entries)
+                halves = yield cost_us, partial(_halve, entries)
+                waiting += [(half, is_sorted) for half in halves]
             elif searches:
-                waiting.append((yield from self._deepen(entries, searches)))
+                waiting.append((yield from self._deepen(entries, is_sorted, searches)))
         return parts
 
     def _run_round(self, entries: Entries, is_sorted: bool) -> _Outcome:
@@ -156,18 +160,22 @@ class GroupCollector:
             searches = [search._replace(frontiers=kept.searchsorted(search.frontiers)) for search in searches]
         return _Outcome(hits, entries, searches, [])
 
-    def _deepen(self, entries: Entries, searches: Sequence[DeeperSearch]) -> Steps[Entries]:
-        """Return the entries with the candidates of the deeper searches, which have the new frontiers."""
+    def _deepen(
+        self, entries: Entries, is_sorted: bool, searches: Sequence[DeeperSearch]
+    ) -> Steps[tuple[Entries, bool]]:
+        """Return the entries with the candidates and frontiers of the deeper searches, and whether they are sorted."""
         results = yield from run_together(list(map(self._search_deeper, searches)))
         searched = [(search.queries, deeper) for search, deeper in zip(searches, results, strict=True) if deeper]
+        if len(self._search.units) == len(searches) == 1 and not self._masked:  # It has found the earlier rows again.
+            return (yield from self._read(searched)), not self._needs_keys
         depths = entries.depths.copy()
         depths[np.concatenate([search.frontiers for search in searches])] = 0
-        parts = [entries._replace(depths=depths)]
+        entries = entries._replace(depths=depths)
         if not searched:
-            return parts[0]
-        parts.append((yield from self._read(searched)))
-        joined: Entries = yield HIT_US * len(depths), partial(concatenate_entries, parts)
-        return joined
+            return entries, is_sorted
+        added = yield from self._read(searched)
+        joined: Entries = yield HIT_US * len(depths), partial(concatenate_entries, [entries, added])
+        return joined, False
 
     def _search_deeper(self, search: DeeperSearch) -> Steps[Candidates | None]:
         """Return the candidates of a search, or None if its mask leaves no row."""
@@ -213,7 +221,9 @@ class GroupCollector:
             owners, rows = self._find_in_other_groups(source, hits, hits.keys)
             for query in set(hits.queries[owners].tolist()):
                 own = np.unique(rows[hits.queries[owners] == query])
-                unseen = own[~np.isin(own | position << ROW_BITS, entries.locations[entries.queries == query])]
+                seen = set(entries.locations[entries.queries == query].tolist())
+                locations = (own | position << ROW_BITS).tolist()
+                unseen = own[[location not in seen and (query, location) not in self._scored for location in locations]]
                 if len(unseen):
                     mask = RowMask.of_rows(unseen, self._readers[position].row_count)
                     duplicates.append((query, replace(source, mask=mask, passing=mask.count)))
@@ -236,6 +246,9 @@ class GroupCollector:
         return owners[is_other], rows[is_other]
 
     def _score_duplicates(self, duplicates: Sequence[tuple[int, Source]]) -> Steps[Entries]:
+        for query, source in duplicates:
+            assert source.mask is not None
+            self._scored.update((query, row | source.position << ROW_BITS) for row in source.mask.rows.tolist())
         queries = [np.array([query]) for query, _ in duplicates]
         searches = [
             self._search_sources([source], self._queries[[query]], source.passing) for query, source in duplicates

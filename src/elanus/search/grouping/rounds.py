@@ -65,6 +65,8 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
     larger_is_better: bool
     units: Sequence[Unit]
     unit_of: Rows
+    has_fixed_probes: bool
+    """Whether the user has set `nprobe`, which suits the first k but misses deeper rows. A masked search widens."""
     may_exclude: bool
     has_codes: bool = False
     """Whether the entries have small numbers in place of their groups' values."""
@@ -166,17 +168,20 @@ class Round:
         last_starts[has_all] = self._places[self._firsts[self._group_stops[has_all] - 1]]
         is_open = reaches < last_starts[queries]
         size = search.grouping.size
-        if size == 1 and not is_open.any():
+        if size == 1 and not search.has_fixed_probes and not is_open.any():
             return []
-        lacks_groups = np.zeros(search.query_count, np.bool_)
-        lacks_groups[queries[is_open]] = True
         sizes = np.bincount(self._is_first.cumsum() - 1)
         ends = np.where(sizes == size, self._places[self.hits[sizes.cumsum() - 1]], never)
         owners = entries.queries[self._firsts]
+        last_needed = last_starts.copy()
+        if search.grouping.is_strict:
+            np.maximum.at(last_needed, owners, ends)
+        if search.has_fixed_probes:
+            is_open |= self._find_unreliable(frontiers, last_needed)
+        lacks_groups = np.zeros(search.query_count, np.bool_)
+        lacks_groups[queries[is_open]] = True
         if size > 1 and search.grouping.is_strict:
-            worst_members = np.zeros(search.query_count, np.int64)
-            np.maximum.at(worst_members, owners, ends)
-            is_open |= ~lacks_groups[queries] & (reaches < worst_members[queries])
+            is_open |= ~lacks_groups[queries] & (reaches < last_needed[queries])
         elif size > 1:
             is_open |= ~lacks_groups[queries] & self._find_shallow(frontiers, units, (sizes < size).repeat(sizes))
         if not is_open.any():
@@ -204,11 +209,23 @@ class Round:
         before_tie = tie_starts[tie_starts.searchsorted(reaches, "right") - 1] - 1
         return np.where(np.array(has_ties)[units], reaches, before_tie)
 
+    def _find_unreliable(self, frontiers: Rows, last_needed: Rows) -> Bools:
+        """Return which frontiers end a first search, for a query whose hits reach beyond the first k of all units."""
+        entries = self._entries
+        first_k = choose_first_k(self._search.limit, self._search.grouping)
+        queries = entries.queries[frontiers]
+        counts = np.bincount(entries.queries, minlength=self._search.query_count)
+        ranks = last_needed - (counts.cumsum() - counts)
+        return np.asarray((entries.depths[frontiers] < GROWTH * first_k) & (ranks[queries] >= first_k))
+
+    def _choose_member_depth(self, unit: Unit) -> int:
+        """Return how deep a unit is searched for the members of short groups, if groups need not be full."""
+        return choose_first_k(self._search.limit, self._search.grouping) * min(GROWTH, len(unit.sources))
+
     def _find_shallow(self, frontiers: Rows, units: Rows, is_in_short_group: Bools) -> Bools:
-        """Return which frontiers are of a unit with one of these hits, and a depth below the first k a source."""
+        """Return which frontiers are of a unit that has one of these hits, and has not reached its member depth."""
         search, entries = self._search, self._entries
-        source_counts = np.array([len(unit.sources) for unit in search.units])
-        is_shallow = entries.depths[frontiers] < choose_first_k(search.limit, search.grouping) * source_counts[units]
+        is_shallow = entries.depths[frontiers] < np.array(list(map(self._choose_member_depth, search.units)))[units]
         members = self.hits[is_in_short_group]
         has_member = np.zeros((search.query_count, len(search.units)), np.bool_)
         has_member[entries.queries[members], self._find_units(members)] = True
@@ -218,17 +235,16 @@ class Round:
         """Return how to go on from a frontier, given which queries may lack groups, and which groups are complete."""
         search, query = self._search, self._entries.queries.item(frontier)
         first_k, depth = choose_first_k(search.limit, search.grouping), GROWTH * self._entries.depths.item(frontier)
-        masked_depth = max(depth, GROWTH * first_k)
         count, stop = self._group_counts.item(query), self._group_stops.item(query)
         codes, is_complete = self._codes[self._firsts[stop - count : stop]], is_complete[stop - count : stop]
         if lacks_groups[query]:
-            is_deep = depth > first_k or GROWTH * count < search.limit
-            if search.may_exclude and is_deep:
-                return _Batch(unit, masked_depth, tuple(sorted(codes[is_complete].tolist())))
+            if search.may_exclude and (depth > first_k or count < search.limit):
+                return _Batch(unit, max(depth, first_k), tuple(sorted(codes[is_complete].tolist())))
             return _Batch(unit, depth)
         if search.grouping.is_strict:
-            return _Batch(unit, masked_depth, tuple(sorted(codes[~is_complete].tolist())), is_restricted=True)
-        return _Batch(unit, first_k if len(search.units[unit].sources) == 1 else depth)
+            incomplete = tuple(sorted(codes[~is_complete].tolist()))
+            return _Batch(unit, max(depth, GROWTH * first_k), incomplete, is_restricted=True)
+        return _Batch(unit, self._choose_member_depth(search.units[unit]))
 
     def _drop_costly_masks(self, batches: dict[_Batch, list[int]]) -> dict[_Batch, list[int]]:
         """Join the batches of a unit that has many, while one search without a mask costs less than their masks."""

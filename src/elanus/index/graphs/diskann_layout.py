@@ -28,6 +28,10 @@ MEASURED_NODES_MAX: Final = 2048
 """How many of the first nodes show whether all rows have one length. Shorter rows lie near the entry point."""
 EQUAL_SQUARE_RATIO: Final = 1.02
 """Rows have one length if their squared norms are within this ratio, which covers the rounding of bfloat16."""
+SHORT_QUERY_SHARE: Final = 0.95
+"""A query is short if its length is below this share of the rows' length."""
+OFFSET_SHARE_MAX: Final = 0.95
+"""If the rows' mean has this share of their length, as with coordinates, they only seem to have one length."""
 
 Advance: TypeAlias = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]
 
@@ -205,7 +209,9 @@ class DiskGraph:
         squares = squares[squares > 0]  # The last group is padded with zeros.
         if not len(squares) or squares.max() > EQUAL_SQUARE_RATIO * squares.min():
             return 0.0
-        return float(np.sqrt(squares.mean()))
+        length = float(np.sqrt(squares.mean()))
+        mean = vectors.sum(axis=0, dtype=np.float64) / len(squares)
+        return 0.0 if np.linalg.norm(mean) > OFFSET_SHARE_MAX * length else length
 
     def _lengthen(self, queries: Floats) -> Floats:
         """Scale the queries that are shorter than the rows to the rows' length, if all rows have the same.
@@ -216,7 +222,7 @@ class DiskGraph:
         if not self._row_length:
             return queries
         lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
-        is_short = (lengths > 0) & (lengths < self._row_length)
+        is_short = (lengths > 0) & (lengths < SHORT_QUERY_SHARE * self._row_length)
         factors = np.divide(self._row_length, lengths, out=np.ones_like(lengths), where=is_short)
         return np.asarray(queries * factors[:, None], np.float32)
 

@@ -188,10 +188,16 @@ def sample_dense(vectors: Floats, metric: Metric, query_count: int = SAMPLE_QUER
     return sample_column(Vectors(vectors), metric, query_count)
 
 
-def sample_column(column: Vectors, metric: Metric, query_count: int, mask: RowMask | None = None) -> Sample:
-    """Like `sample_dense`, for the rows of a column that are in `mask` (None: all)."""
+def sample_column(
+    column: Vectors, metric: Metric, query_count: int, mask: RowMask | None = None, new_start: int = 0
+) -> Sample:
+    """Like `sample_dense`, for the rows of a column that are in `mask` (None: all).
+
+    With `new_start`, half of the queries derive from the rows before that row number, and half from the others.
+    """
     candidates = np.arange(len(column)) if mask is None else mask.rows
-    rows = candidates[sample_rows(len(candidates), query_count)[0]]
+    parts = [part for part in np.split(candidates, [candidates.searchsorted(new_start)]) if len(part)] or [candidates]
+    rows = np.concatenate([part[sample_rows(len(part), query_count // len(parts))[0]] for part in parts])
     if len(candidates) <= RANKS[0]:
         return Sample(column.take(rows), rows, {})
     rows = rows[np.unique(find_originals(column.take(rows)))]  # A frequent vector would be a frequent, easy query.

@@ -8,8 +8,9 @@ Invariants:
 - The codes cover all rows of a read, and the links cover a prefix of them. A walk scores the unlinked rows one by one,
   so a row is found as soon as it is visible.
 - Scores come from the column, so they are exact.
-- The slack of a walk is calibrated like that of a stored graph, again whenever the linked rows have doubled. Fixed
-  parameters had a recall of only 0.83 for inner products of unnormalized rows.
+- The slack of a walk is calibrated like that of a stored graph, again whenever the linked rows have grown by a
+  quarter. Fixed parameters had a recall of only 0.83 for inner products of unnormalized rows. Half of the sample
+  queries come from the newest rows, whose source may have changed.
 - A graph that fails its calibration, or needs wide walks as on noise, is given up. The column is then scanned.
 """
 
@@ -41,8 +42,10 @@ GOAL: Final = SlackGoal(recall=0.975, spare_rows=54)
 """Stricter than a stored graph's, since this one goes on growing. A top 10 of real embeddings has a recall of 0.99."""
 SLACK_MARGIN: Final = 1.2
 """The factor on the calibrated slack, for the rows that are linked until the next calibration."""
-CALIBRATION_GROWTH: Final = 2
-"""A graph is calibrated again once its rows, or the step between its codes, have grown by this factor."""
+CALIBRATION_GROWTH: Final = 1.25
+"""The factor by which the linked rows may grow until the graph is calibrated again."""
+CODE_STEP_GROWTH_MAX: Final = 2
+"""The factor by which the step between the codes may grow after a calibration. Beyond it, the graph is given up."""
 CALIBRATION_QUERIES: Final = 48
 """Sample queries of each kind. A stored graph has more, since its walks start narrower."""
 TYPICAL_EF_MAX: Final = 256
@@ -84,7 +87,7 @@ class InterimGraph:
         return self._with_codes(codes)
 
     def _with_codes(self, codes: GrowingCodes | None) -> InterimGraph | None:
-        if codes is None or codes.step > CALIBRATION_GROWTH * self.calibration.code_step:
+        if codes is None or codes.step > CODE_STEP_GROWTH_MAX * self.calibration.code_step:
             return None
         return replace(self, codes=codes)
 
@@ -114,7 +117,7 @@ def link_rows(
         return None
     if before is not None and stop < CALIBRATION_GROWTH * before.calibration.row_count:
         return replace(before, codes=codes, links=links)
-    calibration = _calibrate(codes, links, vectors)
+    calibration = _calibrate(codes, links, vectors, 0 if before is None else before.calibration.row_count)
     return None if calibration is None else InterimGraph(codes=codes, links=links, calibration=calibration)
 
 
@@ -140,12 +143,15 @@ def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: B
     return None
 
 
-def _calibrate(codes: GrowingCodes, links: InterimLinks, vectors: Vectors) -> Calibration | None:
-    """Measure the slack that the linked `vectors` need. Return None if no slack is enough, or walks are too wide."""
+def _calibrate(codes: GrowingCodes, links: InterimLinks, vectors: Vectors, new_start: int) -> Calibration | None:
+    """Measure the slack that the linked `vectors` need. Return None if no slack is enough, or walks are too wide.
+
+    The rows from `new_start` on have come since the last calibration.
+    """
     graph = CodeScan(codes, vectors).kernel_graph.with_links(*links.describe_walk(len(vectors)))
     non_null = RowMask.of(links.identities.non_null)
     with threads_set(1):
-        sample = sample_column(vectors, codes.metric, CALIBRATION_QUERIES, non_null)
+        sample = sample_column(vectors, codes.metric, CALIBRATION_QUERIES, non_null, new_start)
         slacks = calibrate_slack(graph, sample, len(vectors), {}, GOAL)
     if sample.truths and (not slacks or slacks[0].typical_ef > TYPICAL_EF_MAX):
         return None

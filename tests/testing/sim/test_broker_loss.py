@@ -239,10 +239,36 @@ def test_a_follower_flushes_what_it_has_when_the_owner_is_gone_too() -> None:
     simulate_unchecked(scenario)
 
 
-def test_without_a_truncation_record_a_rebuild_says_what_it_cannot_know() -> None:
-    async def forget_truncations(_: Runtime, __: MetaStore, objects: ObjectStore) -> None:
-        await delete_all(objects, await objects.list("wal/truncations/"))
+async def forget_truncations(_: Runtime, __: MetaStore, objects: ObjectStore) -> None:
+    """Leave the store as release 0.6.0 does."""
+    await delete_all(objects, await objects.list("wal/truncations/"))
 
+
+def test_a_topic_of_an_earlier_release_opens_without_its_newest_flushed_records() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        quiet = Client(cluster, "quiet")  # Its rows keep the start of replay before the loss.
+        await quiet.create(shard_count=len((await cluster.proxy.status_report()).channels))
+        await quiet.upsert(rows(range(20)))
+        await store.write(LATER)
+        await store.client.flush()
+        await cluster.sleep(1)
+        await cluster.stop()
+        store.topic.drop_newest(2)
+        cluster.shape.log_history = LogHistory()
+        assert store.pchannel in await store.open_fault()
+        await cluster.operate(forget_truncations)
+        for _ in range(2):  # The second start finds a truncation record.
+            await cluster.start()
+            await cluster.sleep(1)
+            assert await store.keys() == [*FLUSHED, *UNFLUSHED, *LATER]
+            await cluster.stop()
+
+    simulate_unchecked(scenario)
+
+
+def test_without_a_truncation_record_a_rebuild_says_what_it_cannot_know() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         await start_on_broker(cluster)
         store = await Store.fill(cluster)

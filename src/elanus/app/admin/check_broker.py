@@ -16,6 +16,7 @@ from elanus.model.channel import ORIGIN, pchannel_of
 from elanus.wal.log import SharedLog
 from elanus.wal.mq.client import UnsafeTopicError
 from elanus.wal.mq.log import BrokerLog
+from elanus.wal.mq.truncations import read_truncation
 
 
 async def check_broker_wal(
@@ -37,14 +38,17 @@ async def check_broker_wal(
     try:
         for name in await channel_names(meta):
             log = connect(stored.record.elsewhere.get(name, stored.record.url))
-            if isinstance(log, BrokerLog) and (fault := await find_open_fault(meta, log, name)):
+            if not isinstance(log, BrokerLog):
+                continue
+            has_truncation = await read_truncation(store.objects, name) is not None
+            if fault := await find_open_fault(meta, log, name, has_truncation=has_truncation):
                 problems.append(Problem(ProblemKind.WAL, name, f"{name} cannot be opened: {fault}", channel=name))
     except ElanusError as error:
         print_line(f"the WAL was not examined in full: {error.message}")
     return problems
 
 
-async def find_open_fault(meta: MetaStore, log: BrokerLog, pchannel: str) -> str:
+async def find_open_fault(meta: MetaStore, log: BrokerLog, pchannel: str, *, has_truncation: bool = True) -> str:
     """Return why the next owner would refuse a channel's topic; empty if it would not. Raises StorageError."""
     records = await fetch_channel(meta, pchannel)
     assert records is not None
@@ -55,4 +59,4 @@ async def find_open_fault(meta: MetaStore, log: BrokerLog, pchannel: str) -> str
         return error.message
     covered = await covered_positions(meta)
     flushed = max((position for name, position in covered.items() if pchannel_of(name) == pchannel), default=ORIGIN)
-    return extent.find_gap(start) or (extent.find_short_end(flushed) if flushed > start else "")
+    return extent.find_gap(start) or (extent.find_short_end(flushed) if has_truncation and flushed > start else "")

@@ -38,7 +38,7 @@ from elanus.meta.records import (
     owner_key,
 )
 from elanus.meta.store import Transaction
-from elanus.model.channel import ORIGIN, pchannel_of
+from elanus.model.channel import pchannel_of
 from elanus.model.errors import UnsupportedError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Flusher, Storage
@@ -304,8 +304,8 @@ class ChannelOwnership:
         channel.write_ages.restore(record.replay_from.record)
         for shard in channel.shards.values():
             channel.stamps.raise_floor(max(shard.last_timestamp, shard.manifest.timestamp_max))
-        if self._loss_guard is not None and replay_from == ORIGIN:
-            await self._loss_guard.leave_origin(channel, record, writer)
+        if self._loss_guard is not None:
+            await self._loss_guard.finish_open(channel, record, writer)
         owned.owner, owned.earlier_terms = record.owner, writer.report.earlier_terms
         channel.own(term, writer)
 

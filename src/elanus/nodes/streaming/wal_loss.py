@@ -11,6 +11,9 @@ The owner has every unflushed row in memory, so it can do without those records 
 
 Any other node cannot know what the lost records held, and does not open the channel. A follower first flushes the rows
 that it has. `elanus rebuild` then accepts the loss.
+
+Release 0.6.0 went on without notice after a topic had lost only its newest, flushed records. A channel without a
+truncation record may come from there, so such a topic is opened, and a no-op record moves its end past the manifests.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import ChannelRecords, advance_replay, fetch_channel, owns, run, stored
 from elanus.meta.records import SHARDS, ShardPointer
 from elanus.meta.store import Compare
-from elanus.model.channel import pchannel_of
+from elanus.model.channel import ORIGIN, Position, pchannel_of
 from elanus.model.status import StatusWarning
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Flusher, Storage
@@ -38,6 +41,7 @@ from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.wal.log import Confirm, LogWriter, RecordsLostError, RestartableLog
 from elanus.wal.mq.client import UnsafeTopicError
+from elanus.wal.mq.truncations import read_truncation
 from elanus.wal.records import encode_record, noop_record
 
 WATCH_S: Final = 3.0
@@ -71,6 +75,8 @@ class WalLossGuard:
         self._losses: dict[str, tuple[str, float]] = {}
         """By pchannel, the last loss that a restart has overcome, and when."""
         self._unsafe_retentions: dict[Channel, str] = {}
+        self._short_topics: set[str] = set()
+        """The pchannels that are being opened although their topic ends before a manifest."""
 
     def list_warnings(self) -> list[StatusWarning]:
         """Return the warnings about recent losses, and about retentions that will cause one."""
@@ -175,7 +181,11 @@ class WalLossGuard:
         flushed = [pointer.flushed_through for pointer in pointers if pchannel_of(pointer.vchannel) == pchannel]
         known_end = max([channel.applied, *flushed])
         writer = await self._log.open(pchannel, record.owner.record.term, start, confirm)
-        if known_end > max(writer.end, start):
+        end = max(writer.end, start)
+        if channel.applied <= end < known_end and await read_truncation(self._storage.objects, pchannel) is None:
+            self._events.warning("wal.ends_before_flush", pchannel=pchannel)
+            self._short_topics.add(pchannel)
+        elif known_end > end:
             await writer.close()
             batch = f"batch {known_end.term}.{known_end.sequence}"
             raise RecordsLostError(f"{self._log.topic_name(pchannel)}: ends before {batch}, which it had acknowledged")
@@ -196,21 +206,26 @@ class WalLossGuard:
         self._events.warning("wal.restarted", pchannel=channel.pchannel, term=writer.term)
         return writer, record
 
-    async def leave_origin(self, channel: Channel, record: ChannelRecords, writer: LogWriter) -> None:
-        """Give an unused channel a start of replay that only its own topic has: any empty one has the origin."""
-        if not (channel.shards or channel.deferred or channel.dormant or channel.retained_ddl_records):
+    async def finish_open(self, channel: Channel, record: ChannelRecords, writer: LogWriter) -> None:
+        """Append the no-op record that the channel may need, once it has been replayed.
+
+        An unused channel gets a start of replay that only its own topic has, since any empty one has the origin.
+        """
+        is_unused = not (channel.shards or channel.deferred or channel.dormant or channel.retained_ddl_records)
+        if is_unused and record.replay_from.record.position == ORIGIN:
             await self._start_replay_at_noop(channel, record, writer)
+        elif channel.pchannel in self._short_topics:
+            await _append_noop(channel, writer)
+        self._short_topics.discard(channel.pchannel)
 
     async def _start_replay_at_noop(
         self, channel: Channel, record: ChannelRecords, writer: LogWriter
     ) -> ChannelRecords:
         """Append and apply a no-op record, commit it as the start of replay, and return the channel's new records."""
-        meta, noop = self._storage.meta, noop_record(channel.pchannel, channel.stamps.last + 1)
-        payload = encode_record(noop)
-        position = await writer.append([payload])
-        channel.apply(noop, position, memoryview(payload).nbytes)
+        meta = self._storage.meta
+        position, timestamp = await _append_noop(channel, writer)
         write_ids = channel.applied_writes.save(position)
-        await run(meta, advance_replay(record, position, noop.timestamp, write_ids, channel.write_ages.oldest))
+        await run(meta, advance_replay(record, position, timestamp, write_ids, channel.write_ages.oldest))
         channel.log_meter.truncate(position)
         advanced = await fetch_channel(meta, channel.pchannel)
         assert advanced is not None
@@ -229,6 +244,15 @@ class WalLossGuard:
         shards = [shard for shard in channel.shards.values() if shard.committed and shard.pins_log]
         steps = [partial(flush, shard) for shard in shards if not shard.quarantine]
         await run_concurrently(steps, FLUSHES_AT_ONCE)
+
+
+async def _append_noop(channel: Channel, writer: LogWriter) -> tuple[Position, int]:
+    """Append and apply a record that changes nothing. Return its position and its timestamp."""
+    noop = noop_record(channel.pchannel, channel.stamps.last + 1)
+    payload = encode_record(noop)
+    position = await writer.append([payload])
+    channel.apply(noop, position, memoryview(payload).nbytes)
+    return position, noop.timestamp
 
 
 def _is_open_in(channel: Channel, term: int) -> bool:

@@ -37,7 +37,7 @@ def join_filters(shared: TemplatedFilter, own: TemplatedFilter) -> TemplatedFilt
     """Return the filter that matches the rows which both match. Raises BadParameterError if either is malformed."""
     if not own.text.strip():
         return shared
-    if not shared.text.strip():
+    if not shared.text.strip() or (shared.text == own.text and not shared.templates):
         return own
     shared_tokens, own_tokens = _scan_balanced(shared.text), _scan_balanced(own.text)
     own_names = {token["template"] for token in own_tokens}

@@ -449,7 +449,7 @@ class HybridBody(ReadBody, frozen=True, kw_only=True):
 
     search: list[SubSearchBody]
     filter: str = ""
-    expr_params: Params = {}
+    expr_params: Params | Annotated[list[Any], msgspec.Meta(max_length=0)] = {}  # PHP spells an empty map as a list.
     rerank: RerankBody = RerankBody()
     limit: int = 100
     offset: int = 0

@@ -235,7 +235,7 @@ async def hybrid_search(caller: RestCaller, body: b.HybridBody) -> Any:
 
 def _with_shared_filter(body: b.HybridBody) -> list[b.SubSearchBody]:
     """Return the searches of a hybrid search, each restricted by the filter beside them too."""
-    shared, searches = TemplatedFilter(body.filter, body.expr_params), []
+    shared, searches = TemplatedFilter(body.filter, dict(body.expr_params)), []
     for search in body.search:
         joined = join_filters(shared, TemplatedFilter(search.filter, search.expr_params))
         searches.append(msgspec.structs.replace(search, filter=joined.text, expr_params=joined.templates))

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import openpyxl
 import pytest
-from pymilvus import MilvusClient
+from pymilvus import DataType, MilvusClient
 from tools.tiny_models import write_lookup
 
 from elanus.exchange.catalog_copy import plan_database
@@ -158,6 +158,8 @@ def test_an_import_with_keys_can_be_repeated(
     ):
         refusal = fails(capsys, "import", path, *others, *target)
         assert reason in refusal and 'drop_collection("again")' in refusal
+    client.add_collection_field("again", "label", DataType.VARCHAR, max_length=9, nullable=True)
+    assert "no column for the field label" in fails(capsys, "import", path, *options, *target)
     run(capsys, "import", keyless, "--words", "text", *target)
     assert "would be there twice" in fails(capsys, "import", keyless, "--words", "text", *target)
 

@@ -558,6 +558,8 @@ def notes_on(
             notes.append(f"{name} is not nullable, so its missing values become empty strings")
         if analyzer := proposal.analyzers.get(name):
             notes.append(f"{describe_choice(name, analyzer, column.sample)}; --words chooses the columns")
+    for main, extras in proposal.extra_words.items():
+        notes.append(f"a search of {main} also reads {list_names(list(extras))}; --words {main} leaves those out")
     if proposal.more_words:
         joined = ",".join(reversed(proposal.analyzers))
         notes.append(f"each of these columns is ranked by itself; for one ranking over all, pass --words {joined}")

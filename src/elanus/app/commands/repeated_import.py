@@ -43,6 +43,10 @@ def _find_differences(
     key_name, key = proposal.key
     if key.auto or schema.primary.auto_id or key_name != schema.primary.name:
         yield "the file does not have the collection's keys, so its rows would be there twice"
+    generated = {name for function in schema.functions for name in function.output_field_names}
+    for field in schema.fields:
+        if field.name not in generated and field.name not in proposal.fields and not field.is_dynamic:
+            yield f"the file has no column for the field {field.name}, whose values would be lost"
     counters = _list_functions(schema, FunctionType.BM25)
     embeddings = _list_functions(schema, FunctionType.TEXT_EMBEDDING)
     if args.embed or args.words:

@@ -42,6 +42,9 @@ def _add_import(commands: Any) -> None:
     )
     command.add_argument("--to", metavar="STORE", required=True, help=TARGET_HELP)
     command.add_argument("--into", metavar="NAME", help="target collection (default: named after the first file)")
+    # Earlier releases accepted these abbreviations, which newer options would make ambiguous.
+    command.add_argument("--i", "--in", dest="into", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
+    command.add_argument("--sh", dest="shards", type=_shard_count, default=argparse.SUPPRESS, help=argparse.SUPPRESS)
     command.add_argument(
         "--database",
         metavar="NAME",

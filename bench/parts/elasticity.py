@@ -46,8 +46,6 @@ from elanus.nodes.coordinator.balance.segment_balancer import SEGMENT_WEIGHT, Se
 NAME: Final = "items"
 DIMENSIONS: Final = 768
 SEGMENTS: Final = 24
-ROWS_MIN: Final = 25_000
-"""With fewer rows, the segments are too small to get an index."""
 INSERTED_SHARE: Final = 1 / 5
 """During the handover, clients add this share of the rows."""
 INSERTS_PER_S: Final = 4
@@ -372,8 +370,6 @@ def main() -> int:
     parser.add_argument("--handover-s", type=float, default=120.0, metavar="S")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="copy the processes' logs there afterwards")
     args = parser.parse_args()
-    if args.rows < ROWS_MIN:
-        parser.error(f"--rows must be at least {ROWS_MIN:,}, so that the segments get an index")
     logging.disable()  # pymilvus logs a traceback for each failed call.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with ExitStack() as stack:

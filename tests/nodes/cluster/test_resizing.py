@@ -12,18 +12,21 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import msgspec
+import numpy as np
 import pytest
 
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.app.server.store_metrics import store_metrics
 from elanus.base.errors import StorageError, UnavailableError
 from elanus.model.resource_groups import MoveSegmentsRequest
+from elanus.model.schema import FieldSchema
 from elanus.model.status import StatusReport
+from elanus.model.types import DataType
 from elanus.nodes.coordinator.balance import segment_moves
 from elanus.nodes.protocols.contracts import SegmentLoad
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.query.node import QueryNode
-from elanus.testing.client import Client, rows
+from elanus.testing.client import ID, Client, rows
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.slow_link import LinkedObjectStore, SlowLink
 from elanus.testing.fakes.small_cache import open_small_cache
@@ -251,15 +254,15 @@ async def set_balancing(world: ClusterWorld, *, is_on: bool) -> None:
 
 def test_suspension_drops_the_moves_that_have_not_started() -> None:
     async def scenario(world: ClusterWorld) -> None:
-        await fill(world, 8)
+        await fill(world, 14)
         new = await join_slowly(world)
         await world.sleep(1)
         await set_balancing(world, is_on=False)
         await come_to_rest(world)
-        assert len(world.holders()[new]) == 2
+        assert len(world.holders()[new]) == segment_moves.IN_FLIGHT_MIN
         await set_balancing(world, is_on=True)
         await come_to_rest(world)
-        assert len(world.holders()[new]) > 2
+        assert len(world.holders()[new]) > segment_moves.IN_FLIGHT_MIN
 
     play_cluster(scenario, OPTIONS, make=Machines(), check=check_all)
 
@@ -405,3 +408,37 @@ def test_follower_frees_the_flushed_rows_of_a_collection_that_is_not_loaded() ->
             assert not any(shard.growing_bytes for node in nodes for shard in node.shards())
 
     play_cluster(scenario, ClusterOptions(pchannel_count=1), check=check_all)
+
+
+def test_a_drain_does_not_wait_for_what_the_leaving_node_cannot_fetch() -> None:
+    async def scenario(world: ClusterWorld) -> None:
+        client = await fill(world, 4)
+        await set_balancing(world, is_on=False)
+        await join_slowly(world, 4 * SLOW_BYTES_PER_S)
+        leaving = world.members["query 1"].process
+        link_of(world, "query 1").bytes_per_s = 1
+        draining = asyncio.ensure_future(leaving.drain(60.0))
+        await world.sleep(1)
+        await client.index("value", {"index_type": "STL_SORT"})
+        await world.sleep(40)
+        assert draining.done() and draining.result()
+
+    play_cluster(scenario, OPTIONS)
+
+
+def test_a_segment_that_is_too_small_for_an_index_moves_warm() -> None:
+    vector = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "768"})
+    values = np.random.default_rng(0).standard_normal((400, 768), np.float32)
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(world, "c", (ID, vector))
+        await client.create(index_type="AUTOINDEX", shard_count=1)
+        await client.insert([{"id": key, "vector": row} for key, row in enumerate(values)])
+        await client.flush()
+        await world.sleep(1)
+        link = link_of(world, await join_slowly(world, 10**6))
+        await world.sleep(1)
+        await world.leave("query 1")
+        assert link.carried_bytes >= values.nbytes
+
+    play_cluster(scenario, OPTIONS, make=Machines())

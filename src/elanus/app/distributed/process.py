@@ -39,6 +39,7 @@ from elanus.app.server.start_checks import (
 )
 from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import DiskFullError, StorageError
+from elanus.base.limits import MIB
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
@@ -221,6 +222,8 @@ class Node:
             cache = await open_cache(
                 runtime, objects, default.objects_directory, limits, self._host.events, default.list_abandoned
             )
+            if cache.lent_bytes_max < runtime.memory.limit_bytes - MIB:
+                raise StorageError(f"the volume of {default.directory} has less room than the memory budget")
         except BaseException:
             default.release()
             raise

@@ -132,7 +132,7 @@ class Peers:
             if not there:
                 settle(outcome, ReplyLostError(f"node {node_id} has left"))
             elif is_obsolete():
-                settle(outcome, ReplyLostError(f"the call to node {node_id} was abandoned for a failover"))
+                settle(outcome, ReplyLostError(f"the call to node {node_id} was abandoned, as another node serves now"))
 
         job = spawn_awaiting(tasks, settle_by(outcome, call), call, name=f"call to node {node_id}")
         subscriptions = [changes.subscribe(look) for changes in (self.changes, other_changes) if changes is not None]

@@ -208,7 +208,10 @@ class Warmer:
             needed -= {*entry.text_files, *self._deferred_indexes(files, entry, load), *default_index_files(entry)}
             needed.difference_update(_indexed_term_vectors(entry))
             return [file for file in files.all if file.ref in needed] if when is Warmup.SYNC else ()
-        warmups = file_warmups(entry, load.schema, load.field_warmup, load.index_warmup) if load.field_warmup else {}
+        if not load.field_warmup:
+            return []
+        warm_index_fields = load.metrics.keys() - set(load.cold_fields)
+        warmups = file_warmups(entry, load.schema, load.field_warmup, load.index_warmup, warm_index_fields)
         return [file for file in files.all if warmups.get(file.ref) == when]
 
     def _deferred_indexes(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> list[FileRef]:

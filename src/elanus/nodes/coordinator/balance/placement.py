@@ -245,7 +245,8 @@ class Placement:
         self._move_ended = move_ended
         self.mover = SegmentMover(context.runtime, context.events, self._load_moved, self._end_move)
         self._cache_reports = CacheReports(context.runtime, peers, lambda: catalog.loads.keys() - self.dormant)
-        self._view_losses = ChangeNotifier()
+        self._load_changes = ChangeNotifier()
+        """Notifies when a view is lost or a move ends, which may make the load of a round obsolete."""
 
     async def start(self) -> None:
         """Ask the query nodes what they have loaded under earlier leaders."""
@@ -363,7 +364,7 @@ class Placement:
             state.freed_versions.pop(node_id, None)
             if (node_id,) == self._owners.delegators(pchannel_of(vchannel))[:1]:
                 state.served_version, state.has_inherited_view = -1, False
-                self._view_losses.notify()
+                self._load_changes.notify()
 
     def serving_followers(self, vchannel: str, followers: Sequence[int]) -> tuple[int, ...]:
         """Return the followers that have been sent a target for the shard."""
@@ -885,6 +886,7 @@ class Placement:
     def _end_move(self, move: Move, error: ElanusError | None) -> None:
         if error is None:
             self.shards[move.order.manifest.vchannel].settled_for = None
+            self._load_changes.notify()
         self._move_ended(move, error)
 
     # --- loading ----------------------------------------------------------------------------------------------------
@@ -925,8 +927,9 @@ class Placement:
             return
         order = self._make_order(collection, manifest)
 
-        def delays_failover() -> bool:
-            return not order.is_failover and self._is_failing_over(collection)
+        def is_obsolete(node_id: int) -> bool:
+            delays_failover = not order.is_failover and self._is_failing_over(collection)
+            return delays_failover or self._have_moved_from(node_id, manifest.vchannel, by_node[node_id])
 
         def record(node_id: int, entries: Sequence[SegmentEntry]) -> None:
             held = self.held.setdefault(node_id, NodeSegments())
@@ -943,11 +946,19 @@ class Placement:
                 whole = msgspec.structs.replace(order, manifest=msgspec.structs.replace(manifest, segments=batch))
                 call = self._node(node_id).load(whole)
                 with self.mover.yielding(node_id):
-                    await self._peers.call_while_member(self._tasks, node_id, call, delays_failover, self._view_losses)
+                    await self._peers.call_while_member(
+                        self._tasks, node_id, call, partial(is_obsolete, node_id), self._load_changes
+                    )
                 record(node_id, batch)
 
         with self._counted(by_node):
             await gather_all([load(node_id, entries) for node_id, entries in by_node.items()])
+
+    def _have_moved_from(self, node_id: int, vchannel: str, entries: Sequence[SegmentEntry]) -> bool:
+        """Return whether other nodes are ready to replace this one for all these segments."""
+        moves = self.mover.list_moves([vchannel])
+        moved_ids = {move.entry.segment_id for move in moves if move.is_done and move.source_id == node_id}
+        return all(entry.segment_id in moved_ids for entry in entries)
 
     def _is_failing_over(self, collection: Collection) -> bool:
         """Return whether a loaded collection cannot be read: a segment has lost all its nodes, or a shard its view."""
@@ -971,9 +982,13 @@ class Placement:
             if held is not None and held.entry == entry:
                 by_version.setdefault(held.manifest_version, []).append(entry.segment_id)
         advanced: set[int] = set()
+        have_moved = partial(self._have_moved_from, node_id, order.manifest.vchannel, entries)
         for version, segment_ids in by_version.items():
             call = self._node(node_id).advance(order, tuple(segment_ids), version)
-            advanced |= set(segment_ids).difference(await self._peers.call_while_member(self._tasks, node_id, call))
+            unknown_ids = await self._peers.call_while_member(
+                self._tasks, node_id, call, have_moved, self._load_changes
+            )
+            advanced |= set(segment_ids).difference(unknown_ids)
         return advanced
 
     @contextmanager

@@ -28,12 +28,12 @@ from elanus.nodes.coordinator.balance.segment_balancer import SEGMENT_WEIGHT, Gr
 from elanus.nodes.protocols.contracts import SegmentLoad
 from elanus.objects.store import ObjectNotFoundError
 
-IN_FLIGHT_MIN: Final = 2
+IN_FLIGHT_MIN: Final = 4
 IN_FLIGHT_MAX: Final = 32
 RECENT_S: Final = 1.0
 """Beyond `IN_FLIGHT_MIN` moves, a node has no more bytes in flight than it has loaded in this last period.
 
-So small segments overlap their round trips, and a flush shares a slow link with only two moves.
+So small segments overlap their round trips, and a flush shares a slow link with only a few moves.
 """
 YIELD_S_MAX: Final = 30.0
 """After this time, moves start beside the rounds' loads, so that steady flushes cannot stall a drain."""
@@ -247,12 +247,14 @@ class SegmentMover:
     async def _fill(self, node_id: int, target: _Target) -> None:
         """Start the node's moves as it has room for them, until it has none."""
         clock = self._runtime.clock
+        has_yielded = False
         while target.in_flight or target.next_move is not None:
             if target.is_failing:
                 await clock.sleep(target.backoff.next_s())
-            if node_id in self._round_loads:
+            if node_id in self._round_loads and not has_yielded:
                 with suppress(TimeoutError):
                     await self._runtime.tasks.timeout(YIELD_S_MAX, self._wait_for_rounds(node_id, target))
+            has_yielded = node_id in self._round_loads  # The moves wait once, however long the rounds' loads go on.
             target.changed.clear()
             while (move := target.next_move) is not None and target.has_room(move, clock.monotonic_s()):
                 self._start(move, target)

@@ -11,7 +11,7 @@ from elanus.model.channel import collection_id_of
 from elanus.model.index import Warmup
 from elanus.model.segment import Manifest
 from elanus.model.status import JobSummary, StatusWarning
-from elanus.nodes.coordinator.balance.placement import entries_to_load, field_warmup, index_warmup
+from elanus.nodes.coordinator.balance.placement import entries_to_load, field_warmup, index_warmup, searched_metrics
 from elanus.nodes.coordinator.balance.segment_moves import Move
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.jobs import FAILING_MS_MIN, WARNINGS_MAX
@@ -35,12 +35,12 @@ class MemoryNeed:
     def __init__(self) -> None:
         self._shards: dict[str, _ShardNeed] = {}
         self._has_caches: bool | None = None
-        """Whether the query nodes leave files without warmup in the object store. Retained while none answers."""
+        """Whether all query nodes leave files without warmup in the object store. Retained while none answers."""
 
     def measure(self, leader: Leader, statuses: Mapping[int, NodeStatus]) -> int:
         """Return the footprint of all replicas. A file without warmup counts as far as its node has fetched it."""
         if statuses:
-            self._has_caches = any(status.cache_bytes_max or status.cold_bytes for status in statuses.values())
+            self._has_caches = all(status.cache_bytes_max or status.cold_bytes for status in statuses.values())
         has_caches = not is_local(leader.context.objects) if self._has_caches is None else self._has_caches
         catalog, placement = leader.catalog, leader.placement
         known, self._shards = self._shards, {}
@@ -65,9 +65,11 @@ class MemoryNeed:
 
 def _measure_shard(record: Collection, load: LoadRecord, manifest: Manifest) -> _ShardNeed:
     by_field, by_index = field_warmup(record), index_warmup(record)
+    cold_fields = {index.field_id for index in record.indexes if by_index[index.index_id] is Warmup.DISABLE}
+    warm_index_fields = searched_metrics(record).keys() - cold_fields
     total_bytes = cold_bytes = 0
     for entry in entries_to_load(manifest, load):
-        warmups = file_warmups(entry, record.schema, by_field, by_index)
+        warmups = file_warmups(entry, record.schema, by_field, by_index, warm_index_fields)
         for file, size_bytes in file_footprints(entry):
             total_bytes += size_bytes
             cold_bytes += size_bytes if warmups[file] is Warmup.DISABLE else 0

@@ -1,8 +1,8 @@
 """Brute-force search: the exact top k, with identical rows and order on every code path.
 
-A pair's score is defined by `faiss_kernels.score_pairs`; rows are ordered by score, then by row. To avoid scoring every
-pair that way, a search computes *keys* (larger is better) by the fastest available method, keeps every row whose key is
-not provably worse than the k-th best, and scores only those:
+A pair's score is defined by `faiss_kernels.score_pairs`; rows are ordered by score, then by row. Computing every pair
+score would be slow, so a search computes *keys* (larger is better) by the fastest available method, keeps every row
+whose key is not provably worse than the k-th best, and scores only those:
 
 - One or a few queries stream the vectors through faiss's kernels, which are bound by memory bandwidth. If few rows pass
   the mask, only those are read, in place. If k is a large share of the rows, pair scores are computed directly.
@@ -36,7 +36,7 @@ from elanus.model.types import Metric
 
 
 class RowPart(NamedTuple):
-    """One of `total` equal runs of the rows that a scan reads."""
+    """Part `number`, counted from 0, of `total` equal consecutive parts of the rows that a scan reads."""
 
     number: int
     total: int
@@ -46,17 +46,23 @@ class RowPart(NamedTuple):
 
 
 WHOLE: Final = RowPart(0, 1)
+"""The part that covers all rows of a scan."""
 
 
 def scan_column(query: Floats, vectors: Vectors, squared_distance: bool, part: RowPart = WHOLE) -> Floats:
-    """Score one query (dim,) against the part's rows, like `faiss_kernels.scan`. Returns shape (n,)."""
+    """Return the inner products or squared distances (n,) of one query (dim,) with the rows in `part` of a column.
+
+    The values may differ from the reported scores in the last bits, so they serve only to select candidates.
+    """
     span = part.slice_of(len(vectors))
     parts = [scan(query, block, squared_distance) for block in vectors.blocks(span.start, span.stop)]
-    return parts[0] if len(parts) == 1 else np.concatenate([np.empty(0, np.float32), *parts])
+    if len(parts) == 1:
+        return parts[0]
+    return np.concatenate([np.empty(0, np.float32), *parts])
 
 
 def scan_column_rows(query: Floats, vectors: Vectors, rows: Rows, squared_distance: bool) -> Floats:
-    """Return the pair scores (m,) of one query with `rows`, like `faiss_kernels.scan_rows`."""
+    """Return the exact inner products or squared distances (m,) of one query (dim,) with a column's `rows` (m,)."""
     if (values := vectors.view_for(rows)) is not None:
         return scan_rows(query, values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)
@@ -69,7 +75,7 @@ def scan_column_rows(query: Floats, vectors: Vectors, rows: Rows, squared_distan
 def score_column_pairs(
     queries: Floats, positions: Rows, vectors: Vectors, rows: Rows, squared_distance: bool
 ) -> Floats:
-    """Return the pair scores (m,) of queries[places[i]] with row rows[i], like `faiss_kernels.score_pairs`."""
+    """Return the exact inner product or squared distance (m,) of each `queries[positions[i]]` with row `rows[i]`."""
     if (values := vectors.view_for(rows)) is not None:
         return score_pairs(queries, positions, values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)
@@ -85,37 +91,64 @@ def _spans(count: int, dimension: int) -> list[tuple[int, int]]:
 
 
 FEW_QUERIES: Final = 5
-"""Up to this many queries, streaming beats the matrix product (measured on 60k x 384; equal at 6)."""
+"""The most queries for which one scan per query beats a matrix product (measured on 60k x 384; equal at 6)."""
 SPARSE_SHARE: Final = 0.5
-"""Below this passing fraction, only the passing rows are read."""
+"""The share of passing rows below which a scan reads only the passing rows."""
 MANY_SHARE: Final = 1 / 32
-"""Once k exceeds this fraction of the rows, rereading the best rows costs more than pair-scoring all of them."""
-SHORT_ROWS_MAX, SHORT_FLOATS_MAX = 4096, 1 << 19
-"""The most rows and values that `scan_short` reads for each query."""
+"""The ratio of k to the row count above which a scan computes every row's exact score at once.
+
+Selecting candidates first and reading them again would cost more.
+"""
+SHORT_ROWS_MAX: Final = 4096
+"""The most passing rows for which a search uses `scan_short`, the scan with the least overhead."""
+SHORT_FLOATS_MAX: Final = 1 << 19
+"""The most vector values (passing rows times dimension) for which a search uses `scan_short`."""
 SORTED_ROWS_MAX: Final = 128
-"""Sorting this many scores costs less than selecting the best ones first."""
+"""The most scores for which a full sort costs less than selecting the best ones first."""
 ROW_BLOCK: Final = 8192
+"""The number of rows in one matrix product."""
 QUERY_BLOCK_MAX: Final = 256
+"""The most queries in one matrix product."""
 CANDIDATES_MAX: Final = 4 << 20
+"""The most hits (queries times k) that one block of queries collects."""
 GROUP_ROWS_MAX: Final = 64
+"""The most rows in one of the groups whose maxima bound the k-th best score."""
 PACKED_ROWS_MIN: Final = 256
+"""The fewest rows that are sorted by one integer that packs score and row, instead of by two keys."""
+
+# The cost model, measured on 60k x 384 on one core, beyond its caches.
 CALL_US: Final = 15.0
+"""The fixed cost of scanning for one query, in microseconds."""
 SCANNED_FLOAT_NS: Final = 0.2
+"""The cost of one vector value in a sequential scan, in nanoseconds per query."""
 SCANNED_ROW_NS: Final = 1.5
+"""The additional cost of one row in a sequential scan, in nanoseconds per query."""
 GATHERED_FLOAT_NS: Final = 0.4
+"""The cost of one vector value when only listed rows are read, in nanoseconds per query."""
 MATRIX_FLOAT_NS: Final = 0.03
+"""The cost of one vector value in a matrix product, in nanoseconds per query."""
 MATRIX_ROW_NS: Final = 1.0
+"""The additional cost of one row in a matrix product, in nanoseconds per query."""
 SCORED_ROW_NS: Final = 40.0
-"""Cost of one query per float or row read. Measured on 60k x 384 on one core, beyond its caches."""
+"""The additional cost of one candidate row that is scored exactly, in nanoseconds."""
+
 UNIT_ROUNDOFF: Final = 2.0**-24
+"""The largest relative rounding error of one float32 operation."""
 TIED_FACTOR: Final = 4
-"""A block with this many times k candidates per query shows that its bound is too low."""
+"""The candidates per query in one block, as a multiple of k, above which a partial scan tightens its score bound.
+
+The tighter bound comes from a sample of all parts' rows.
+"""
 WORST: Final = np.float32(-np.inf)
+"""The selection key of a row that must not be a hit. Larger keys are better."""
 
 
 @dataclass(frozen=True)
 class _Task:
-    """One exact search, with COSINE queries already normalised. At most one of `rows` and `keep` is given."""
+    """One exact search, with COSINE queries already normalised.
+
+    At most one of `rows`, a list of the rows to search, and `keep`, a mask of them, is given.
+    """
 
     vectors: Vectors
     queries: Floats
@@ -124,9 +157,9 @@ class _Task:
     rows: Rows | None
     keep: Bools | None
     part: RowPart
-    """Of the column. Listed `rows` are always searched whole."""
+    """The part of the column to search. It does not apply to `rows`, which are always searched whole."""
     all_rows: Rows | None = None
-    """The list of which `rows` are a part."""
+    """The full list of passing rows, if `rows` is one thread's part of it."""
 
     @property
     def is_distance(self) -> bool:
@@ -139,15 +172,18 @@ class _Task:
     @property
     def largest_square(self) -> float:
         """The largest squared norm among the rows that the search reads."""
-        return self.vectors.largest_square if self.rows is None else float(self.vectors.squares_of(self.rows).max())
+        if self.rows is None:
+            return self.vectors.largest_square
+        return float(self.vectors.squares_of(self.rows).max())
 
 
 def search_exact(
     vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None = None, part: RowPart = WHOLE
 ) -> BestRows:
-    """Return each query's top k of the part's rows within `mask` (None: all), padded as described in `contract`.
+    """Return each query's exact top k among the rows in `mask` (None: all), padded with row -1 if there are fewer.
 
-    A part may omit rows that are worse than k rows of the whole.
+    With a `part`, only that part of the rows is searched, and rows that cannot be in the top k of all parts may be
+    omitted.
     """
     if mask is not None and mask.count < SPARSE_SHARE * len(vectors):
         return search_rows(vectors, queries, k, metric, mask.rows, part)
@@ -156,23 +192,26 @@ def search_exact(
 
 
 def merge_best_rows(parts: Sequence[BestRows], metric: Metric) -> BestRows:
-    """Return the top k of the same queries' top k among different rows."""
+    """Merge the top-k results that the same queries got from disjoint sets of rows into one top k."""
     scores, rows = map(np.hstack, zip(*parts, strict=True))
     is_row = rows >= 0
     return _pack(is_row.nonzero()[0], rows[is_row], scores[is_row], parts[0].rows.shape, metric)
 
 
 def scan_short(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
-    """Return what `search_rows` would, for a few `prepared` queries and at least k, but not many, rows.
+    """Return the exact top k among a short list of ascending `rows`, at least k, for a few queries.
 
-    It pair-scores them all in few calls, because at this size each NumPy call costs as much as a hundred rows.
+    `prepared` (q, dim) are the queries, normalized for COSINE. All rows are scored exactly in a few calls, because at
+    this size each NumPy call costs as much as a hundred rows.
     """
     if prepared.shape[1] != vectors.dimension:
         raise InvariantError("queries and vectors differ in dimension")
     is_distance = metric is Metric.L2
-    values, positions = vectors.view_for(rows), rows
+    values = vectors.view_for(rows)
+    positions = rows
     if values is None:
-        values, positions = vectors.take(rows), np.arange(len(rows))
+        values = vectors.take(rows)
+        positions = np.arange(len(rows))
     badness = np.empty((len(prepared), len(rows)), np.float32)
     for line, query in enumerate(prepared):
         badness[line] = scan_rows(query, values, positions, is_distance)
@@ -186,7 +225,8 @@ def scan_short(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows:
         partitioned = badness.copy()
         partitioned.partition(k - 1)
         (contenders,) = np.logical_or.reduce(badness <= partitioned[:, k - 1 : k]).nonzero()
-        badness, rows = badness.take(contenders, 1), rows[contenders]
+        badness = badness.take(contenders, 1)
+        rows = rows[contenders]
     best = rows[badness.argsort(kind="stable")[:, :k]]
     badness.sort()
     return BestRows(badness[:, :k].copy() if is_distance else -badness[:, :k], best)
@@ -195,12 +235,12 @@ def scan_short(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows:
 def search_rows(
     vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows, part: RowPart = WHOLE
 ) -> BestRows:
-    """Return the top k among this part of `rows`, which must be distinct and ascending."""
+    """Return each query's exact top k among `rows`, which must be distinct and ascending, or among a `part` of them."""
     task = _task(vectors, queries, k, metric, rows=rows)
     if part != WHOLE:
         rows = rows[part.slice_of(len(rows))]
         task = replace(task, rows=rows, all_rows=task.rows)
-    if len(queries) > 1:  # Their products take the rows block by block, and each block would miss on its own.
+    if len(queries) > 1:  # A matrix product reads block by block, and each block would be a cache miss of its own.
         vectors.require(rows)
     return _search(task)
 
@@ -216,7 +256,9 @@ def best_of(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
     keys = scores if metric.larger_is_better else -scores
     if len(keys) > k:
         chosen = np.flatnonzero(keys >= _bound(keys[:, None], k)[0])
-        keys, rows, scores = keys[chosen], rows[chosen], scores[chosen]
+        keys = keys[chosen]
+        rows = rows[chosen]
+        scores = scores[chosen]
     return _sort_scored(scores, rows, k, metric)
 
 
@@ -246,7 +288,7 @@ def _order(badness: Floats, rows: Rows) -> Rows:
 
 
 def rows_near(vectors: Vectors, query: Floats, k: int, metric: Metric) -> Rows:
-    """Return candidates (1, m) for `best_among` that include the top k of one query (1, dim). Requires k <= n."""
+    """Return candidate rows (1, m) that are sure to include the top k of one query (1, dim). Requires k <= n."""
     return _rows_near(_task(vectors, query, k, metric), 0)[None]
 
 
@@ -254,7 +296,8 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
     """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
     task = _task(vectors, queries, k, metric)
     present = np.flatnonzero(candidates >= 0)
-    positions, rows = present // max(1, candidates.shape[1]), candidates.reshape(-1)[present]
+    positions = present // max(1, candidates.shape[1])
+    rows = candidates.reshape(-1)[present]
     scores = score_column_pairs(task.queries, positions, vectors, rows, task.is_distance)
     scores = _without_nan(_to_scores(scores, vectors, rows, metric), task)
     if len(queries) == 1:
@@ -263,9 +306,10 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
 
 
 def try_rescore(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows: Rows) -> BestRows | None:
-    """Return what `best_among` would for one `prepared` query (dim,) and at least k rows (m,), in a few NumPy calls.
+    """Return the exact top k of one query among at least k candidate `rows` (m,), in a few NumPy calls.
 
-    Return None if the best scores need more care: if they tie, overflow, or exceed the range of a cosine.
+    `prepared` (dim,) is the query, normalized for COSINE. Return None if the best scores tie, overflow, or exceed the
+    range of a cosine; the caller then uses the slower `best_among`.
     """
     scores = scan_column_rows(prepared, vectors, rows, metric is Metric.L2)
     if metric is Metric.COSINE:
@@ -282,7 +326,7 @@ def try_rescore(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows
 
 
 def are_apart(vectors: Vectors, queries: Floats, metric: Metric, scores: Floats, others: Floats) -> Bools:
-    """Return whether each query's two scores (q,) differ by more than any order of summation can explain."""
+    """Return, per query, whether `scores` (q,) and `others` (q,) differ by more than float32 rounding explains."""
     task = _task(vectors, queries, 1, metric)
     scales = np.array([_scale(task, *pair) for pair in zip(task.queries, others.tolist(), strict=True)])
     with np.errstate(invalid="ignore"):  # Scores that overflowed are not apart.
@@ -290,22 +334,23 @@ def are_apart(vectors: Vectors, queries: Floats, metric: Metric, scores: Floats,
 
 
 def pairs_cost_us(vectors: Vectors, count: int) -> float:
-    """Estimate the microseconds on one core for `best_among` to score `count` rows."""
+    """Estimate the microseconds on one core to compute the exact scores of `count` scattered rows."""
     return count * (vectors.dimension * (GATHERED_FLOAT_NS + vectors.widening_ns) + SCORED_ROW_NS) / 1000
 
 
 def cost_us(vectors: Vectors, passing: int, query_count: int) -> float:
-    """Estimate the microseconds that `search_exact` takes on one core for all queries."""
-    row_count, dimension = len(vectors), vectors.dimension
-    sparse = passing < SPARSE_SHARE * row_count
-    rows = passing if sparse else row_count
+    """Estimate the microseconds on one core of a brute-force search of `passing` rows for `query_count` queries."""
+    row_count = len(vectors)
+    dimension = vectors.dimension
+    is_sparse = passing < SPARSE_SHARE * row_count
+    rows = passing if is_sparse else row_count
     widened_us = rows * dimension * vectors.widening_ns / 1000
     if query_count > FEW_QUERIES:
         passes = -(-query_count // QUERY_BLOCK_MAX)
         return rows * (dimension * MATRIX_FLOAT_NS + MATRIX_ROW_NS) * query_count / 1000 + widened_us * passes
-    gathered = passing * dimension * GATHERED_FLOAT_NS
-    scanned = row_count * (dimension * SCANNED_FLOAT_NS + SCANNED_ROW_NS)
-    return (CALL_US + (gathered if sparse else scanned) / 1000 + widened_us) * query_count
+    gathered_ns = passing * dimension * GATHERED_FLOAT_NS
+    scanned_ns = row_count * (dimension * SCANNED_FLOAT_NS + SCANNED_ROW_NS)
+    return (CALL_US + (gathered_ns if is_sparse else scanned_ns) / 1000 + widened_us) * query_count
 
 
 def empty_best_rows(query_count: int, k: int, metric: Metric) -> BestRows:
@@ -334,10 +379,12 @@ def _search(task: _Task) -> BestRows:
     if task.row_count == 0 or query_count == 0:
         return empty_best_rows(query_count, task.k, task.metric)
     if query_count <= FEW_QUERIES:
-        found = [_search_one(task, position) for position in range(query_count)]
+        results = [_search_one(task, position) for position in range(query_count)]
         if query_count == 1:
-            return found[0]
-        return BestRows(np.concatenate([one.scores for one in found]), np.concatenate([one.rows for one in found]))
+            return results[0]
+        return BestRows(
+            np.concatenate([result.scores for result in results]), np.concatenate([result.rows for result in results])
+        )
     return _search_matrix(task)
 
 
@@ -345,7 +392,8 @@ def _search(task: _Task) -> BestRows:
 
 
 def _search_one(task: _Task, position: int) -> BestRows:
-    query, vectors = task.queries[position], task.vectors
+    query = task.queries[position]
+    vectors = task.vectors
     rows = task.rows
     if rows is None and task.keep is None and vectors.is_wide and task.k > MANY_SHARE * len(vectors):
         rows = np.arange(len(vectors))[task.part.slice_of(len(vectors))]
@@ -359,9 +407,11 @@ def _search_one(task: _Task, position: int) -> BestRows:
 
 
 def _rows_near(task: _Task, position: int) -> Rows:
-    """Return every row that may be in the top k by pair score; usually only a few more than k."""
-    query, vectors = task.queries[position], task.vectors
-    keys, span = scan_column(query, vectors, task.is_distance, task.part), task.part.slice_of(len(vectors))
+    """Return every row that may be in the exact top k of the query at `position`; usually only a few more than k."""
+    query = task.queries[position]
+    vectors = task.vectors
+    keys = scan_column(query, vectors, task.is_distance, task.part)
+    span = task.part.slice_of(len(vectors))
     if task.is_distance:
         np.negative(keys, out=keys)
     elif task.metric is Metric.COSINE:
@@ -369,14 +419,14 @@ def _rows_near(task: _Task, position: int) -> Rows:
     if task.keep is not None:
         keys[~task.keep[span]] = WORST
     bound = float(_bound(keys[:, None], task.k)[0])
-    slack = 2 * (vectors.dimension + 4) * UNIT_ROUNDOFF * _scale(task, query, bound)
-    rows = np.flatnonzero(keys >= np.float32(bound - slack)) if isfinite(slack) else np.arange(len(keys))
+    tolerance = 2 * (vectors.dimension + 4) * UNIT_ROUNDOFF * _scale(task, query, bound)
+    rows = np.flatnonzero(keys >= np.float32(bound - tolerance)) if isfinite(tolerance) else np.arange(len(keys))
     rows += span.start
     return rows if task.keep is None else rows[task.keep[rows]]
 
 
 def _scale(task: _Task, query: Floats, bound: float) -> float:
-    """Return the magnitude that a streamed key's rounding error is proportional to."""
+    """Return the magnitude to which the rounding error of a query's scores near `bound` is proportional."""
     if task.metric is Metric.COSINE:
         return 1.0
     if task.metric is Metric.L2:
@@ -400,49 +450,56 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
     queries = task.queries[start:stop]
     transposed = np.ascontiguousarray(queries.T)
     largest_square = task.largest_square
-    slack = _slack(task, queries, largest_square)
+    tolerance = _tolerance(task, queries, largest_square)
     best: Floats | None = None
     bound = np.full(len(queries), WORST)
     may_sample = task.part != WHOLE or task.all_rows is not None
-    taken: list[tuple[Rows, Rows, Floats]] = []
+    collected: list[tuple[Rows, Rows, Floats]] = []
     for rows, keys in _key_blocks(task, transposed, may_overflow=not isfinite(largest_square)):
         best = _best_maxima(best, _maxima(keys, task.k), task.k)
         if len(best) == task.k:
-            bound = np.fmax(bound, best.min(axis=0) - slack)  # An overflow makes the difference NaN.
+            bound = np.fmax(bound, best.min(axis=0) - tolerance)  # An overflow makes the difference NaN.
         hits = np.flatnonzero(keys >= bound)
         if may_sample and len(hits) > TIED_FACTOR * task.k * len(queries):
-            bound, may_sample = np.fmax(bound, _sample_bound(task, transposed, slack)), False
+            bound = np.fmax(bound, _sample_bound(task, transposed, tolerance))
+            may_sample = False
             hits = np.flatnonzero(keys >= bound)
-        at, position = np.divmod(hits, len(queries))
-        taken.append((position, rows[at], keys.reshape(-1)[hits]))
-    if not taken:
+        offsets, position = np.divmod(hits, len(queries))
+        collected.append((position, rows[offsets], keys.reshape(-1)[hits]))
+    if not collected:
         return empty_best_rows(len(queries), task.k, task.metric)
-    position, row, key = (np.concatenate(column) for column in zip(*taken, strict=True))
-    stay = key >= bound[position]
+    position, row, key = (np.concatenate(column) for column in zip(*collected, strict=True))
+    survives = key >= bound[position]
     if task.keep is not None:
-        stay &= task.keep[row]
-    position, row = position[stay], row[stay]
+        survives &= task.keep[row]
+    position = position[survives]
+    row = row[survives]
     scores = score_column_pairs(queries, position, task.vectors, row, task.is_distance)
     scores = _without_nan(_to_scores(scores, task.vectors, row, task.metric), task)
     return _pack(position, row, scores, (len(queries), task.k), task.metric)
 
 
-def _sample_bound(task: _Task, transposed: Floats, slack: Floats) -> Floats:
-    """Return a lower bound (q,) on the keys of the top k of all parts, from evenly spaced passing rows.
+def _sample_bound(task: _Task, transposed: Floats, tolerance: Floats) -> Floats:
+    """Return a lower bound (q,) on each query's k-th best key over all parts of a split scan, from a sample of rows.
 
-    A part's own bound excludes nothing if its rows are copies of one vector, or if fewer than k of them pass.
+    `transposed` (dim, q) holds the queries. A part's own bound excludes nothing if its rows are copies of one vector,
+    or if fewer than k of them pass.
     """
     rows = task.all_rows
     if rows is None:
         rows = np.arange(len(task.vectors)) if task.keep is None else np.flatnonzero(task.keep)
     sample = replace(task, rows=rows[:: len(rows) // ROW_BLOCK + 1].copy(), keep=None, part=WHOLE)
     ((_, keys),) = _key_blocks(sample, transposed, may_overflow=True)
-    return _bound(keys, task.k) - np.maximum(slack, _slack(sample, transposed.T, sample.largest_square))
+    return _bound(keys, task.k) - np.maximum(tolerance, _tolerance(sample, transposed.T, sample.largest_square))
 
 
 def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Iterator[tuple[Rows, Floats]]:
-    """Yield the blocks that have passing rows, and their keys (rows, q). The other rows get the worst key."""
-    vectors, span = task.vectors, task.part.slice_of(task.row_count)
+    """Yield the row numbers of each block that has passing rows, and their keys (rows, q): larger is better.
+
+    `transposed` (dim, q) holds the queries. Rows that fail the mask get the key -inf.
+    """
+    vectors = task.vectors
+    span = task.part.slice_of(task.row_count)
     for start in range(span.start, span.stop, ROW_BLOCK):
         stop = min(start + ROW_BLOCK, span.stop)
         if task.keep is not None and not task.keep[start:stop].any():
@@ -462,8 +519,8 @@ def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Itera
         yield rows, keys
 
 
-def _slack(task: _Task, queries: Floats, largest_square: float) -> Floats:
-    """Return, per query, the largest key gap at which pair scores may be in the opposite order; inf if unknown."""
+def _tolerance(task: _Task, queries: Floats, largest_square: float) -> Floats:
+    """Return, per query, the largest gap between two rows' keys that rounding could reverse; inf if unknown."""
     lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
     largest = np.sqrt(largest_square)
     match task.metric:
@@ -480,7 +537,7 @@ def _slack(task: _Task, queries: Floats, largest_square: float) -> Floats:
 
 
 def _group_rows(row_count: int, k: int) -> int:
-    """Return the group size: a power of two that gives at least 2 k groups, if possible."""
+    """Return the number of rows per group: a power of two that gives at least 2 k groups, if possible."""
     size = GROUP_ROWS_MAX
     while size > 1 and row_count // size < 2 * k:
         size //= 2
@@ -488,7 +545,7 @@ def _group_rows(row_count: int, k: int) -> int:
 
 
 def _maxima(keys: Floats, k: int) -> Floats:
-    """Return the group maxima (groups, q) of `keys` (rows, q). Leftover rows belong to no group."""
+    """Split the rows of `keys` (rows, q) into equal groups, and return their maxima (groups, q), ignoring leftovers."""
     size = _group_rows(len(keys), k)
     groups = len(keys) // size
     if size == 1:
@@ -513,7 +570,7 @@ def _bound(keys: Floats, k: int) -> Floats:
 
 
 def _to_scores(scores: Floats, vectors: Vectors, rows: Rows, metric: Metric) -> Floats:
-    """Convert pair kernel results to Milvus's scores."""
+    """Convert the inner products or squared distances of `rows` to Milvus's scores, in place. Only COSINE changes."""
     if metric is Metric.COSINE:
         scores *= vectors.inverse_norms_of(rows)
         np.clip(scores, -1, 1, out=scores)
@@ -528,15 +585,18 @@ def _without_nan(scores: Floats, task: _Task) -> Floats:
 
 
 def _pack(positions: Rows, rows: Rows, scores: Floats, shape: tuple[int, int], metric: Metric) -> BestRows:
-    """Pack each query's best k scored rows into a padded result of `shape` (q, k)."""
+    """Return each query's top k as a padded result of `shape` (q, k), from flat arrays of scored rows.
+
+    Entry i says that query `positions[i]` has the score `scores[i]` with row `rows[i]`.
+    """
     query_count, k = shape
     badness = -scores if metric.larger_is_better else scores
     order = np.lexsort((rows, badness, positions))
     counts = np.bincount(positions, minlength=query_count)
-    at = (np.cumsum(counts) - counts)[:, None] + np.arange(k)
+    slots = (np.cumsum(counts) - counts)[:, None] + np.arange(k)
     present = np.arange(k) < counts[:, None]
-    found = empty_best_rows(query_count, k, metric)
-    chosen = order[at[present]]
-    found.scores[present] = scores[chosen]
-    found.rows[present] = rows[chosen]
-    return found
+    result = empty_best_rows(query_count, k, metric)
+    chosen = order[slots[present]]
+    result.scores[present] = scores[chosen]
+    result.rows[present] = rows[chosen]
+    return result

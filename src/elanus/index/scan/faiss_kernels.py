@@ -26,7 +26,10 @@ from elanus.model.types import Metric
 T = TypeVar("T")
 
 LONG_BYTES: Final = 16 * MIB
-"""From this size of its vectors, a build takes seconds, and runs in steps (`run_build_step`)."""
+"""The size of the vectors, in bytes, from which an index build takes seconds.
+
+Such a build runs in steps, and chooses its threads and priority again for each.
+"""
 
 
 class FaissIndex(Protocol):
@@ -121,7 +124,7 @@ def faiss_metric(metric: Metric) -> int:
 
 
 def selector(mask: RowMask) -> Any:
-    """Return a faiss bitmap selector for the mask. It keeps the bits alive; the mask packs them only once."""
+    """Return a faiss `IDSelectorBitmap` of the mask's rows. The selector keeps the mask's cached bitmap alive."""
     return library().IDSelectorBitmap(mask.bits)
 
 
@@ -136,7 +139,7 @@ def scan(query: Floats, vectors: Floats, squared_distance: bool) -> Floats:
 
 
 def scan_rows(query: Floats, vectors: Floats, rows: Rows, squared_distance: bool) -> Floats:
-    """Return the pair scores (m,) of one query (dim,) with the vectors at `rows` (m,), without copying them."""
+    """Return the inner products or squared distances (m,) of one query (dim,) with `vectors[rows]`, without a copy."""
     faiss = library()
     out = np.empty(len(rows), np.float32)
     kernel = faiss.fvec_L2sqr_by_idx if squared_distance else faiss.fvec_inner_products_by_idx
@@ -146,7 +149,7 @@ def scan_rows(query: Floats, vectors: Floats, rows: Rows, squared_distance: bool
 
 
 def score_pairs(queries: Floats, positions: Rows, vectors: Floats, rows: Rows, squared_distance: bool) -> Floats:
-    """Return the pair scores (m,) of queries[places[i]] with vectors[rows[i]]."""
+    """Return the inner product or squared distance (m,) of each `queries[positions[i]]` with `vectors[rows[i]]`."""
     faiss = library()
     out = np.empty(len(rows), np.float32)
     kernel = faiss.pairwise_indexed_L2sqr if squared_distance else faiss.pairwise_indexed_inner_product

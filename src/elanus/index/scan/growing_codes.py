@@ -1,8 +1,8 @@
-"""The SQ8 codes of a growing column, which the graph kernel scans like those of a sealed segment.
+"""The SQ8 codes of a growing column, which the graph kernel scans as it scans a sealed segment's codes.
 
-The scan takes a mask, and rescores every row that the quantization error leaves open, so its results are exact. The
-codes need no training beyond the range of the values, and a search encodes the few rows that came since the last one.
-In a large column, the two-bit codes of `interim` are cheaper if they suit the data.
+The scan takes a mask, and rescores every row that could be a hit within the quantization error, so its results are
+exact. The codes need no training beyond the range of the values, and a search encodes the few rows that came since the
+last one. In a large column, the two-bit codes of `interim` are cheaper if they suit the data.
 """
 
 from __future__ import annotations
@@ -27,26 +27,42 @@ from elanus.index.vectors import BLOCK_FLOATS, SAFE_SQUARE_MAX, Vectors, prepare
 from elanus.model.types import Metric
 
 CODE_BYTES_MIN: Final = 1 << 16
-"""Fewer values are scanned as they are in about the time of a call."""
+"""The fewest values (rows times dimension) for which a growing column gets SQ8 codes.
+
+A smaller column is scanned in about the time that a kernel call takes.
+"""
 CODED_ROWS_MAX: Final = 20_000
-"""Where a search of two-bit codes becomes as fast. Measured on embeddings of 384 and 768 dimensions."""
+"""The row count above which a growing column switches from SQ8 to two-bit codes, which are then as fast.
+
+Measured on embeddings of 384 and 768 dimensions.
+"""
 CODE_BYTES_MAX: Final = 16 * MIB
+"""The size of a growing column's SQ8 codes, in bytes, above which it switches to two-bit codes."""
 INLINE_FLOATS_MAX: Final = BLOCK_FLOATS
 """The most values that a search encodes on the event loop."""
 RANGE_MARGIN: Final = 1.2
-"""The range of the codes over that of the first rows. A later row beyond it has all rows encoded again."""
+"""The value range that SQ8 codes cover, as a multiple of the range of the rows that were encoded first.
+
+If a later row falls outside it, all rows are encoded again.
+"""
 RESCORED_SHARE_MAX: Final = 0.03
+"""The largest share of the rows that a scan of SQ8 codes may have to rescore. Beyond it the codes are too coarse."""
 RESCORED_ROWS_MIN: Final = 250
-"""Codes are too coarse if a top `PROBED_RANK` would rescore more than both of these."""
-PROBE_COUNT, PROBED_RANK = 5, 10
+"""The number of rows that a scan of SQ8 codes may always rescore without the codes counting as too coarse."""
+PROBE_COUNT: Final = 5
+"""The number of stored rows that serve as queries to test whether SQ8 codes are too coarse."""
+PROBED_RANK: Final = 10
+"""The k of the searches that test whether SQ8 codes are too coarse."""
 _STEPS: Final = 254
+"""The number of quantization steps across the codes' value range."""
 _STEP_MIN: Final = 1e-15
-"""So that a query in units of the step does not overflow, even if all values are equal."""
+"""The smallest quantization step. It keeps a query divided by the step finite, even if all stored values are equal."""
 _ZERO_CODE: Final = 128
+"""The SQ8 code of the middle of the value range."""
 
 
 def can_have_codes(vectors: Vectors, metric: Metric) -> bool:
-    """Return whether the kernel can scan codes of this growing column, and would gain by it."""
+    """Return whether a growing column is large enough for SQ8 codes to pay, and the graph kernel could scan them."""
     is_large = len(vectors) >= KERNEL_ROWS_MIN and vectors.values.size >= CODE_BYTES_MIN
     return is_large and metric in FLOAT_METRICS and KERNEL.is_possible
 
@@ -58,9 +74,10 @@ def has_outgrown_codes(vectors: Vectors) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class GrowingCodes:
-    """The codes of a column's first `row_count` rows, whose values are within `reach` of `middle`.
+    """The SQ8 codes of a growing column's first `row_count` rows, whose values are within `reach` of `middle`.
 
-    `buffer` (capacity, dim) is shared with the codes that extend these. Threads that race write the same bytes to it.
+    `buffer` (capacity, dim) is shared with the objects that `extended` returns. Threads that race write the same bytes
+    to it.
     """
 
     metric: Metric
@@ -70,9 +87,9 @@ class GrowingCodes:
     row_count: int = 0
     largest_square: float = 0.0
     is_final: bool = False
-    """Whether two-bit codes were found not to suit the column, so that these serve at any size."""
+    """Whether two-bit codes proved unsuitable for the column, so that it keeps its SQ8 codes at any size."""
     is_too_coarse: bool = False
-    """Whether an outlier or a dominant dimension has widened the range too far. Then there are no codes."""
+    """Whether an outlier or a dominant dimension makes 8 bits too coarse for the column. The buffer is then empty."""
 
     @classmethod
     def of(cls, vectors: Vectors, metric: Metric) -> GrowingCodes | None:
@@ -88,7 +105,10 @@ class GrowingCodes:
         return cls(metric=metric, middle=middle, reach=reach, buffer=empty).extended(vectors)
 
     def judge(self, vectors: Vectors) -> GrowingCodes:
-        """Return these codes of `vectors`, or none with `is_too_coarse` if a search would rescore too many rows."""
+        """Test the codes on `vectors`, and return them unless a search would have to rescore too many rows.
+
+        In that case, return empty codes with `is_too_coarse` set.
+        """
         rescored_max = max(RESCORED_ROWS_MIN, RESCORED_SHARE_MAX * len(vectors))
         if _estimate_rescored(vectors, self.metric, self.step) <= rescored_max:
             return self
@@ -104,12 +124,13 @@ class GrowingCodes:
         return self.row_count * int(self.buffer.shape[1])
 
     def is_quick_to_extend(self, vectors: Vectors) -> bool:
-        """Return whether the event loop may call `extended`."""
+        """Return whether `vectors` has few enough new rows that encoding them may run on the event loop."""
         return (len(vectors) - self.row_count) * vectors.dimension <= INLINE_FLOATS_MAX
 
     def extended(self, vectors: Vectors) -> GrowingCodes | None:
-        """Return the codes of all these rows, or None if a new one is outside the range."""
-        buffer, start = self.buffer, self.row_count
+        """Return codes that also cover the new rows of `vectors`, or None if a new value is out of their range."""
+        buffer = self.buffer
+        start = self.row_count
         if len(vectors) <= start:
             return self
         largest_square = max(self.largest_square, float(vectors.squares[start:].max()))
@@ -130,10 +151,14 @@ class GrowingCodes:
 
 
 def _estimate_rescored(vectors: Vectors, metric: Metric, step: float) -> float:
-    """Return how many rows are within the scan's error bound of a top `PROBED_RANK`, with a stored row as the query."""
+    """Estimate how many rows a top-`PROBED_RANK` scan of SQ8 codes with the quantization `step` must rescore.
+
+    The result is the median over a few stored rows that serve as queries.
+    """
     rows = np.linspace(0, len(vectors) - 1, PROBE_COUNT).astype(np.int64).tolist()
     queries = prepare(np.concatenate([vectors.block(row, row + 1) for row in rows]), metric)
-    root, sizes = math.sqrt(vectors.dimension), np.abs(queries)
+    root = math.sqrt(vectors.dimension)
+    sizes = np.abs(queries)
     if metric is Metric.L2:
         origin = queries.mean(axis=0)  # Without it, a large offset would round the distances away.
         queries = queries - origin
@@ -157,7 +182,7 @@ def prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Flo
 
 
 class CodeScan(KernelSearchable, PlanningIndex):
-    """The codes of `vectors` as an index without links, which only the kernel's scan uses."""
+    """An interim index that presents a growing column's SQ8 codes to the graph kernel, as a graph without links."""
 
     index_type = "INTERIM"
     kernel_graph: KernelGraph
@@ -170,7 +195,8 @@ class CodeScan(KernelSearchable, PlanningIndex):
         self.row_count = len(vectors)
         self.dimension = vectors.dimension
         self.size_bytes = codes.size_bytes
-        rows, norm_max = codes.buffer[: self.row_count], math.sqrt(codes.largest_square)
+        rows = codes.buffer[: self.row_count]
+        norm_max = math.sqrt(codes.largest_square)
         self.kernel_graph = KernelGraph.of_codes(rows, codes.middle, codes.step, vectors, codes.metric, norm_max)
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
@@ -186,5 +212,5 @@ class CodeScan(KernelSearchable, PlanningIndex):
         return params
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Infinite: without the kernel, the planner scans the vectors."""
+        """Return infinity, so that a planner without the graph kernel scans the vectors instead."""
         return math.inf

@@ -26,26 +26,36 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 EXACT_US_MIN: Final = 400.0
-"""No head is built while a scan is estimated to be cheaper than this: about 5000 rows of 384 dimensions."""
+"""The estimated cost of a scan, in microseconds, from which a column gets two-bit interim codes.
+
+It corresponds to about 5000 rows of 384 dimensions.
+"""
 TAIL_US_MIN: Final = 250.0
+"""The cost of scanning the rows that have no interim codes yet, in microseconds, from which they are encoded."""
 TAIL_SHARE_MIN: Final = 0.05
-"""The head is extended once the tail takes TAIL_US_MIN to scan and is this fraction of the head, which is copied."""
+"""The fewest new rows for which interim codes are extended, as a share of the encoded rows. Extending copies them."""
 UNLIKE_SHARE_MIN: Final = 0.5
-"""The corresponding fraction if later rows differ so much from the first that the head must be rebuilt."""
+"""The fewest new rows for which interim codes that cannot be extended are rebuilt, as a share of the encoded rows.
+
+Codes cannot be extended if later rows differ too much from the first.
+"""
 SAMPLED_FACTOR: Final = 2
-"""The head is also rebuilt at this multiple of its initial row count, so that it tracks the data distribution."""
+"""The growth of the row count after which interim codes are rebuilt, so that they track the data distribution."""
 
 
 def build_head(vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> TwoBitCodes | None:
-    """Build or extend a head for these rows; return None if it would not speed up searches.
+    """Return two-bit interim codes (a head) for all `vectors`, or None if they would not speed up searches.
 
-    `before` is the current head, if any. If it cannot be extended, it is returned closed.
+    `before` is the current head, if any, which is extended where possible. If extending it fails, it is returned with
+    `takes_more` false.
     """
     if not can_be_coarse(vectors, metric):
         return None
     if before is not None and before.metric is metric and _follows_data(before, len(vectors)):
         extended = before.extended(vectors)
-        return extended if extended is not None and _is_cheaper_than_scan(extended, vectors) else before.closed()
+        if extended is not None and _is_cheaper_than_scan(extended, vectors):
+            return extended
+        return before.closed()
     head = TwoBitCodes(vectors, metric)
     return head if _is_cheaper_than_scan(head, vectors) else None
 
@@ -68,12 +78,16 @@ def build_codes(vectors: Vectors, metric: Metric) -> TwoBitCodes | None:
 
 
 def is_worth_a_head(vectors: Vectors, head: TwoBitCodes | None, metric: Metric) -> bool:
-    """Return whether to replace `head` with one over all these rows. Plug-in metrics get no head."""
+    """Return whether it pays to build two-bit interim codes for all `vectors`, in place of the current `head`.
+
+    Plug-in metrics get no codes.
+    """
     if metric.extension is not None:
         return False
     if head is None or head.metric is not metric:
         return _scan_us(vectors, len(vectors)) >= EXACT_US_MIN
-    tail, share = len(vectors) - head.row_count, TAIL_SHARE_MIN if head.takes_more else UNLIKE_SHARE_MIN
+    tail = len(vectors) - head.row_count
+    share = TAIL_SHARE_MIN if head.takes_more else UNLIKE_SHARE_MIN
     return tail >= share * head.row_count and _scan_us(vectors, tail) >= TAIL_US_MIN
 
 
@@ -82,7 +96,7 @@ def _scan_us(vectors: Vectors, row_count: int) -> float:
 
 
 class InterimIndex(PlanningIndex):
-    """An index that uses `head` for the first rows of `vectors` and scans the rest."""
+    """An index that searches the first rows of `vectors` by their two-bit codes, `head`, and scans the rest."""
 
     index_type = "INTERIM"
     scores_exactly = True
@@ -105,21 +119,26 @@ class InterimIndex(PlanningIndex):
         return PostFilter(self, vectors, has_parameters=False)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Search the head and the tail. With a mask it uses brute force; the planner does not pass one."""
+        """Search the encoded rows and scan the later ones.
+
+        A mask, which the planner never passes, forces brute force.
+        """
         if mask is not None:
             return search_exact(self._vectors, queries, k, self.metric, mask)
-        found = map_gathering_misses(lambda query: self._search_one(query[None], k), queries)
-        return BestRows(np.concatenate([one.scores for one in found]), np.concatenate([one.rows for one in found]))
+        results = map_gathering_misses(lambda query: self._search_one(query[None], k), queries)
+        return BestRows(
+            np.concatenate([result.scores for result in results]), np.concatenate([result.rows for result in results])
+        )
 
     def _search_one(self, query: Floats, k: int) -> BestRows:
         start = self._head.row_count
-        near = self._head.candidates(query, min(k, start))
-        if near is None:
+        head_rows = self._head.candidates(query, min(k, start))
+        if head_rows is None:
             return search_exact(self._vectors, query, k, self.metric)
         if start == self.row_count:
-            return best_among(self._vectors, query, k, self.metric, near)
-        late = rows_near(self._tail, query, min(k, len(self._tail)), self.metric) + start
-        return best_among(self._vectors, query, k, self.metric, np.concatenate((near, late), axis=1))
+            return best_among(self._vectors, query, k, self.metric, head_rows)
+        tail_rows = rows_near(self._tail, query, min(k, len(self._tail)), self.metric) + start
+        return best_among(self._vectors, query, k, self.metric, np.concatenate((head_rows, tail_rows), axis=1))
 
     def candidates(self, k: int, params: SearchParams) -> int:
         return k
@@ -128,9 +147,9 @@ class InterimIndex(PlanningIndex):
         return params
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimate the cost of searching the head and scanning the tail."""
+        """Estimate the microseconds of one query: a search of the encoded rows, and a scan of the later ones."""
         return self._head.cost_us(self._vectors, k) + _scan_us(self._vectors, self.row_count - self._head.row_count)
 
     def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
-        """Estimate the wait for the object store of this many queries."""
+        """Estimate the microseconds that `query_count` top-k queries wait for the object store."""
         return self._head.fetch_us(self._vectors, k, query_count)

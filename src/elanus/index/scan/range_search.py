@@ -11,9 +11,10 @@ from elanus.model.types import Metric
 
 def in_range(scores: Floats, metric: Metric, params: SearchParams) -> Bools:
     """Return the mask of scores that are better than `radius` and not better than `range_filter`."""
-    radius, inner = np.float32(_number(params, "radius")), params.get("range_filter")
+    radius = np.float32(_number(params, "radius"))
+    range_filter = params.get("range_filter")
     inside = scores > radius if metric.larger_is_better else scores < radius
-    if inner is not None:
+    if range_filter is not None:
         limit = np.float32(_number(params, "range_filter"))
         inside &= scores <= limit if metric.larger_is_better else scores >= limit
     return np.asarray(inside)

@@ -22,7 +22,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
 CANDIDATES: Final = "candidates"
-"""The internal search parameter through which `params_for` passes a candidate count to `candidates`."""
+"""The internal search parameter that holds the calibrated number of candidates to rescore."""
 
 _QUANTIZERS: Final = {
     "SQ4U": "QT_4bit_uniform",
@@ -33,6 +33,7 @@ _QUANTIZERS: Final = {
     "FP16": "QT_fp16",
     "INT8": "QT_8bit_direct_signed",
 }
+"""The name of faiss's constant for each scalar quantizer."""
 
 SCALAR_CODE: Final = ChoiceParameter(
     "sq_type", ("SQ4U", "SQ6", "SQ8", "BF16", "FP16"), "SQ8", "invalid scalar quantizer type"
@@ -40,7 +41,7 @@ SCALAR_CODE: Final = ChoiceParameter(
 REFINE: Final = FlagParameter("refine", False)
 REFINE_K: Final = NumberParameter("refine_k", 1.0, FLOAT32_MAX, 1.0)
 PQ_NITER: Final = 12
-"""k-means iterations per PQ subspace. More change recall by less than the noise."""
+"""The number of k-means iterations that train each PQ subspace. More change recall by less than the noise."""
 
 
 def refine_type(*others: str) -> ChoiceParameter:
@@ -53,7 +54,9 @@ def refine_type(*others: str) -> ChoiceParameter:
 def with_native_quantizer(resolved: ResolvedIndex, field: FieldSchema) -> ResolvedIndex:
     """Add the parameter `code`: the scalar quantizer that stores the field's type losslessly, unless it is float32."""
     code = _native_code(field.data_type, resolved.metric)
-    return resolved if code is None else msgspec.structs.replace(resolved, params=resolved.params | {"code": code})
+    if code is None:
+        return resolved
+    return msgspec.structs.replace(resolved, params=resolved.params | {"code": code})
 
 
 def _native_code(data_type: DataType, metric: Metric | None) -> str | None:
@@ -83,24 +86,29 @@ def scalar_codes(values: Floats, metric: int, code: str) -> Any:
 
 
 def candidate_count(k: int, params: SearchParams, built: Mapping[str, Setting]) -> int:
-    """Return the number of candidates for a top-k search.
+    """Return the number of candidates that a top-k search of a quantized index rescores.
 
-    It is the largest of k, the planner's count, `reorder_k`, and `refine_k` * k if the index was built with `refine`.
+    It is the largest of k, the planner's count, `reorder_k`, and `refine_k` * k. `refine_k` counts only if the build
+    parameters, `built`, have `refine`.
     """
-    planned, reorder = params.get(CANDIDATES, 0), params.get("reorder_k", 0)
+    planned = params.get(CANDIDATES, 0)
+    reorder = params.get("reorder_k", 0)
     refine_k = params.get("refine_k", 1.0)
-    factor = float(refine_k) if built.get("refine") and isinstance(refine_k, int | float) else 1.0
+    if built.get("refine") and isinstance(refine_k, int | float):
+        factor = float(refine_k)
+    else:
+        factor = 1.0
     provided = [value for value in (planned, reorder) if isinstance(value, int)]
     return max(k, math.ceil(k * factor), *provided)
 
 
 def sets_candidates(params: SearchParams, built: Mapping[str, Setting]) -> bool:
-    """Return whether `candidate_count` uses one of these parameters."""
+    """Return whether the search `params` set the number of rescored candidates, given the build parameters `built`."""
     return CANDIDATES in params or "reorder_k" in params or ("refine_k" in params and bool(built.get("refine")))
 
 
 def check_product_code(params: Mapping[str, Setting], field: FieldSchema) -> None:
-    """Raise IndexParameterError unless `m` divides the dimension."""
+    """Raise IndexParameterError unless `m`, the number of PQ subvectors, divides the field's dimension."""
     parts = int(params.get("m", 1))
     if field.dimension and field.dimension % parts:
         raise IndexParameterError(

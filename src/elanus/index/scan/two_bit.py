@@ -6,8 +6,8 @@ centroids, so faiss's PQ fast scan (André, Kermarrec, Le Scouarnec, "Cache loca
 score in a few nanoseconds, whereas a scan of the vectors is memory-bound. Training only computes means, so building the
 codes takes as long as a few dozen scans.
 
-Estimates have errors, so a row is ruled out only if its estimate is worse than the k-th best by more than the *slack*.
-The codes calibrate themselves when built: sample rows search for their own neighbours, and the slack is 1.5 times the
+Estimates have errors, so a row is ruled out only if its estimate is worse than the k-th best by more than the *margin*.
+The codes calibrate themselves when built: sample rows search for their own neighbours, and the margin is 1.5 times the
 largest amount by which a true neighbour's estimate lagged. Queries that resemble the data thus get nearly full recall,
 at a cost that adapts to the data and is known to the planner. If two bits cannot separate the rows, the codes report an
 infinite cost. Out-of-distribution queries are part of the calibration too, but it cannot cover all of them.
@@ -33,33 +33,48 @@ from elanus.model.types import Metric
 BOUNDARY: Final = 0.9816
 """The distance of the outer thresholds from the mean, in standard deviations."""
 RANGES: Final = 4
+"""The number of value ranges that two bits distinguish in each dimension."""
 DIMENSION_MIN: Final = 32
+"""The fewest dimensions for which two-bit codes are built."""
 BYTE_NUMBERS: Final = 4
+"""The number of dimensions in one byte of code."""
 BLOCK_ROWS: Final = 1024
+"""The number of rows that are encoded at a time."""
 SAMPLE_ROWS: Final = 4096
+"""The most rows from which the quantization thresholds are computed."""
 SCANNED_FLOAT_NS: Final = 0.015
+"""The cost of scanning one dimension of a two-bit code, in nanoseconds. Measured on 60k x 384 on one core."""
 SCANNED_ROW_NS: Final = 1.0
+"""The additional cost of scanning one row's two-bit code, in nanoseconds. Measured on 60k x 384 on one core."""
 CALL_US: Final = 100.0
-"""Cost of one query. Measured on 60k x 384 on one core."""
+"""The fixed cost of one query on two-bit codes, in microseconds. Measured on 60k x 384 on one core."""
 DECODED_BYTE_US: Final = 0.0002
+"""The cost of copying one byte of stored codes to the heap, in microseconds."""
 CANDIDATES_MIN: Final = 100
+"""The lowest cap on the number of candidates that a query may rescore, however small the column is."""
 CANDIDATES_ROOT: Final = 0.6
-"""The first scan fetches this factor times sqrt(k * rows) candidates, or more if a calibration query needed more.
+"""The number of candidates that a query's first scan fetches, as a multiple of sqrt(k * rows).
 
-A query that needs still more scans the codes again, at the same cost. That happens to one query in several hundred (15k
-to 150k x 384, k from 1 to 100). Fetching 1000 takes 25% longer than fetching 250 (60k x 384).
+The scan fetches more if a calibration query needed more. A query that needs still more scans the codes again, at the
+same cost. That happens to one query in several hundred (15k to 150k x 384, k from 1 to 100). Fetching 1000 takes 25%
+longer than fetching 250 (60k x 384).
 """
 CANDIDATES_STEP: Final = 4
-"""The growth of the candidate count when the last candidate may still be in the top k."""
+"""The factor by which a query's candidate count grows when its last candidate may still be in the top k."""
 CANDIDATES_SHARE_MAX: Final = 1 / 8
-"""The maximum fraction of rows to rescore. Beyond it, rescoring costs what the quantized scan saved."""
+"""The largest share of the rows that a query rescores. Beyond it, rescoring costs what the quantized scan saved."""
 TRIAL_QUERIES: Final = 16
+"""The number of calibration queries of each kind: stored rows, and out-of-distribution vectors."""
 TRIAL_K: Final = 50
+"""The number of true neighbours that each calibration query checks."""
 TYPICAL_K: Final = 10
+"""The k that cost estimates assume when they decide whether two-bit codes pay."""
 OUT_OF_DISTRIBUTION_RECALL: Final = 0.9
-"""The fraction of out-of-distribution queries' neighbours that must lie within the slack."""
+"""The share of out-of-distribution queries' true neighbours that the calibrated error margin must cover."""
 SLACK_FACTOR: Final = 1.5
+"""The error margin of two-bit scores, as a multiple of the largest lag of a true neighbour in calibration."""
 LENGTH_MIN: Final = 1e-30
+"""The smallest query length by which calibration divides, to avoid a division by zero."""
 
 
 class Ranges(NamedTuple):
@@ -80,7 +95,8 @@ class TwoBitCodes:
     def __init__(self, vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> None:
         """Encode and calibrate, in about 2 µs per 384-dimensional row on one core. Requires `can_be_coarse`.
 
-        If these codes continue `before`, they reuse its ranges; otherwise the ranges come from a sample.
+        If `vectors` are later rows of a column that has the codes `before`, its quantization ranges are reused.
+        Otherwise the ranges come from a sample.
         """
         self.metric = metric
         self.row_count = len(vectors)
@@ -88,18 +104,20 @@ class TwoBitCodes:
         sample = self._prepare(vectors.take(_spread(vectors, SAMPLE_ROWS)))
         self._ranges: Ranges = _ranges_of(sample) if before is None else before._ranges
         self.sampled_count = self.row_count
-        """The row count at the time the ranges were computed."""
+        """The number of rows that the column had when the quantization ranges were computed."""
         self.takes_more = True
-        """Whether the codes may be extended."""
+        """Whether later rows of the column may be added to the codes, using the same quantization ranges."""
         starts = range(0, len(vectors), BLOCK_ROWS)
         blocks = (self._prepare(vectors.block(start, start + BLOCK_ROWS)) for start in starts)
         codes = np.concatenate([_codes(block, self._ranges.borders) for block in blocks])
         self.size_bytes = codes.size
         self._scan = _fast_scan(self._ranges.levels, codes, metric)
-        self._slack = 0.0
+        self._margin = 0.0
+        """How much worse than the k-th best a candidate's estimate may be, per unit of the query's length."""
         self._candidates_for_one = math.inf
+        """The typical number of candidates to rescore for each requested hit."""
         self._first_by_root = CANDIDATES_ROOT * math.sqrt(self.row_count)
-        """The initial candidate count, divided by sqrt(k)."""
+        """The number of candidates that a query's first scan fetches, divided by sqrt(k)."""
         self._calibrate(vectors, sample)
 
     def extended(self, vectors: Vectors) -> TwoBitCodes | None:
@@ -107,41 +125,41 @@ class TwoBitCodes:
 
         Only the new rows are read: they use the existing ranges and are calibrated separately.
         """
-        further = Vectors(vectors.values[self.row_count :], vectors.squares[self.row_count :])
-        late = TwoBitCodes(further, self.metric, self)
-        if math.isinf(late.cost_us(further, TYPICAL_K)):
+        new_vectors = Vectors(vectors.values[self.row_count :], vectors.squares[self.row_count :])
+        new_codes = TwoBitCodes(new_vectors, self.metric, self)
+        if math.isinf(new_codes.cost_us(new_vectors, TYPICAL_K)):
             return None
-        whole = copy.copy(self)
-        whole.row_count = whole._row_count_in_all = len(vectors)
-        whole.size_bytes = self.size_bytes + late.size_bytes
-        whole._scan = faiss_kernels.library().clone_index(self._scan)
-        whole._scan.merge_from(late._scan)
-        whole._slack = max(self._slack, late._slack)
-        whole._candidates_for_one = max(self._candidates_for_one, late._candidates_for_one)
-        by_rows = CANDIDATES_ROOT * math.sqrt(whole.row_count)
-        whole._first_by_root = max(self._first_by_root, late._first_by_root, by_rows)
-        return whole
+        merged = copy.copy(self)
+        merged.row_count = merged._row_count_in_all = len(vectors)
+        merged.size_bytes = self.size_bytes + new_codes.size_bytes
+        merged._scan = faiss_kernels.library().clone_index(self._scan)
+        merged._scan.merge_from(new_codes._scan)
+        merged._margin = max(self._margin, new_codes._margin)
+        merged._candidates_for_one = max(self._candidates_for_one, new_codes._candidates_for_one)
+        by_rows = CANDIDATES_ROOT * math.sqrt(merged.row_count)
+        merged._first_by_root = max(self._first_by_root, new_codes._first_by_root, by_rows)
+        return merged
 
     def closed(self) -> TwoBitCodes:
-        """Return a copy that must not be extended."""
-        same = copy.copy(self)
-        same.takes_more = False
-        return same
+        """Return a copy of the codes that is marked as taking no further rows."""
+        codes = copy.copy(self)
+        codes.takes_more = False
+        return codes
 
     def candidates(self, query: Floats, k: int) -> Rows | None:
         """Return candidates (1, m) that include nearly all of the top k of one query (1, dim), or None if too many.
 
         `k` must not exceed the row count.
         """
-        if math.isinf(self._slack):
+        if math.isinf(self._margin):
             return None
         query = self._prepare(query)
-        slack = self._slack * self._length(query)
+        margin = self._margin * self._length(query)
         limit = self._limit(k)
         needed = min(limit, max(2 * k, math.ceil(self._first_by_root * math.sqrt(max(k, TYPICAL_K)))))
         while True:
             keys, rows = self._search(query, needed)
-            inside = np.count_nonzero(keys[0] <= keys[0, k - 1] + slack)
+            inside = np.count_nonzero(keys[0] <= keys[0, k - 1] + margin)
             if inside < needed:
                 return np.asarray(rows[:, :inside])
             if needed == limit:
@@ -157,13 +175,17 @@ class TwoBitCodes:
         return CALL_US + scanned + pairs_cost_us(vectors, math.ceil(count))
 
     def fetch_us(self, vectors: Vectors, k: int, query_count: int) -> float:
-        """Estimate the wait for the object store of this many queries."""
+        """Estimate the microseconds that `query_count` top-k queries wait for the object store."""
         return vectors.fetch_us(query_count * k * max(self._candidates_for_one, 1))
 
     def serialize(self) -> tuple[Bytes, Floats]:
-        """Return the arrays for `StoredCodes`: faiss's index, and four numbers followed by the ranges (8, dim)."""
+        """Return the two arrays from which `StoredCodes` restores the codes: faiss's index, and the calibration.
+
+        The calibration is four numbers followed by the mean, thresholds and levels of all dimensions, flattened from
+        (8, dim).
+        """
         ranges = self._ranges
-        numbers = (self._slack, self._candidates_for_one, self._first_by_root, ranges.typical_length)
+        numbers = (self._margin, self._candidates_for_one, self._first_by_root, ranges.typical_length)
         calibration = np.concatenate((numbers, ranges.mean, *ranges.borders, *ranges.levels), dtype=np.float32)
         return faiss_kernels.library().serialize_index(self._scanner()), calibration
 
@@ -180,7 +202,10 @@ class TwoBitCodes:
         return np.pad(values, ((0, 0), (0, padding))) if padding else values
 
     def _search(self, queries: Floats, count: int) -> BestRows:
-        """Return keys (smaller is better) and rows. If all codes are equal, keys may be infinite and rows -1."""
+        """Return the estimated keys (smaller is better) and the rows of each query's `count` best codes.
+
+        If all codes are equal, keys may be infinite and rows -1.
+        """
         scores, rows = self._scanner().search(queries, count)
         keys = -scores if self.metric.larger_is_better else scores
         keys[(rows < 0) | np.isnan(keys)] = np.inf
@@ -193,34 +218,38 @@ class TwoBitCodes:
         return float(np.linalg.norm(query))
 
     def _calibrate(self, vectors: Vectors, sample: Floats) -> None:
-        """Calibrate the slack, and the number of candidates it leaves per requested row."""
-        k, rows = min(TRIAL_K, self.row_count), _spread(vectors, TRIAL_QUERIES)
-        strangers = _out_of_distribution_queries(sample, len(rows))
+        """Measure the error margin of the estimates, and how many candidates per requested hit lie within it."""
+        k = min(TRIAL_K, self.row_count)
+        rows = _spread(vectors, TRIAL_QUERIES)
+        unusual_queries = _out_of_distribution_queries(sample, len(rows))
         if self.metric is not Metric.L2:  # Some queries lack the rows' common offset.
-            strangers[::2] -= self._ranges.mean
-        queries = np.concatenate((vectors.take(rows), strangers[:, : vectors.dimension]))
+            unusual_queries[::2] -= self._ranges.mean
+        queries = np.concatenate((vectors.take(rows), unusual_queries[:, : vectors.dimension]))
         prepared = self._prepare(queries)
         truth = search_exact(vectors, queries, k, self.metric).rows
-        keys, found = self._search(prepared, self._limit(k))
+        keys, scanned_rows = self._search(prepared, self._limit(k))
         lengths = np.array([max(self._length(query), LENGTH_MIN) for query in prepared])
-        lags = np.stack([_lags(*one) for one in zip(keys, found, truth, strict=True)]) / lengths[:, None]
-        strangers_lag = np.quantile(lags[len(rows) :], OUT_OF_DISTRIBUTION_RECALL, method="higher")
-        self._slack = SLACK_FACTOR * max(float(lags[: len(rows)].max()), float(strangers_lag))
-        first = min(TYPICAL_K, k)
-        inside = (keys <= keys[:, first - 1 : first] + self._slack * lengths[:, None]).sum(axis=1)[: len(rows)]
-        self._candidates_for_one = float(np.median(inside)) / first
-        self._first_by_root = max(self._first_by_root, (int(inside.max()) + 1) / math.sqrt(first))
+        lags = (
+            np.stack([_lags(*per_query) for per_query in zip(keys, scanned_rows, truth, strict=True)])
+            / lengths[:, None]
+        )
+        unusual_lag = np.quantile(lags[len(rows) :], OUT_OF_DISTRIBUTION_RECALL, method="higher")
+        self._margin = SLACK_FACTOR * max(float(lags[: len(rows)].max()), float(unusual_lag))
+        typical_k = min(TYPICAL_K, k)
+        inside = (keys <= keys[:, typical_k - 1 : typical_k] + self._margin * lengths[:, None]).sum(axis=1)[: len(rows)]
+        self._candidates_for_one = float(np.median(inside)) / typical_k
+        self._first_by_root = max(self._first_by_root, (int(inside.max()) + 1) / math.sqrt(typical_k))
 
 
 class StoredCodes(TwoBitCodes):
-    """Serialized codes in a partly cached file. The first search fetches them, and faiss copies them to the heap."""
+    """Two-bit codes in a partly cached file. The first search fetches them, and faiss copies them to the heap."""
 
     def __init__(self, metric: Metric, row_count: int, codes: Bytes, calibration: Floats, blocks: FileBlocks) -> None:
         self.metric = metric
         self.row_count = self._row_count_in_all = self.sampled_count = row_count
         self.takes_more = False
         self.size_bytes = codes.size
-        self._slack, self._candidates_for_one, self._first_by_root, typical_length = calibration[:4].tolist()
+        self._margin, self._candidates_for_one, self._first_by_root, typical_length = calibration[:4].tolist()
         ranges = calibration[4:].reshape(2 * RANGES, -1).copy()
         self._ranges = Ranges(ranges[0], ranges[1:RANGES], ranges[RANGES:], typical_length)
         self._codes = codes
@@ -231,11 +260,11 @@ class StoredCodes(TwoBitCodes):
 
     @property
     def decoded_bytes(self) -> int:
-        """The size of the copy on the heap."""
+        """The bytes that faiss's copy of the codes takes on the heap; 0 until a search has made the copy."""
         return 0 if self._scan is None else self.size_bytes
 
     def detach(self) -> TwoBitCodes:
-        """Return a copy on the heap, which outlives the file. Raises CacheMissError."""
+        """Return a copy of the codes on the heap, which outlives the file. Raises CacheMissError."""
         self._blocks.verify(*self._span)
         scan = faiss_kernels.library().deserialize_index(self._codes)
         codes = TwoBitCodes.__new__(TwoBitCodes)
@@ -243,7 +272,7 @@ class StoredCodes(TwoBitCodes):
         return codes
 
     def forget_decoded(self) -> None:
-        """Drop the copy on the heap."""
+        """Free faiss's copy of the codes. The next search copies them from the file again."""
         self._scan = None
 
     def cost_us(self, vectors: Vectors, k: int) -> float:
@@ -262,15 +291,19 @@ class StoredCodes(TwoBitCodes):
 
 def can_be_coarse(vectors: Vectors, metric: Metric) -> bool:
     """Return whether two-bit codes are useful: enough dimensions, and norms away from the limits of float32."""
-    is_wide, square = vectors.dimension >= DIMENSION_MIN, vectors.largest_square
-    return is_wide and metric in FLOAT_METRICS and SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX
+    has_enough_dimensions = vectors.dimension >= DIMENSION_MIN
+    square = vectors.largest_square
+    return has_enough_dimensions and metric in FLOAT_METRICS and SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX
 
 
 def _lags(keys: Floats, found: Rows, truth: Rows) -> Floats:
-    """Return how far the keys of the k true rows lag behind the k-th best key, (k,); infinite if not found."""
+    """Return how much worse than the k-th best estimate each of one query's k true neighbours is estimated, (k,).
+
+    `keys` are the ascending estimates of the rows `found`. A neighbour in `truth` that was not found lags by infinity.
+    """
     lags = np.full(len(truth), np.inf, np.float32)
-    met = keys[np.isin(found, truth) & np.isfinite(keys)]
-    lags[: len(met)] = met - keys[len(truth) - 1]
+    true_keys = keys[np.isin(found, truth) & np.isfinite(keys)]
+    lags[: len(true_keys)] = true_keys - keys[len(truth) - 1]
     return lags
 
 
@@ -287,14 +320,16 @@ def _spread(vectors: Vectors, count: int) -> Rows:
 
 
 def _ranges_of(sample: Floats) -> Ranges:
-    mean, borders = sample.mean(axis=0), _borders(sample)
+    mean = sample.mean(axis=0)
+    borders = _borders(sample)
     lengths = np.linalg.norm(sample - mean, axis=1)
     return Ranges(mean, borders, _levels(sample, borders), float(np.median(lengths)))
 
 
 def _borders(sample: Floats) -> Floats:
     """Return the ascending thresholds of each dimension, with shape (3, dim)."""
-    mean, distance = sample.mean(axis=0), BOUNDARY * sample.std(axis=0)
+    mean = sample.mean(axis=0)
+    distance = BOUNDARY * sample.std(axis=0)
     return np.stack((mean - distance, mean, mean + distance))
 
 

@@ -31,11 +31,13 @@ BINARY_METRICS: Final = frozenset(
     {Metric.HAMMING, Metric.JACCARD, Metric.SUBSTRUCTURE, Metric.SUPERSTRUCTURE, Metric.MHJACCARD}
 )
 BYTE_NS: Final = 0.06
+"""The cost of comparing a query with one byte of a row, in nanoseconds. Measured on 100k rows of 768 bits."""
 ROW_NS: Final = 10.0
-"""Cost of one query per byte and per row, measured on 100k rows of 768 bits."""
+"""The additional cost of comparing a query with one row, in nanoseconds. Measured on 100k rows of 768 bits."""
 COUNT_ROWS: Final = 1 << 14
+"""The number of rows whose set bits are counted at a time."""
 MOVED_BITS: Final = np.uint8(0b00010001)
-"""The bits of each byte that a perturbed sample takes from another row."""
+"""The bits of each byte that a perturbed calibration query takes from another row."""
 
 
 @dataclass(frozen=True)
@@ -68,17 +70,18 @@ class BinaryVectors:
         differing = hamming(query, self.values if rows is None else self.values[rows]).astype(np.float32)
         if metric is Metric.HAMMING:
             return ScoredRows(chosen, differing)
-        own, prepared = self._bit_counts[chosen], float(np.bitwise_count(query).sum())
+        row_bits = self._bit_counts[chosen]
+        query_bits = float(np.bitwise_count(query).sum())
         match metric:
             case Metric.JACCARD:
-                return ScoredRows(chosen, _jaccard(own + prepared, differing))
+                return ScoredRows(chosen, _jaccard(row_bits + query_bits, differing))
             case Metric.SUBSTRUCTURE:
-                holds = differing == own - prepared
+                is_hit = differing == row_bits - query_bits
             case Metric.SUPERSTRUCTURE:
-                holds = differing == prepared - own
+                is_hit = differing == query_bits - row_bits
             case _:
                 raise InvariantError(f"{metric} does not compare binary vectors")
-        return ScoredRows(chosen[holds], np.zeros(int(holds.sum()), np.float32))
+        return ScoredRows(chosen[is_hit], np.zeros(int(is_hit.sum()), np.float32))
 
 
 def _jaccard(counted: Floats, differing: Floats) -> Floats:
@@ -89,15 +92,15 @@ def _jaccard(counted: Floats, differing: Floats) -> Floats:
 
 def sample_bits(values: Bytes, metric: Metric) -> Sample:
     """Build calibration queries: leave-one-out rows, and rows with some bits taken from other rows."""
-    rows, sampled = sample_rows(len(values))
-    moved = values[rows] ^ ((values[rows] ^ values[sampled]) & MOVED_BITS)
+    rows, partners = sample_rows(len(values))
+    perturbed = values[rows] ^ ((values[rows] ^ values[partners]) & MOVED_BITS)
     column = BinaryVectors(values)
 
     def exactly(queries: np.ndarray, k: int) -> BestRows:
         return search_scored(column, queries, k, metric, None, {})
 
-    own = np.concatenate((rows, np.full(len(rows), -1)))
-    return build_sample(np.concatenate((values[rows], moved)), own, exactly, len(values))
+    own_rows = np.concatenate((rows, np.full(len(rows), -1)))
+    return build_sample(np.concatenate((values[rows], perturbed)), own_rows, exactly, len(values))
 
 
 class BinFlat(Declaration):

@@ -22,20 +22,20 @@ from elanus.model.metrics import MetricExtension
 from elanus.model.types import Metric
 
 BLOCK_FLOATS: Final = 1 << 18
-"""Floats passed to a metric per call, few enough that its intermediate arrays stay in the CPU cache."""
+"""The most vector values that one call passes to a plug-in metric, so that its arrays stay in the CPU cache."""
 _NO_PARAMS: Final[SearchParams] = {}
 
 
 def column_for_metric(
     vectors: Vectors | ScoredVectors, metric: Metric, params: SearchParams = _NO_PARAMS
 ) -> Vectors | ScoredVectors:
-    """Return the column wrapped as needed for a search with this metric and these parameters."""
+    """Return the column wrapped to score by MHJACCARD or a plug-in metric, or unchanged for any other metric."""
     if metric is Metric.MHJACCARD and isinstance(vectors, BinaryVectors):
         return Signatures.of(vectors.values, params)
     extension = metric.extension
-    return (
-        CustomMetricVectors(vectors, extension) if extension is not None and isinstance(vectors, Vectors) else vectors
-    )
+    if extension is not None and isinstance(vectors, Vectors):
+        return CustomMetricVectors(vectors, extension)
+    return vectors
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,10 @@ class CustomMetricVectors:
         scores = np.empty(len(chosen), np.float32)
         for start in range(0, len(chosen), step):
             stop = min(start + step, len(chosen))
-            block = self.vectors.block(start, stop) if rows is None else self.vectors.take(chosen[start:stop])
+            if rows is None:
+                block = self.vectors.block(start, stop)
+            else:
+                block = self.vectors.take(chosen[start:stop])
             scores[start:stop] = self._block_scores(query, block)
         return ScoredRows(chosen, scores)
 

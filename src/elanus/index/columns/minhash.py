@@ -25,7 +25,7 @@ from elanus.model.types import Metric
 Numbers: TypeAlias = npt.NDArray[np.unsignedinteger[Any]]
 
 FUNCTION_BITS: Final = 32
-"""The width of the hash values that the MinHash function produces."""
+"""The width, in bits, of the hash values that the MinHash function produces."""
 BITS: Final = ChoiceParameter(
     "mh_element_bit_width",
     ("8", "16", "32", "64"),
@@ -34,12 +34,14 @@ BITS: Final = ChoiceParameter(
 )
 BANDS: Final = IntegerParameter("mh_lsh_band", 1, INT32_MAX, 1)
 RANKS_ALL: Final = FlagParameter("mh_search_with_jaccard", False)
-"""Whether a search ranks all rows, including those that share no band with the query."""
+"""The search parameter that ranks all rows, including rows that share no band with the query."""
 LSH: Final = "MINHASH_LSH"
 BLOCK_BYTES: Final = 1 << 20
+"""The bytes of signatures that are compared at a time, few enough to stay in the CPU cache."""
 NUMBER_NS: Final = 0.8
+"""The cost of comparing one hash value, in nanoseconds per query. Measured on 100k rows of 128 values."""
 ROW_NS: Final = 2.0
-"""Cost of one query per hash value and per row compared, measured on 100k rows of 128 values."""
+"""The additional cost of comparing one row, in nanoseconds per query. Measured on 100k rows of 128 values."""
 
 
 def number_bits(params: Mapping[str, str], field: FieldSchema) -> int:
@@ -57,13 +59,18 @@ def check_signatures(params: Mapping[str, str], field: FieldSchema) -> None:
         )
     if field.dimension % bits:
         raise IndexParameterError(f"dimension {field.dimension} is not a multiple of {BITS.name} {bits}")
-    bands, count = BANDS.parse(params.get(BANDS.name, "1")), field.dimension // bits
+    bands = BANDS.parse(params.get(BANDS.name, "1"))
+    count = field.dimension // bits
     if count % bands:
         raise IndexParameterError(f"{BANDS.name} {bands} does not divide the {count} numbers of a signature")
 
 
 def search_params(params: Mapping[str, str], field: FieldSchema, requested: SearchParams) -> dict[str, int]:
-    """Return the bit width and band count for a search, from the index definition and the search's parameters."""
+    """Return the hash bit width and the band count for a search, from the index definition `params`.
+
+    The band count is 0, which ranks all rows, unless the index is MINHASH_LSH and the search's own parameters,
+    `requested`, leave `mh_search_with_jaccard` off.
+    """
     by_bands = params.get("index_type") == LSH and not requested.get(RANKS_ALL.name)
     return {BITS.name: number_bits(params, field), BANDS.name: int(params.get(BANDS.name, 1)) if by_bands else 0}
 
@@ -90,7 +97,7 @@ class Signatures:
 
     @classmethod
     def of(cls, vectors: Bytes, params: SearchParams) -> Signatures:
-        """Wrap `vectors` using the result of `search_params`."""
+        """View binary vectors as signatures. `params` has the bit width and band count, as from `search_params`."""
         return cls(numbers_of(vectors, _whole(params, BITS)), _whole(params, BANDS))
 
     def __len__(self) -> int:
@@ -101,21 +108,22 @@ class Signatures:
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score the rows in blocks that fit in the CPU cache."""
-        prepared = query.view(self.numbers.dtype)
+        query_values = query.view(self.numbers.dtype)
         chosen = np.arange(len(self)) if rows is None else rows
         equal_counts = np.empty(len(chosen), np.uint16)
         step = max(1, BLOCK_BYTES // query.nbytes)
         for start in range(0, len(chosen), step):
             block = slice(start, start + step)
-            equal = self.numbers[block if rows is None else rows[block]] == prepared
+            equal = self.numbers[block if rows is None else rows[block]] == query_values
             np.add.reduce(equal.view(np.uint8), axis=1, dtype=np.uint16, out=equal_counts[block])
         if self.band_count:
-            width = len(prepared) // self.band_count
-            near = np.flatnonzero(equal_counts >= width)
-            bands = (self.numbers[chosen[near]] == prepared).reshape(len(near), self.band_count, width)
-            near = near[bands.all(axis=2).any(axis=1)]
-            chosen, equal_counts = chosen[near], equal_counts[near]
-        return ScoredRows(chosen, share_of(equal_counts, len(prepared)))
+            width = len(query_values) // self.band_count
+            matches = np.flatnonzero(equal_counts >= width)
+            bands = (self.numbers[chosen[matches]] == query_values).reshape(len(matches), self.band_count, width)
+            matches = matches[bands.all(axis=2).any(axis=1)]
+            chosen = chosen[matches]
+            equal_counts = equal_counts[matches]
+        return ScoredRows(chosen, share_of(equal_counts, len(query_values)))
 
 
 def _whole(params: SearchParams, parameter: Parameter) -> int:

@@ -28,12 +28,17 @@ from elanus.model.channel import HASHED_BYTES_MAX
 from elanus.model.types import Metric
 
 ENTRY_BYTES: Final = 8
+"""The size, in bytes, of one entry of a sparse vector: a uint32 dimension and a float32 weight."""
 PADDING: Final = (1 << 32) - 1
+"""The dimension that pads packed sparse queries to equal length. No vector can have it."""
 ROW_NS: Final = 4.0
+"""The cost of scanning one row, in nanoseconds per query. Measured on 100k rows of 50 entries."""
 SCANNED_NS: Final = 10.0
-"""Cost of one query per row and per entry, measured on 100k rows of 50 entries."""
+"""The cost of scanning one entry, in nanoseconds per query. Measured on 100k rows of 50 entries."""
 _KEPT_ENTRIES_MAX: Final = 4096
+"""The most matching entries that a column caches from one lookup for the next."""
 _SIEVE_BITS: Final = 1 << 16
+"""The number of slots in the table that prefilters entries by the low 16 bits of their dimension."""
 
 Dimensions = npt.NDArray[np.uint32]
 Sums = npt.NDArray[np.float64]
@@ -95,7 +100,8 @@ class SparseVectors:
 
     def read_entries(self) -> Entries:
         """Return all entries as views of the column, which may be memory-mapped; a copy would double its size."""
-        bounds, data = self._bounds, self.values.buffers()[2]
+        bounds = self._bounds
+        data = self.values.buffers()[2]
         if data is None or bounds[0] == bounds[-1]:
             return Entries(np.empty(0, np.uint32), np.empty(0, np.float32), np.zeros(len(self) + 1, np.int64))
         raw = np.frombuffer(data, np.uint8, int(bounds[-1] - bounds[0]), int(bounds[0])).view("<u4").reshape(-1, 2)
@@ -110,18 +116,19 @@ class SparseVectors:
         if metric is not Metric.IP:
             raise InvariantError(f"{metric} does not compare sparse vectors")
         dimensions, weights = query_terms(query)
-        found = self.holders(dimensions)
-        return found.summed(found.weights.astype(np.float64) * weights[found.positions], len(self), rows)
+        matches = self.holders(dimensions)
+        return matches.summed(matches.weights.astype(np.float64) * weights[matches.positions], len(self), rows)
 
     def holders(self, dimensions: Dimensions) -> FoundEntries:
-        """Return all entries with these dimensions, which must be ascending. Do not modify them."""
-        key, last = dimensions.tobytes(), self.__dict__.pop("_last_found", None)
-        if last is not None and last[0] == key:  # A BM25 search asks for its statistics, and then for its scores.
-            return cast("FoundEntries", last[1])
-        found = self._find_holders(dimensions)
-        if len(found.rows) <= _KEPT_ENTRIES_MAX:
-            self.__dict__["_last_found"] = key, found
-        return found
+        """Return the column's entries that have one of the ascending `dimensions`. The caller must not modify them."""
+        key = dimensions.tobytes()
+        cached = self.__dict__.pop("_last_found", None)
+        if cached is not None and cached[0] == key:  # A BM25 search asks for its statistics, and then for its scores.
+            return cast("FoundEntries", cached[1])
+        matches = self._find_holders(dimensions)
+        if len(matches.rows) <= _KEPT_ENTRIES_MAX:
+            self.__dict__["_last_found"] = key, matches
+        return matches
 
     def _find_holders(self, dimensions: Dimensions) -> FoundEntries:
         entries = self._entries
@@ -131,12 +138,12 @@ class SparseVectors:
         sieve = np.zeros(_SIEVE_BITS, np.bool_)
         sieve[dimensions % _SIEVE_BITS] = True
         likely = sieve.take(entries.dimensions.astype(np.uint16)).nonzero()[0]
-        found = entries.dimensions[likely]
-        at = np.minimum(dimensions.searchsorted(found), len(dimensions) - 1)
-        same = dimensions[at] == found
-        hits = likely[same]
+        likely_dimensions = entries.dimensions[likely]
+        positions = np.minimum(dimensions.searchsorted(likely_dimensions), len(dimensions) - 1)
+        is_match = dimensions[positions] == likely_dimensions
+        hits = likely[is_match]
         rows = entries.offsets.searchsorted(hits, "right") - 1
-        return FoundEntries(rows, at[same], entries.weights[hits])
+        return FoundEntries(rows, positions[is_match], entries.weights[hits])
 
     @cached_property
     def lengths(self) -> Floats:
@@ -147,7 +154,10 @@ class SparseVectors:
 
 
 class UnreadSparseVectors(SparseVectors):
-    """Stands for a column that is not opened, because its postings answer the search. Only its length is known."""
+    """A placeholder for a sparse column that is not opened, because postings answer the search.
+
+    It has only a length.
+    """
 
     def __init__(self, row_count: int) -> None:
         super().__init__(pa.nulls(row_count))

@@ -38,12 +38,13 @@ INNER_METRICS: Final = {
     Metric.MAX_SIM_HAMMING: Metric.HAMMING,
     Metric.MAX_SIM_JACCARD: Metric.JACCARD,
 }
-"""The metric that compares two vectors, for each metric that compares two lists."""
+"""For each MAX_SIM metric, which compares two arrays of vectors, the metric that compares two single vectors."""
 LIST_METRICS: Final = frozenset(INNER_METRICS)
 BINARY_LIST_METRICS: Final = frozenset({Metric.MAX_SIM_HAMMING, Metric.MAX_SIM_JACCARD})
 MULTI_METRICS: Final = LIST_METRICS - BINARY_LIST_METRICS
-"""The list metrics for float and int8 vectors."""
+"""The MAX_SIM metrics for arrays of float and int8 vectors."""
 PRODUCT_NS: Final = 0.2
+"""The cost of comparing one dimension of a query vector with a stored vector, in nanoseconds."""
 
 
 @dataclass(frozen=True)
@@ -80,7 +81,7 @@ class MultiVectors:
 
     @cached_property
     def bounds(self) -> Rows:
-        """Row r owns the vectors [bounds[r], bounds[r + 1])."""
+        """The offsets (n + 1,) of the rows' vectors: row r owns the vectors [bounds[r], bounds[r + 1])."""
         if not len(self):
             return np.zeros(1, np.int64)
         offsets = np.frombuffer(self.values.buffers()[1], np.int64, len(self) + 1, self.values.offset * 8)
@@ -94,7 +95,9 @@ class MultiVectors:
     @cached_property
     def _filled(self) -> Stored:
         """All vectors of all rows in their storage type, with zeros for null ones."""
-        return self._stored if self.non_null is None else np.where(self.non_null[:, None], self._stored, 0)
+        if self.non_null is None:
+            return self._stored
+        return np.where(self.non_null[:, None], self._stored, 0)
 
     @property
     def flat(self) -> Stored:
@@ -103,7 +106,8 @@ class MultiVectors:
 
     @cached_property
     def _stored(self) -> Stored:
-        count, dtype = int(self.bounds[-1]), NUMPY_DTYPES[self.vector_type]
+        count = int(self.bounds[-1])
+        dtype = NUMPY_DTYPES[self.vector_type]
         if not count:
             return np.empty((0, self._width), dtype)
         _, offsets, data = self.values.buffers()
@@ -120,8 +124,10 @@ class MultiVectors:
 
     @cached_property
     def elements(self) -> Vectors | BinaryVectors:
-        """The vectors as a column of their own. `rows_of` maps an element back to its row."""
-        return BinaryVectors(self._filled) if self._is_binary else Vectors(self._filled)
+        """All rows' vectors as one flat column, for element-level search. `rows_of` maps an element back to its row."""
+        if self._is_binary:
+            return BinaryVectors(self._filled)
+        return Vectors(self._filled)
 
     def rows_of(self, elements: Rows) -> Rows:
         """Return the row of each element."""
@@ -135,7 +141,10 @@ class MultiVectors:
         return RowMask.of(keep if self.non_null is None else keep & self.non_null)
 
     def pack_queries(self, elements: Rows) -> Floats:
-        """Return queries that consist of these elements (q, vectors of a query)."""
+        """Return packed queries made of stored vectors.
+
+        `elements` (q, vectors per query) holds their element numbers.
+        """
         return pack_vector_array_queries([self._filled[line].tobytes() for line in elements], self.vector_type)
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
@@ -146,7 +155,8 @@ class MultiVectors:
         chosen = chosen[self.bounds[chosen + 1] > self.bounds[chosen]]
         if not len(chosen) or not len(prepared):
             return ScoredRows(chosen[:0], np.empty(0, np.float32))
-        starts, lengths = self.bounds[chosen], self.bounds[chosen + 1] - self.bounds[chosen]
+        starts = self.bounds[chosen]
+        lengths = self.bounds[chosen + 1] - self.bounds[chosen]
         begins = np.cumsum(lengths) - lengths
         members: Rows | slice = slice(None)  # Without a copy.
         if rows is not None:
@@ -156,7 +166,7 @@ class MultiVectors:
         return ScoredRows(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
 
     def _pairs(self, prepared: Floats, metric: Metric, members: Rows | slice) -> Floats:
-        """Score the elements `members` against the query's vectors, with shape (m, query vectors)."""
+        """Return the scores (m, query vectors) of the stored vectors `members` with the query's vectors, `prepared`."""
         match metric:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:
                 return np.asarray(self._units[members] @ normalize(prepared).T)
@@ -167,7 +177,8 @@ class MultiVectors:
                 squares = self._squares[members][:, None] + squared_norms(prepared)[None, :]
                 return np.asarray(np.maximum(squares - 2 * products, 0))
             case Metric.MAX_SIM_HAMMING | Metric.MAX_SIM_JACCARD:
-                column, inner = BinaryVectors(self._filled[members]), INNER_METRICS[metric]
+                column = BinaryVectors(self._filled[members])
+                inner = INNER_METRICS[metric]
                 return np.stack([column.scored(bits, inner, None).scores for bits in packed_bits(prepared)], axis=1)
         raise InvariantError(f"{metric} does not compare vector arrays")
 

@@ -16,6 +16,7 @@ from elanus.index.scan.range_search import in_range
 from elanus.model.types import Metric
 
 CALL_US: Final = 30.0
+"""The fixed cost of one query, in microseconds."""
 
 
 class ScoredRows(NamedTuple):
@@ -51,11 +52,11 @@ def search_scored(
     if not len(vectors) or (rows is not None and not len(rows)):
         return result
     for position, query in enumerate(queries):
-        found = vectors.scored(query, metric, rows)
+        scored = vectors.scored(query, metric, rows)
         if "radius" in params:
-            inside = np.flatnonzero(in_range(found.scores, metric, params))
-            found = ScoredRows(found.rows[inside], found.scores[inside])
-        best = best_of(found.scores, found.rows, k, metric)
+            inside = np.flatnonzero(in_range(scored.scores, metric, params))
+            scored = ScoredRows(scored.rows[inside], scored.scores[inside])
+        best = best_of(scored.scores, scored.rows, k, metric)
         result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
     return result
 
@@ -66,12 +67,12 @@ def best_scored_among(
     """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
     result = empty_best_rows(len(queries), k, metric)
     for position, query in enumerate(queries):
-        found = vectors.scored(query, metric, np.sort(candidates[position][candidates[position] >= 0]))
-        best = best_of(found.scores, found.rows, k, metric)
+        scored = vectors.scored(query, metric, np.sort(candidates[position][candidates[position] >= 0]))
+        best = best_of(scored.scores, scored.rows, k, metric)
         result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
     return result
 
 
 def scored_cost_us(vectors: ScoredVectors, queries: np.ndarray) -> float:
-    """Estimate the microseconds that `search_scored` takes on one core."""
+    """Estimate the microseconds on one core to score all rows for `queries` and select the top k."""
     return CALL_US * len(queries) + vectors.cost_us(queries)

@@ -1,9 +1,9 @@
 """Bounding spheres of a segment's vectors, and the best score that a query can reach in each.
 
-k-means splits a segment's vectors into clusters. Each cluster gets a sphere (a "ball"): its centre, the distance to its
-farthest vector (for L2 and inner product), and the widest angle to any of its vectors (for cosine). By the triangle
-inequality, no vector of the cluster is nearer to a query than the sphere is. So the spheres can prove that a segment
-has no hit for a search, but never that it has one.
+k-means splits a segment's vectors into clusters. Each cluster gets a sphere: its centre, the distance to its farthest
+vector (for L2 and inner product), and the widest angle to any of its vectors (for cosine). By the triangle inequality,
+no vector of the cluster is nearer to a query than the sphere is. So the spheres can prove that a segment has no hit for
+a search, but never that it has one.
 
 Each centre is quantized to one byte per dimension and the sphere is computed around the quantized centre: only the
 radius has to be right, not the centre. Radii and scores allow for float32 rounding (the bound stated in
@@ -31,14 +31,16 @@ from elanus.model.types import Metric
 Doubles = npt.NDArray[np.float64]
 
 SPHERES_MAX: Final = 16
+"""The most bounding spheres of one segment."""
 CODE_BYTES_MAX: Final = 8 * KIB
-"""Size limit for all centres of a segment. They are stored in the manifest, which is written at every flush."""
+"""The most bytes for a segment's sphere centres. They are stored in the manifest, which is written at every flush."""
 SAMPLE_ROWS: Final = 256
-"""Training vectors per sphere for k-means."""
+"""The number of vectors per sphere on which k-means is trained."""
 ROUNDS: Final = 10
+"""The number of k-means iterations."""
 SEED: Final = 1234
 SHORT: Final = 1e-15
-"""Below this norm the square underflows in float32, so the vector's angle is treated as unknown."""
+"""The norm below which a vector's angle is treated as unknown, because its square underflows in float32."""
 ANYWHERE: Final = (1e200, -1.0)
 """The radius and cosine of a sphere that contains every vector."""
 
@@ -66,7 +68,7 @@ def region_of(vectors: Vectors) -> Region:
 
 
 def centres_of(region: Region) -> Floats:
-    """Return the sphere centres, with shape (balls, dim)."""
+    """Return the sphere centres, with shape (spheres, dim)."""
     codes = np.frombuffer(region.codes, np.int8).reshape(len(region.scales), -1)
     return _decoded(codes, np.array(region.scales, np.float32))
 
@@ -75,10 +77,10 @@ def nearest_centres(vectors: Vectors, centres: Floats) -> Rows:
     """Return the index of the nearest centre for each vector."""
     halves = np.einsum("ij,ij->i", centres, centres) / 2
     transposed = np.ascontiguousarray(centres.T)
-    found = np.empty(len(vectors), np.int64)
+    nearest = np.empty(len(vectors), np.int64)
     for start, stop in _spans(vectors):
-        np.argmin(halves - vectors.block(start, stop) @ transposed, axis=1, out=found[start:stop])
-    return found
+        np.argmin(halves - vectors.block(start, stop) @ transposed, axis=1, out=nearest[start:stop])
+    return nearest
 
 
 def _decoded(codes: npt.NDArray[np.int8], scales: Floats) -> Floats:
@@ -100,17 +102,19 @@ def _sizes(vectors: Vectors, centres: Floats) -> tuple[Doubles, Doubles, Rows]:
     """Return the radius, minimum cosine and vector count of the sphere around each centre."""
     owners = nearest_centres(vectors, centres)
     directions = normalize(centres)
-    squares, cosines = np.zeros(len(centres)), np.ones(len(centres))
+    squares = np.zeros(len(centres))
+    cosines = np.ones(len(centres))
     for start, stop in _spans(vectors):
-        block, of_block = vectors.block(start, stop), owners[start:stop]
-        offsets = block - centres[of_block]
-        np.maximum.at(squares, of_block, np.einsum("ij,ij->i", offsets, offsets))
+        block = vectors.block(start, stop)
+        block_owners = owners[start:stop]
+        offsets = block - centres[block_owners]
+        np.maximum.at(squares, block_owners, np.einsum("ij,ij->i", offsets, offsets))
         inverse_norms = vectors.inverse_norms[start:stop]
-        found = np.einsum("ij,ij->i", block, directions[of_block]) * inverse_norms
-        np.minimum.at(cosines, of_block, np.where(inverse_norms > 1 / SHORT, -1, found))
-    slack = _slack(vectors.dimension)
-    radii = np.sqrt(squares * (1 + slack) + vectors.dimension * float(np.finfo(np.float32).tiny))
-    return radii, np.clip(cosines - slack, -1, 1), np.bincount(owners, minlength=len(centres))
+        block_cosines = np.einsum("ij,ij->i", block, directions[block_owners]) * inverse_norms
+        np.minimum.at(cosines, block_owners, np.where(inverse_norms > 1 / SHORT, -1, block_cosines))
+    tolerance = _tolerance(vectors.dimension)
+    radii = np.sqrt(squares * (1 + tolerance) + vectors.dimension * float(np.finfo(np.float32).tiny))
+    return radii, np.clip(cosines - tolerance, -1, 1), np.bincount(owners, minlength=len(centres))
 
 
 def _spans(vectors: Vectors) -> Sequence[tuple[int, int]]:
@@ -118,14 +122,17 @@ def _spans(vectors: Vectors) -> Sequence[tuple[int, int]]:
     return [(start, min(start + step, len(vectors))) for start in range(0, len(vectors), step)]
 
 
-def _slack(dimension: int) -> float:
+def _tolerance(dimension: int) -> float:
     """Return the relative error bound of a dot product, more than doubled to cover both sides of a comparison."""
     return 4 * (dimension + 4) * UNIT_ROUNDOFF
 
 
 @dataclass(frozen=True)
 class BoundingSpheres:
-    """The concatenated spheres of several segments. `starts` is each segment's offset; every segment has a sphere."""
+    """The bounding spheres of several segments, concatenated.
+
+    `starts` is the index of each segment's first sphere. Every segment has at least one.
+    """
 
     centres: Floats
     radii: Doubles
@@ -148,27 +155,29 @@ class BoundingSpheres:
 
     @cached_property
     def _lengths(self) -> Doubles:
-        """The norms of the centres, with shape (balls, 1)."""
+        """The norms of the centres, with shape (spheres, 1)."""
         return _lengths_of(self.centres)[:, None]
 
     def scores(self, queries: Floats, metric: Metric) -> tuple[Doubles, Doubles]:
-        """Return the nearest centre's approximate score, and a bound that no vector in the segment can beat.
+        """Return, per segment and query, the nearest centre's approximate score, and a score that no vector can beat.
 
-        Both have shape (segments, q). Supports L2, IP and COSINE.
+        Both arrays have shape (segments, q). The metric must be L2, IP or COSINE.
         """
-        slack, radii = _slack(self.centres.shape[1]), self.radii[:, None]
+        tolerance = _tolerance(self.centres.shape[1])
+        radii = self.radii[:, None]
         if metric is Metric.COSINE:
             cosines = (self._directions @ normalize(queries).T).astype(np.float64)
-            angles = np.arccos(np.clip(cosines + slack, -1, 1)) - np.arccos(self.cosines)[:, None]
-            return self._best(cosines, metric), self._best(np.cos(np.maximum(angles, 0)) + slack, metric)
-        products, lengths = (self.centres @ queries.T).astype(np.float64), _lengths_of(queries)
+            angles = np.arccos(np.clip(cosines + tolerance, -1, 1)) - np.arccos(self.cosines)[:, None]
+            return self._best(cosines, metric), self._best(np.cos(np.maximum(angles, 0)) + tolerance, metric)
+        products = (self.centres @ queries.T).astype(np.float64)
+        lengths = _lengths_of(queries)
         if metric is Metric.IP:
-            reach = lengths * (radii + slack * (self._lengths + radii))
+            reach = lengths * (radii + tolerance * (self._lengths + radii))
             return self._best(products, metric), self._best(products + reach, metric)
         squares = self._lengths**2 + lengths**2 - 2 * products
-        surest = np.maximum(squares - slack * (self._lengths + lengths) ** 2, 0)
-        distances = np.maximum(np.sqrt(surest) - radii, 0)
-        return self._best(squares, metric), self._best(distances**2 * (1 - slack), metric)
+        least_squares = np.maximum(squares - tolerance * (self._lengths + lengths) ** 2, 0)
+        distances = np.maximum(np.sqrt(least_squares) - radii, 0)
+        return self._best(squares, metric), self._best(distances**2 * (1 - tolerance), metric)
 
     def _best(self, scores: Doubles, metric: Metric) -> Doubles:
         """Reduce per-sphere scores to the best of each segment."""

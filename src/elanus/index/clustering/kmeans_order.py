@@ -20,20 +20,22 @@ from elanus.index.vectors import Vectors
 from elanus.model.segment import Cells, Region
 
 CELLS_MAX: Final = 1024
-"""Bounds the cost of partitioning, which compares each vector with every centre."""
+"""The most cells in an ordering. It bounds the cost of partitioning, which compares each vector with every centre."""
 LEAST_SHARE: Final = 0.25
+"""The smallest share of the vectors that a bisection leaves on either side."""
 POWER_ITERATIONS: Final = 8
-"""Power iterations to find a split direction, which does not have to be optimal."""
+"""The number of power iterations that find a bisection's direction, which does not have to be optimal."""
 
 
 def cells_of(regions: Sequence[Region], dimension: int, order_id: int) -> Cells:
-    """Compute the ordered cells for segments with these regions."""
+    """Divide the vector space into cells, ordered so that neighbours are adjacent, from segments' bounding spheres."""
     centres = np.concatenate([np.empty((0, dimension), np.float32), *map(centres_of, filter(_has_balls, regions))])
     if not len(centres):
         centres = np.zeros((1, dimension), np.float32)
     counts = np.array([count for region in regions for count in region.counts] or [1], np.float64)
-    row = _order_centres(centres, counts)
-    centres, counts = centres[row], counts[row]
+    order = _order_centres(centres, counts)
+    centres = centres[order]
+    counts = counts[order]
     if len(centres) > CELLS_MAX:
         starts = np.linspace(0, len(centres), CELLS_MAX, endpoint=False).astype(np.int64)
         sums = np.add.reduceat(centres * counts[:, None], starts, axis=0)
@@ -42,7 +44,7 @@ def cells_of(regions: Sequence[Region], dimension: int, order_id: int) -> Cells:
 
 
 def cell_numbers(cells: Cells, vectors: Vectors) -> Rows:
-    """Return the cell of each vector."""
+    """Return the number of each vector's cell, which is the cell with the nearest centre."""
     return nearest_centres(vectors, np.frombuffer(cells.centres, np.float32).reshape(-1, cells.dimension))
 
 
@@ -52,18 +54,18 @@ def _has_balls(region: Region) -> bool:
 
 def _order_centres(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
     """Return a permutation of the centres in which neighbours are adjacent."""
-    done: list[Rows] = []
-    left = [np.arange(len(centres))]
-    while left:
-        positions = left.pop()
+    ordered: list[Rows] = []
+    pending = [np.arange(len(centres))]
+    while pending:
+        positions = pending.pop()
         if len(positions) <= max(1, len(centres) // CELLS_MAX):
-            done.append(positions)
+            ordered.append(positions)
             continue
         near, far = _bisect(positions, centres, counts)
-        if done and _distance(centres, done[-1], near) > _distance(centres, done[-1], far):
+        if ordered and _distance(centres, ordered[-1], near) > _distance(centres, ordered[-1], far):
             near, far = far, near
-        left += [far, near]
-    return np.concatenate(done)
+        pending += [far, near]
+    return np.concatenate(ordered)
 
 
 def _bisect(positions: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
@@ -76,10 +78,10 @@ def _bisect(positions: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -
         if not length:
             break
         direction = (weights * (offsets @ (direction / length))) @ offsets
-    along = offsets @ direction
-    order = np.argsort(along, kind="stable")
-    before = np.cumsum(weights[order])[:-1]
-    gaps = np.where((before < LEAST_SHARE) | (before > 1 - LEAST_SHARE), -1, np.diff(along[order]))
+    projections = offsets @ direction
+    order = np.argsort(projections, kind="stable")
+    shares_before = np.cumsum(weights[order])[:-1]
+    gaps = np.where((shares_before < LEAST_SHARE) | (shares_before > 1 - LEAST_SHARE), -1, np.diff(projections[order]))
     cut = int(gaps.argmax()) + 1
     return positions[order[:cut]], positions[order[cut:]]
 

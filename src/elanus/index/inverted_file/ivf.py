@@ -6,7 +6,7 @@ There are never more lists than vectors: `nlist` is capped when a small segment 
 number of lists.
 
 A build streams: it trains on a sample, and encodes the vectors a block at a time from the segment's mapped file. Its
-memory therefore follows the size of the index, not that of the vectors.
+memory is therefore proportional to the index's size, not the vectors'.
 """
 
 from __future__ import annotations
@@ -52,31 +52,44 @@ from elanus.model.types import Metric
 
 NPROBE_DEFAULT: Final = 8
 NPROBE_MARGIN: Final = 1.3
-"""Safety factor on the calibrated nprobe and candidate count. With few lists, one more or less matters."""
+"""The safety factor on the calibrated nprobe and candidate count. With few lists, one list more or less matters."""
 ROWS_READ_PER_RANK: Final = 8
-"""Far beyond the calibrated ranks, a search scans at least this many rows per row requested."""
+"""The fewest rows that an IVF search scans for each row requested. It matters for a k far beyond the calibration."""
 TRAIN_SEED: Final = 1234
 TRAINED_ROWS: Final = 1 << 16
+"""The size of an IVF build's training sample, in rows, unless the number of centroids calls for more."""
 TRAINED_ROWS_PER_CENTROID: Final = 64
-"""A build trains on the larger of these numbers of rows."""
+"""The number of training rows that an IVF build samples for each centroid, if the segment has enough."""
 ADDED_BYTES_MAX: Final = 16 * MIB
+"""The most bytes of float32 vectors that a build adds to the lists at a time."""
 BUILD_COPIES: Final = 3
-"""The memory of a build per byte of its lists, which grow by doubling and are then serialized, or of its sample."""
+"""The peak memory of an IVF build, as a multiple of the size of its lists and training sample.
+
+The lists grow by doubling, and are then serialized.
+"""
 ID_BYTES: Final = 8
+"""The size, in bytes, of a row number in a faiss list."""
 NEAREST_LIST_FIRST: Final = 10
-"""faiss's fast scan of one query at a time. Its default goes list by list, and so fills the heaps with far rows."""
+"""The value of faiss's `implem` that makes a fast scan run one query at a time, nearest list first.
+
+faiss's default goes list by list, and so fills the result heaps with distant rows.
+"""
 
 NLIST: Final = IntegerParameter("nlist", 1, 65536, 128)
 NPROBE: Final = IntegerParameter("nprobe", 1, 65536, NPROBE_DEFAULT)
 
 SEARCH_US: Final = 15.0
+"""The fixed cost of one IVF query, in microseconds."""
 CENTROID_NS: Final = 0.15
-"""Cost of one query: SEARCH_US, CENTROID_NS per centroid dimension, and `IvfType.row_ns` per row scanned."""
+"""The cost of comparing a query with one dimension of one centroid, in nanoseconds."""
 
 
 @dataclass(frozen=True)
 class IvfSpec:
-    """The arguments for creating an empty IVF index. `metric` is faiss's enum, `quantizer` the centroid index."""
+    """The arguments for creating an empty IVF index of `count` lists.
+
+    `metric` is faiss's enum, and `quantizer` the faiss index that holds the centroids.
+    """
 
     quantizer: Any
     dimension: int
@@ -108,7 +121,7 @@ class IvfType(Declaration):
         return 4 * dimension
 
     def build_bytes(self, row_count: int, dimension: int, params: Mapping[str, Setting]) -> int:
-        """Estimate the memory of a build from mapped float32 vectors."""
+        """Estimate the bytes of memory that a build needs when it streams mapped float32 vectors."""
         sample_bytes = min(row_count, self._training_rows_max(params)) * 4 * dimension
         return BUILD_COPIES * (sample_bytes + row_count * (self.code_bytes(dimension, params) + ID_BYTES))
 
@@ -120,15 +133,15 @@ class IvfType(Declaration):
         raise NotImplementedError
 
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
-        """Return the minimum number of training rows, apart from needing one per list."""
+        """Return the fewest training rows that the type's quantizer needs. The caller also ensures one row per list."""
         return 1
 
     def search_parameters_of(self, nprobe: int, chosen: Any, params: SearchParams) -> Any:
-        """Return faiss's search parameters. `chosen` is a selector or None."""
+        """Return faiss's search parameters. `chosen` is a faiss selector of the passing rows, or None for all."""
         return library().SearchParametersIVF(nprobe=nprobe, sel=chosen)
 
     def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
-        """Adjust the parameters to what `row_count` rows can support."""
+        """Return the build parameters with `nlist` capped at `row_count`."""
         return params | {"nlist": max(1, min(int(params["nlist"]), row_count))}
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
@@ -147,7 +160,9 @@ class IvfType(Declaration):
 
     def _fill(self, values: Floats, trailer: Trailer) -> Any:
         faiss = library()
-        metric, count, dimension = trailer.metric, int(trailer.params["nlist"]), trailer.dimension
+        metric = trailer.metric
+        count = int(trailer.params["nlist"])
+        dimension = trailer.dimension
         coarse = (faiss.IndexFlatL2 if metric is Metric.L2 else faiss.IndexFlatIP)(dimension)
         index = self.empty(IvfSpec(coarse, dimension, count, len(values), faiss_metric(metric), trailer.params))
         lists = faiss.extract_index_ivf(index)
@@ -171,13 +186,16 @@ class IvfType(Declaration):
             return BestRows(*index.search(queries, k, params=self.search_parameters_of(nprobe, None, {})))
 
         sample = sample_dense(values, trailer.metric, query_count)
-        return calibrate_probes(search, sample, _probes_needed(index, sample), coded) if sample.truths else ()
+        if sample.truths:
+            return calibrate_probes(search, sample, _probes_needed(index, sample), coded)
+        return ()
 
 
 def _probes_needed(index: FaissIndex, sample: Sample) -> Rows:
-    """Return the nprobe (q, largest rank) from which each query of the sample reaches each of its true rows."""
+    """Return the lowest nprobe (q, largest rank) at which each sample query scans the list of each true neighbour."""
     faiss = library()
-    lists, queries = faiss.extract_index_ivf(index), sample.queries
+    lists = faiss.extract_index_ivf(index)
+    queries = sample.queries
     if isinstance(index, faiss.IndexPreTransform):
         queries = index.chain.at(0).apply(queries)
     list_of = np.zeros(index.ntotal, np.int32)
@@ -200,9 +218,16 @@ class Probes(NamedTuple):
     row_count: int
 
     def needed(self, k: int, rank: int, params: SearchParams) -> int:
-        """Return nprobe for `contract.VectorIndex.params_for`. A larger given nprobe is scaled up for `rank`."""
-        needed, requested = self._of(rank), params.get("nprobe", 1)
-        scaled = requested * max(1.0, needed / self._of(k)) if isinstance(requested, int) else 1
+        """Return the nprobe that finds the `rank` nearest rows, by the calibration.
+
+        If the user's `params` set a larger nprobe for the top k, it is scaled up from k to `rank` and used instead.
+        """
+        needed = self._of(rank)
+        requested = params.get("nprobe", 1)
+        if isinstance(requested, int):
+            scaled = requested * max(1.0, needed / self._of(k))
+        else:
+            scaled = 1
         return min(self.list_count, math.ceil(max(needed, scaled)))
 
     def _of(self, rank: int) -> float:
@@ -218,7 +243,9 @@ class IvfIndex(PlanningIndex):
     def __init__(self, kind: IvfType, data: memoryview) -> None:
         trailer = read_trailer(data)
         self._index, self._alive = map_faiss(data)
-        self._lists, self._rotation, self._rotation_checksum = self._index, None, 0
+        self._lists = self._index
+        self._rotation = None
+        self._rotation_checksum = 0
         if isinstance(self._index, library().IndexPreTransform):
             self._separate_rotation()
         self._kind = kind
@@ -231,10 +258,10 @@ class IvfIndex(PlanningIndex):
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
         self.unverified: UnverifiedLists | None = None
-        """Set by a loader that has verified only the rest of the file."""
+        """The lists whose checksums are not yet verified, or None if the whole file is verified."""
 
     def _separate_rotation(self) -> None:
-        """Take IVF_RABITQ apart, so that a query is rotated once for all segments."""
+        """Separate IVF_RABITQ's rotation from its lists, so that a query is rotated once for all segments."""
         faiss = library()
         self._rotation = rotation = faiss.downcast_VectorTransform(self._index.chain.at(0))
         self._rotation_checksum = crc32(faiss.vector_to_array(rotation.A).data.cast("B"))
@@ -251,7 +278,7 @@ class IvfIndex(PlanningIndex):
         return best if self.scores_exactly else zero_nans(best)
 
     def prepare_parameters(self, params: SearchParams, mask: RowMask | None = None) -> Any:
-        """Return faiss's parameters for `scan_lists`. Searches and threads may share them."""
+        """Convert search parameters and a mask to faiss's parameter object, which searches and threads may share."""
         chosen = None if mask is None else selector(mask)
         return self._kind.search_parameters_of(self._nprobe(params), chosen, params)
 
@@ -277,7 +304,9 @@ class IvfIndex(PlanningIndex):
         return BestRows(scores, rows)
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        return k if self.scores_exactly else candidate_count(k, params, self._trailer.params)
+        if self.scores_exactly:
+            return k
+        return candidate_count(k, params, self._trailer.params)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Choose nprobe and the candidate count from the calibration."""
@@ -289,7 +318,10 @@ class IvfIndex(PlanningIndex):
         return {**params, "nprobe": nprobe, CANDIDATES: needed}
 
     def complete_params(self, k: int, params: SearchParams) -> SearchParams:
-        """Codes that reach the recall with no number of candidates get the most that a build tries."""
+        """Return the user's search parameters, plus the calibrated nprobe and candidate count where they are missing.
+
+        If calibration found no candidate count to be enough, the search gets the largest count that a build tries.
+        """
         completed = {"nprobe": self._nprobe(default_params(self, k, {}))}
         if not (self.scores_exactly or sets_candidates(params, self._trailer.params)):
             count_max = math.ceil(NPROBE_MARGIN * WIDTH_FACTORS[-1] * max(k, RANKS[0]))
@@ -297,12 +329,12 @@ class IvfIndex(PlanningIndex):
         return {**completed, **params}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        read = self.row_count * self._nprobe(params) / self._list_count
-        rows_ns = read * self._kind.row_ns(self.dimension, self._trailer.params)
+        scanned_rows = self.row_count * self._nprobe(params) / self._list_count
+        rows_ns = scanned_rows * self._kind.row_ns(self.dimension, self._trailer.params)
         return SEARCH_US + (self._list_count * self.dimension * CENTROID_NS + rows_ns) / 1000
 
     def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
-        """Estimate the wait for the object store of this many queries."""
+        """Estimate the microseconds that `query_count` queries wait for lists from the object store."""
         unverified = self.unverified
         if unverified is None:
             return 0.0

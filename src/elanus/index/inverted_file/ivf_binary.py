@@ -29,14 +29,20 @@ from elanus.index.scan.faiss_kernels import library, run_build_step, threads_set
 from elanus.index.scan.refine import quiet_clustering
 from elanus.model.types import DataType, Metric
 
+# The cost model, measured on 20k rows of 384 bits.
 SEARCH_US: Final = 20.0
+"""The fixed cost of one query, in microseconds."""
 ROW_NS: Final = 1.5
+"""The fixed cost of comparing a query with one row or centroid, in nanoseconds."""
 WORD_NS: Final = 0.4
+"""The cost of comparing 64 bits of a row or centroid, in nanoseconds."""
 PLAIN_FACTOR: Final = 10.0
-COMPILED_BYTES_MIN: Final = 512 * KIB
-"""Cost per query, per row or centroid compared, and per 64 bits of it; and the slowdown without numba.
+"""How many times slower a search is without its numba kernel."""
 
-Measured on 20k rows of 384 bits. A file below COMPILED_BYTES_MIN does not justify numba's memory: see `Kernel.now`.
+COMPILED_BYTES_MIN: Final = 512 * KIB
+"""The size of the indexed vectors, in bytes, from which a search requests the numba kernel.
+
+A smaller index does not justify numba's memory: see `Kernel.now`.
 """
 
 
@@ -44,7 +50,8 @@ class BinaryLists:
     """The IVF lists, either freshly built or memory-mapped."""
 
     def __init__(self, arrays: Mapping[str, npt.NDArray[Any]]) -> None:
-        rows, offsets = arrays["rows"].view(), arrays["offsets"].view()
+        rows = arrays["rows"].view()
+        offsets = arrays["offsets"].view()
         rows.flags.writeable = offsets.flags.writeable = False
         self._lists = BitLists(_words(arrays["centroids"]), offsets, rows, _words(arrays["vectors"]))
 
@@ -60,10 +67,10 @@ class BinaryLists:
         result = empty_best_rows(len(queries), k, metric)
         if options.k and len(queries):
             kernel = nearest_bits.soon if self._lists.vectors.nbytes >= COMPILED_BYTES_MIN else nearest_bits.now
-            near, rows, counts = kernel(self._lists, _words(queries), options)
+            negated_distances, rows, counts = kernel(self._lists, _words(queries), options)
             for position, count in enumerate(counts.tolist()):
                 result.rows[position, :count] = rows[position, :count]
-                np.negative(near[position, :count], out=result.scores[position, :count])
+                np.negative(negated_distances[position, :count], out=result.scores[position, :count])
         return result
 
 

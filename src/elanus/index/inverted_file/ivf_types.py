@@ -41,14 +41,19 @@ from elanus.index.scan.refine import (
 from elanus.model.schema import FieldSchema
 
 FLOAT_NS: Final = 0.15
+"""The cost of scanning one float32 value in an IVF_FLAT list, in nanoseconds."""
 FLAT_CODE_NS: Final = 0.13
+"""The cost of scanning one value of a narrower type, such as float16, in an IVF_FLAT list, in nanoseconds."""
 
 
 class PlainListsType(IvfType):
-    """The base class of the types whose lists are consecutive in the file, so that a search verifies only its own."""
+    """The base class of IVF types that store each list contiguously, so that a search fetches only its lists."""
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
-        """Implement `contract.BlockIndexType`. The planner prices the lists that are absent."""
+        """Open an index from a partly cached file. Each list is fetched and verified when it is first scanned.
+
+        The planner includes the absent lists in its cost estimates.
+        """
         unverified = UnverifiedLists.find(data, blocks.verify)
         index = self.load(data)
         if unverified is not None and isinstance(index, IvfIndex):
@@ -70,14 +75,14 @@ class IvfFlat(PlainListsType):
         return with_native_quantizer(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Treat narrow types as quantized, since normalized vectors are only approximated in them."""
+        """Return whether the lists hold a type narrower than float32, which only approximates normalized vectors."""
         return "code" in params
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return dimension * (FLAT_CODE_NS if "code" in params else FLOAT_NS)
 
     def empty(self, lists: IvfSpec) -> Any:
-        """Store float32, or scalar codes of the field's storage type."""
+        """Create an untrained faiss index that stores float32, or scalar codes of the field's narrower type."""
         faiss = library()
         if "code" not in lists.params:
             return faiss.IndexIVFFlat(lists.quantizer, lists.dimension, lists.count, lists.metric)
@@ -86,6 +91,7 @@ class IvfFlat(PlainListsType):
 
 
 SQ8_CODE_NS: Final = 0.15
+"""The cost of scanning one dimension of an SQ8 code, in nanoseconds."""
 
 
 class IvfSq8(PlainListsType):
@@ -100,7 +106,7 @@ class IvfSq8(PlainListsType):
         return dimension
 
     def empty(self, lists: IvfSpec) -> Any:
-        """Quantize the vectors rather than their residuals, so that scoring only needs to decode."""
+        """Create an untrained faiss index of SQ8 codes. It encodes vectors, not residuals, so scoring only decodes."""
         code = quantizer("SQ8")
         return library().IndexIVFScalarQuantizer(
             lists.quantizer, lists.dimension, lists.count, code, lists.metric, False
@@ -108,8 +114,9 @@ class IvfSq8(PlainListsType):
 
 
 PART_NS: Final = 2.5
+"""The cost of scanning one subvector of a PQ code, in nanoseconds."""
 LIST_SHARE_NS: Final = 2.0
-"""Cost of a row: per subvector, plus its share of the per-list work."""
+"""One scanned row's share of the work that IVF_PQ does for each list, in nanoseconds."""
 
 
 class IvfPq(PlainListsType):
@@ -132,16 +139,17 @@ class IvfPq(PlainListsType):
         return int(params["m"]) * int(params["nbits"]) // 8 + 1
 
     def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
-        """Also reduce `nbits` if there are few rows."""
+        """Return the build parameters with `nlist` and `nbits` reduced to what `row_count` rows can train."""
         return super().fit_parameters(params, row_count) | {"nbits": code_bits(params["nbits"], row_count)}
 
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
-        """Require one row per PQ centroid."""
+        """Return the fewest rows that can train the product quantizer: one for each of its centroids."""
         return int(2 ** int(params["nbits"]))
 
     def empty(self, lists: IvfSpec) -> Any:
-        """Store PQ codes of the residuals."""
-        parts, bits = int(lists.params["m"]), int(lists.params["nbits"])
+        """Create an untrained faiss index that stores PQ codes of each vector's residual from its centroid."""
+        parts = int(lists.params["m"])
+        bits = int(lists.params["nbits"])
         index = library().IndexIVFPQ(lists.quantizer, lists.dimension, lists.count, parts, bits, lists.metric)
         quiet_clustering(index.pq.cp)
         index.pq.cp.niter = PQ_NITER
@@ -149,9 +157,13 @@ class IvfPq(PlainListsType):
 
 
 BIT_NS: Final = 0.03
+"""The cost of scanning one bit of a RaBitQ code, in nanoseconds."""
 ROW_NS: Final = 4.0
+"""The additional cost of scanning one row's RaBitQ code, in nanoseconds."""
 BLOCK_ROWS: Final = 32
+"""The number of rows in one of faiss's fast-scan blocks."""
 FACTOR_BYTES: Final = 16
+"""An upper bound on the bytes that a RaBitQ code needs beyond one bit per dimension."""
 
 
 class IvfRabitq(IvfType):
@@ -173,11 +185,11 @@ class IvfRabitq(IvfType):
         return dimension // 8 + FACTOR_BYTES
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
-        """Count the mapped file and a copy of it, since faiss cannot search these lists in place."""
+        """Estimate the index's memory as twice its file, since faiss copies the lists out of the mapping."""
         return 2 * file_bytes
 
     def empty(self, lists: IvfSpec) -> Any:
-        """Create a random rotation followed by lists of binary codes."""
+        """Create an untrained faiss index: a random rotation followed by lists of binary codes."""
         faiss = library()
         bits = faiss.IndexIVFRaBitQFastScan(
             lists.quantizer, lists.dimension, lists.count, lists.metric, BLOCK_ROWS, True, 1
@@ -187,9 +199,10 @@ class IvfRabitq(IvfType):
         return faiss.IndexPreTransform(rotation, bits)
 
     def search_parameters_of(self, nprobe: int, chosen: Any, params: SearchParams) -> Any:
-        """Apply `rbq_bits_query`, the bits per dimension of the quantized query; 0 means as many as the tables hold.
+        """Return faiss's search parameters, including `rbq_bits_query`: the bits per dimension of the quantized query.
 
-        Milvus's user guide calls it `rbq_query_bits`.
+        A value of 0 uses as many bits as the lookup tables hold. Milvus's user guide calls the parameter
+        `rbq_query_bits`. `chosen` is a faiss selector of the passing rows, or None for all.
         """
         requested = params.get("rbq_bits_query", params.get("rbq_query_bits", 0))
         bits = requested if isinstance(requested, int) else 0

@@ -1,4 +1,8 @@
-"""Plans the searches of inverted lists, with the vectors or by their codes alone."""
+"""Plans the searches of IVF indexes.
+
+`ListPlanner` post-filters, and rescores a quantized index's candidates from the vectors. If the vectors are on disk,
+`CodedVectors` returns candidates by their quantized scores alone, and `rescoring` reads only the best of all segments.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +23,13 @@ from elanus.index.vectors import Vectors
 from elanus.index.ways import Way
 
 _ALL_LISTS: Final = {"nprobe": 1 << 16}
+"""The search parameters that scan every list of an IVF index."""
 LISTED_SCORES_MAX: Final = 256
-"""Up to this many hits, `try_rescore` is faster than `best_among`."""
+"""The most hits for which rescoring with `try_rescore` is faster than with `best_among`."""
 
 
 def zero_nans(estimates: BestRows) -> BestRows:
-    """If all codes in a list are equal, the fast-scan tables have a zero scale and produce NaN."""
+    """Replace NaN scores by 0, in place. faiss's fast scan produces NaN if all codes in a list are equal."""
     estimates.scores[np.isnan(estimates.scores)] = 0.0
     return estimates
 
@@ -38,7 +43,7 @@ class ListIndex(VectorIndex, Protocol):
 
 
 class CodedVectors(Vectors):
-    """A dense column as its index's codes approximate it. It implements `Estimator`."""
+    """A dense column that is searched by its IVF index's quantized codes. It implements `plans.Estimator`."""
 
     index: ListIndex
     stored: Vectors
@@ -60,7 +65,7 @@ class CodedVectors(Vectors):
         return self.index.cost_us(1, _ALL_LISTS) + as_planning(self.index).fetch_us(1, _ALL_LISTS, 1)
 
     def scan_us(self, mask: RowMask | None) -> float:
-        """Estimate the cost of `scan` for one query."""
+        """Estimate the microseconds for one query to scan all lists or read the passing rows, whichever is cheaper."""
         return min(self._lists_us(), self._rows_us(len(self) if mask is None else mask.count))
 
     def scan(self, queries: Floats, k: int, mask: RowMask | None) -> BestRows:
@@ -71,7 +76,9 @@ class CodedVectors(Vectors):
         return search_rows(self.stored, queries, k, self.index.metric, mask.rows)
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
-        index, planner, k = self.index, _ListEstimatePlanner(self), request.k
+        index = self.index
+        planner = _ListEstimatePlanner(self)
+        k = request.k
         if is_nearly_all(mask):
             params = planner.choose_first_attempt(request, mask).params
             request = request.with_params(params)
@@ -83,21 +90,25 @@ class CodedVectors(Vectors):
         return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.for_queries(search.queries, count)))
 
     def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> None:
-        """Do nothing: the parameters bound the candidates."""
+        """Return no further candidates: for IVF, the search parameters fix their number."""
 
 
 class ListPlanner(PostFilter):
-    """The planner of an `IvfIndex`. A scan of lists empties the CPU's cache, so each call around it is expensive."""
+    """The planner of an IVF index, which caches faiss's parameter objects between searches.
+
+    Scanning lists evicts the CPU's cache, which makes every Python call before and after the scan expensive.
+    """
 
     index: ListIndex
 
     def __init__(self, index: ListIndex, vectors: Vectors | ScoredVectors) -> None:
         super().__init__(index, vectors, bounds_fetches=True)
         self._prepared = LruCache[tuple[object, ...], tuple[int, Any]](MEMO_ENTRIES_MAX)
-        """The number of candidates and faiss's parameters, by the width and the parameters of an attempt."""
+        """The candidate count and faiss's parameter object, keyed by a search's width and parameters."""
 
     def find_nearest(self, request: VectorSearch, width: int, params: SearchParams) -> BestRows:
-        index, vectors = self.index, self.vectors
+        index = self.index
+        vectors = self.vectors
         assert isinstance(vectors, Vectors)
         key = (width, *params.items())
         count, parameters = self._prepared.peek(key) or self._prepare(key, width, params)
@@ -105,14 +116,18 @@ class ListPlanner(PostFilter):
         nearest: BestRows = index.scan_lists(request, count, parameters)
         if not self._rescores:
             return nearest if index.scores_exactly else zero_nans(nearest)
-        rows, best = nearest.rows, None
+        rows = nearest.rows
+        best = None
         if len(rows) == 1 and width <= min(count, LISTED_SCORES_MAX) and rows.item(rows.argmin()) >= 0:
             best = try_rescore(vectors, request.prepared_queries[0], width, request.metric, rows[0])
         return best or best_among(vectors, request.queries, width, request.metric, rows)
 
     def _prepare(self, key: tuple[object, ...], width: int, params: SearchParams) -> tuple[int, Any]:
         index = self.index
-        count = min(index.row_count, index.candidates(width, params)) if self._rescores else width
+        if self._rescores:
+            count = min(index.row_count, index.candidates(width, params))
+        else:
+            count = width
         return self._prepared.put(key, (count, index.prepare_parameters(params)))
 
     def estimator(self) -> Estimator | None:

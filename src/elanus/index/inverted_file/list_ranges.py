@@ -18,32 +18,43 @@ from elanus.index.contract import Rows
 from elanus.index.file import read_trailer
 
 Verify = Callable[[int, int], None]
-"""Raises CorruptedError unless the file's bytes [start, stop) are intact, and CacheMissError if they are absent."""
+"""A function `verify(start, stop)` that checks a range of a file's bytes.
+
+It raises CorruptedError if the bytes are damaged, and CacheMissError if they are not local.
+"""
 
 _HEADER: Final = struct.Struct("<4sQQ4sQ")
+"""The header of faiss's lists: `ilar`, the list count, the code size, `full` or `sprs`, and the size table's length."""
 _ID_BYTES: Final = 8
 _HEADERS_BYTES: Final = 4 * KIB
+"""The allowance, in bytes, for faiss's small headers before the lists."""
 _QUANTIZER_VECTORS: Final = 2
+"""The size of SQ8's value ranges, which precede the lists, in vectors."""
 
 
 class UnverifiedLists:
-    """The lists of a mapped index that no search has scanned. List i has the bytes `bounds[i]:bounds[i + 1]`."""
+    """Tracks which lists of a mapped IVF file are not yet verified. List i has the bytes `bounds[i]:bounds[i + 1]`."""
 
     def __init__(self, bounds: Rows, verify: Verify) -> None:
         self._bounds = bounds
         self._verify = verify
         self._is_pending = np.diff(bounds) > 0
         self.blocks: FileBlocks | None = None
-        """Set if the file may be partly cached."""
+        """The file's blocks if it may be only partly cached, or None if it is local."""
 
     @property
     def absent_bytes(self) -> int:
-        """About how much of the lists is only in the object store."""
-        return 0 if self.blocks is None else self.blocks.absent_bytes(self._bounds.item(0), self._bounds.item(-1))
+        """The approximate number of the lists' bytes that are only in the object store."""
+        if self.blocks is None:
+            return 0
+        return self.blocks.absent_bytes(self._bounds.item(0), self._bounds.item(-1))
 
     @classmethod
     def find(cls, data: memoryview, verify: Verify) -> UnverifiedLists | None:
-        """Verify all of the file but its lists. If it has none in the known layout, verify it all and return None."""
+        """Locate the lists of the IVF file `data`, and verify everything except them.
+
+        If no lists in the known layout are found, verify the whole file and return None.
+        """
         trailer = read_trailer(data)
         list_count = int(trailer.params.get("nlist", 0))
         marker = struct.pack("<4sQ", b"ilar", list_count)
@@ -60,7 +71,10 @@ class UnverifiedLists:
         return None
 
     def verify(self, numbers: Rows) -> bool:
-        """Verify these lists, and return whether none is left. Raises CorruptedError, or one CacheMissError."""
+        """Verify the lists with the given `numbers`, and return whether all lists are now verified.
+
+        Raises CorruptedError, or one CacheMissError for all absent lists.
+        """
         map_gathering_misses(self._verify_list, np.unique(numbers[self._is_pending[numbers]]).tolist())
         if self.blocks is not None and self.blocks.is_verified(0, self._bounds.item(-1)):
             return True
@@ -83,4 +97,6 @@ def _bounds(data: memoryview, position: int, row_count: int, verify: Verify) -> 
         sizes = np.zeros(list_count, np.int64)
         sizes[stored[::2]] = stored[1::2]
     bounds: Rows = start + np.cumsum([0, *sizes.tolist()]) * (code_bytes + _ID_BYTES)
-    return bounds if sizes.sum() == row_count and bounds[-1] <= len(data) else None
+    if sizes.sum() == row_count and bounds[-1] <= len(data):
+        return bounds
+    return None

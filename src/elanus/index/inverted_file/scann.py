@@ -18,9 +18,13 @@ from elanus.index.scan.refine import PQ_NITER, quiet_clustering
 from elanus.model.schema import FieldSchema
 
 PART: Final = 2
+"""The number of dimensions in one PQ subvector."""
 BITS: Final = 4
+"""The number of bits that encode one PQ subvector."""
 PART_NS: Final = 0.015
+"""The cost of scanning one subvector's code, in nanoseconds."""
 ROW_NS: Final = 10.0
+"""The additional cost of scanning one row, in nanoseconds."""
 
 
 class Scann(IvfType):
@@ -52,11 +56,11 @@ class Scann(IvfType):
         return dimension // PART * BITS // 8 + 1
 
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
-        """Require one row per PQ centroid."""
+        """Return the fewest rows that can train the product quantizer: one for each of its centroids."""
         return int(2**BITS)
 
     def empty(self, lists: IvfSpec) -> Any:
-        """Store PQ codes in fast-scan blocks."""
+        """Create an untrained faiss index that stores PQ codes in fast-scan blocks."""
         parts = lists.dimension // PART
         index = library().IndexIVFPQFastScan(lists.quantizer, lists.dimension, lists.count, parts, BITS, lists.metric)
         quiet_clustering(index.pq.cp)

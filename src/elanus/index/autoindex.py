@@ -1,4 +1,7 @@
-"""AUTOINDEX: resolves to the recommended index type for a field. The stored definition still says AUTOINDEX."""
+"""AUTOINDEX: resolves to the recommended index type for a field. The stored definition still says AUTOINDEX.
+
+The choice depends only on the field and the metric, never on the rows, so every segment gets the same type.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +19,19 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
 AUTO_METRIC: Final = Metric.COSINE
+"""The default metric of dense vectors."""
 _OTHER_METRICS: Final = {
     DataType.BINARY_VECTOR: Metric.HAMMING,
     DataType.SPARSE_FLOAT_VECTOR: Metric.IP,
     DataType.ARRAY_OF_VECTOR: Metric.MAX_SIM_COSINE,
 }
+"""The default metrics of the vector types that are not dense."""
 _SCANNED: Final = {DataType.BINARY_VECTOR: "BIN_FLAT"}
+"""The index type of each vector type that AUTOINDEX searches by brute force."""
 HNSW_PARAMS: Final = {"M": 18, "efConstruction": 240}
+"""The build parameters of the HNSW graph that AUTOINDEX resolves to."""
 ALLOWED_KEYS: Final = frozenset({"index_type", "metric_type", "mmap.enabled", "dim"})
+"""The keys that an AUTOINDEX definition on a vector field may have."""
 
 
 def auto_metric(field: FieldSchema) -> Metric:
@@ -35,13 +43,15 @@ def auto_metric(field: FieldSchema) -> Metric:
     if field.data_type is DataType.ARRAY_OF_VECTOR and field.vector_type is DataType.BINARY_VECTOR:
         return Metric.MAX_SIM_HAMMING
     # A vector array with nullable elements supports only element-level search.
-    return AUTO_METRIC if field.element_nullable else _OTHER_METRICS.get(field.data_type, AUTO_METRIC)
+    if field.element_nullable:
+        return AUTO_METRIC
+    return _OTHER_METRICS.get(field.data_type, AUTO_METRIC)
 
 
 class Auto(Declaration):
     """The AUTOINDEX type.
 
-    It uses HNSW on raw floats for dense vectors, an inverted index for sparse vectors, MINHASH_LSH for MinHash
+    It uses HNSW for dense vectors and arrays of them, an inverted index for sparse vectors, MINHASH_LSH for MinHash
     signatures, brute force for other binary vectors, and a type that suits the field for scalars.
     """
 

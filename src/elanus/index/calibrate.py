@@ -2,25 +2,25 @@
 
 Recall at a given `ef` or `nprobe` depends on the data: clustered embeddings reach 0.99 where uniform noise reaches 0.5.
 A search that guarantees recall under a filter has to know which case it is in. So every build searches sample queries
-with increasing `ef` or `nprobe` (the "effort") until recall@`rank` reaches `RECALL`, and stores these calibration
-points in the index file.
+with increasing `ef` or `nprobe` until recall@`rank` reaches `RECALL`, and stores one such calibration point for each of
+`RANKS` in the index file. Arguments named `effort` in this module hold that `ef` or `nprobe` itself.
 
 Real queries are not available, so several synthetic kinds are used and the hardest counts:
 
-- *Leave-one-out* queries are stored rows whose own hit is ignored. They fall among IVF lists as real queries do, but a
-  graph leads straight to them.
+- *Leave-one-out* queries are stored rows whose own hit is ignored. For IVF they are as hard as real queries, but for a
+  graph they are too easy: its edges lead straight to them.
 - *Perturbed* queries are rows moved by the distance to their nearest neighbour, in a random direction with the data's
   covariance, so that no edge leads to them. On Gaussian data they are as hard as real queries, and on embeddings
   somewhat harder. Near-duplicates do not count as neighbours, since a real query is not one of them.
-- *Centred* queries are perturbed ones without the rows' common offset (`offset_of`), as signed weights of positive
-  features are. Only an inner product has them.
+- *Centred* queries are perturbed queries minus the rows' common offset (`offset_of`). They model signed weights applied
+  to positive features, and are used only for the inner product.
 
-Queries that are unlike all of these are left to a walk's slack (`graphs.slack`) and to `nodes.proxy.recall`, which
-measures real ones.
+Queries of any other kind are left to a walk's slack (`graphs.slack`) and to `nodes.proxy.recall`, which measures real
+ones.
 
-A quantized index ranks rows only approximately. For it the build also measures how many top candidates by quantized
-score contain the true `rank` nearest rows. If even the largest of `WIDTH_FACTORS` is not enough, the point records that
-the index cannot guarantee recall.
+A quantized index ranks rows only approximately. So its build also measures how many top candidates by quantized score
+contain the true `rank` nearest rows. If even the largest of `WIDTH_FACTORS` is not enough, the point records that the
+index cannot guarantee recall.
 """
 
 from __future__ import annotations
@@ -52,37 +52,46 @@ Increasing it has every index rebuilt. A better measurement needs no new version
 RECALL: Final = 0.95
 """The recall guaranteed for filtered searches."""
 WIDTH_RECALL: Final = 0.99
-"""The recall that the candidates must have at full effort, so that a lower effort can still reach `RECALL`."""
+"""The recall that a quantized index's candidates must have at the highest `ef` or `nprobe`.
+
+It leaves room for a lower `ef` or `nprobe` to still reach `RECALL`.
+"""
 WIDTH_RECALL_MIN: Final = 0.98
-"""The minimum acceptable recall at the largest candidate count."""
+"""The lowest recall that is accepted from a quantized index when it returns the most candidates that a build tries."""
 RANKS: Final = (10, 30, 100)
+"""The values of k for which a build measures a calibration point."""
 WIDTH_FACTORS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
+"""The candidate counts that a build tries for a quantized index, as multiples of k."""
 WIDTHS_TRIED: Final = (3, 6, 12)
 """Indexes into `WIDTH_FACTORS`: the largest factor of the first attempt and of each retry."""
 SCAN_EFFORT_SHARE: Final = 0.25
-"""A graph search whose candidate list holds more than this share of the rows is slower than a scan, and not tried."""
+"""The largest `ef` that a build tries, as a share of the rows. A wider graph search is slower than a scan."""
 REACHED_SHARE: Final = 0.99
-"""The share of the true rows whose lists are searched to measure an IVF index's candidates."""
+"""The share of the true neighbours whose IVF lists are scanned when a build measures the candidate count."""
 SAMPLE_QUERIES: Final = 128
-"""Number of sample queries of each kind."""
+"""The number of sample queries of each kind in a full calibration."""
 SPOT_CHECK_QUERIES: Final = 16
+"""The number of sample queries of each kind that check whether another segment's calibration can be reused."""
 SPOT_CHECK_RATIO_MAX: Final = 1.5
-"""How far a spot check may differ from the points that it confirms. So few queries overestimate them by about 1.2."""
+"""The largest ratio between a spot check's result and another segment's calibration that still allows reuse.
+
+A spot check has few queries, and therefore overestimates by a factor of about 1.2.
+"""
 SPREAD_ROWS: Final = 1024
-"""The rows that estimate the data's mean and covariance."""
+"""The number of rows from which the data's mean and covariance are estimated."""
 SAMPLE_SEED: Final = 1905
 DUPLICATE_SQUARE_SHARE: Final = 0.1
-"""A neighbour is a near-duplicate if its squared distance is below this share of that of the last of `RANKS`."""
+"""The squared distance below which a row's neighbour is a near-duplicate, as a share of the 100th neighbour's."""
 OFFSET_SQUARE_SHARE: Final = 0.05
-"""An offset matters if its square exceeds this share of the rows' total variance."""
+"""The squared norm of the rows' mean above which the mean counts as an offset, as a share of their total variance."""
 NORM_SQUARE_RATIO: Final = 1.05
-"""Rows count as normalized if the outer deciles of their squared norms are within this ratio."""
+"""The largest ratio of the 90th to the 10th percentile of squared norms at which rows count as normalized."""
 TIE_TOLERANCE: Final = 2e-6
-"""Scores that differ by less than this share are tied: two kernels may round them in either order."""
+"""The relative difference below which two scores count as tied, since two kernels may round them in either order."""
 
 
 Search: TypeAlias = Callable[[np.ndarray, int, int], BestRows]
-"""`search(queries, k, effort)`."""
+"""A function `search(queries, k, value)` that searches an index with `value` as its `ef` or `nprobe`."""
 
 
 @dataclass(frozen=True)
@@ -90,8 +99,8 @@ class Sample:
     """Calibration queries and their ground truth.
 
     `queries` has shape (q, ...). `own` (q,) is the stored row that each query equals, or -1. `truths` maps a rank to
-    each query's true nearest rows excluding its own, with shape (q, rank). `kinds` (q,) numbers the kinds of queries;
-    None: those with and those without a row of their own.
+    each query's true nearest rows excluding its own, with shape (q, rank). `kinds` (q,) gives each query the number of
+    its kind. If `kinds` is None, there are two kinds: stored rows and all other queries.
     """
 
     queries: np.ndarray
@@ -100,16 +109,21 @@ class Sample:
     kinds: Rows | None = None
 
     def locate_truth(self, found: Rows, rank: int) -> Rows:
-        """Return the positions (q, rank) of the true rows within `found` (q, width); `width` for a missing row."""
+        """Return the positions (q, rank) of each query's `rank` true neighbours in the results `found` (q, width).
+
+        A neighbour that the search missed has the position `width`.
+        """
         return _ranks_of_truth(found, self.truths[rank])
 
     def bound_recall(self, is_found: Bools, ignored_share: float = 0.0, errors: int = 1) -> float:
-        """Return the recall of the hardest kind of query, minus `errors` standard errors. `is_found` is (q, rank).
+        """Return the mean recall of the hardest kind of query, minus `errors` standard errors.
 
-        If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
-        The `ignored_share` of each kind's queries with the lowest recall are left out.
+        `is_found` (q, rank) says which true neighbours each query found. The standard error matters because a sample in
+        which a few queries miss everything, as with IVF, is less certain than one in which all miss a little. The worst
+        `ignored_share` of each kind's queries is left out.
         """
-        kinds, recalls = self.own < 0 if self.kinds is None else self.kinds, is_found.mean(axis=1)
+        kinds = (self.own < 0) if self.kinds is None else self.kinds
+        recalls = is_found.mean(axis=1)
         groups = [np.sort(recalls[kinds == kind]) for kind in np.unique(kinds)]
         groups = [group[int(ignored_share * len(group)) :] for group in groups]
         return min(float(group.mean() - errors * group.std() / math.sqrt(len(group))) for group in groups)
@@ -117,28 +131,35 @@ class Sample:
 
 @dataclass(frozen=True, kw_only=True)
 class _DenseSample(Sample):
-    """A sample in which a row counts as true if it ties with one. `scores` are those of the nearest rows."""
+    """Calibration queries for dense vectors, for which a row that ties with a true neighbour counts as correct.
+
+    `scores` holds the exact scores of each query's nearest rows, best first.
+    """
 
     column: Vectors
     metric: Metric
     scores: Floats
 
     def locate_truth(self, found: Rows, rank: int) -> Rows:
-        positions, sign = super().locate_truth(found, rank), 1 if self.metric.larger_is_better else -1
-        last = sign * self.scores[:, rank - 1]
-        least = last - TIE_TOLERANCE * np.abs(last)
-        for line in np.flatnonzero(sign * self.scores[:, rank] >= least):
-            present = np.flatnonzero(found[line] >= 0)
-            scores = score_all(self.column, self.queries[line], self.metric, found[line, present])
-            good = present[sign * scores >= least[line]][:rank]
-            positions[line] = np.pad(good, (0, rank - len(good)), constant_values=found.shape[1])
+        positions = super().locate_truth(found, rank)
+        sign = 1 if self.metric.larger_is_better else -1
+        last_scores = sign * self.scores[:, rank - 1]
+        tied_scores = last_scores - TIE_TOLERANCE * np.abs(last_scores)
+        for query_number in np.flatnonzero(sign * self.scores[:, rank] >= tied_scores):
+            present = np.flatnonzero(found[query_number] >= 0)
+            scores = score_all(self.column, self.queries[query_number], self.metric, found[query_number, present])
+            correct = present[sign * scores >= tied_scores[query_number]][:rank]
+            positions[query_number] = np.pad(correct, (0, rank - len(correct)), constant_values=found.shape[1])
         return positions
 
 
 def build_sample(
     queries: np.ndarray, own: Rows, search: Callable[[np.ndarray, int], BestRows], row_count: int
 ) -> Sample:
-    """Compute the ground truth for these queries. `search(queries, k)` must be exact."""
+    """Compute the true neighbours of calibration queries with `search(queries, k)`, which must be exact.
+
+    `own` (q,) is the stored row that each query equals, or -1.
+    """
     ranks = [rank for rank in RANKS if rank < row_count]
     if not ranks:
         return Sample(queries, own, {})
@@ -147,7 +168,10 @@ def build_sample(
 
 
 def without_own_row(found: Rows, own: Rows) -> Rows:
-    """Remove `own` from each line of `found` (q, n + 1), or the last entry if it is absent. Returns shape (q, n)."""
+    """Remove each query's own row, `own` (q,), from the search results `found` (q, n + 1), and return shape (q, n).
+
+    A query that did not find its own row loses its last result instead.
+    """
     rest: Rows = found[_is_other_row(found, own)].reshape(len(found), -1)
     return rest
 
@@ -160,25 +184,28 @@ def _is_other_row(found: Rows, own: Rows) -> Bools:
 
 def recall(found: Rows, truth: Rows) -> float:
     """Return the fraction of the true rows (q, k) that appear in `found` (q, any), ignoring padding."""
-    real = truth >= 0
-    target = int(real.sum())
-    return 1.0 if target == 0 else int((_ranks_of_truth(found, truth) < found.shape[1])[real].sum()) / target
+    is_row = truth >= 0
+    true_count = int(is_row.sum())
+    if true_count == 0:
+        return 1.0
+    return int((_ranks_of_truth(found, truth) < found.shape[1])[is_row].sum()) / true_count
 
 
 def _ranks_of_truth(found: Rows, truth: Rows) -> Rows:
     """Return the rank of each true row within `found`, or the width of `found` if it is missing."""
     width = found.shape[1]
-    stands = np.full(int(max(found.max(initial=0), truth.max(initial=0))) + 2, width, np.int32)
-    ranks, out = np.arange(width, dtype=np.int32), np.empty_like(truth)
+    rank_of_row = np.full(int(max(found.max(initial=0), truth.max(initial=0))) + 2, width, np.int32)
+    ranks = np.arange(width, dtype=np.int32)
+    true_ranks = np.empty_like(truth)
     for line, rows in enumerate(found):
-        stands[rows] = ranks
-        out[line] = stands[truth[line]]
-        stands[rows] = width
-    return out
+        rank_of_row[rows] = ranks
+        true_ranks[line] = rank_of_row[truth[line]]
+        rank_of_row[rows] = width
+    return true_ranks
 
 
 def sample_rows(count: int, query_count: int = SAMPLE_QUERIES) -> tuple[Rows, Rows]:
-    """Return evenly spaced rows, and a distant partner row for each."""
+    """Return `query_count` evenly spaced row numbers below `count`, and for each a second row number far from it."""
     rows = np.linspace(0, count - 1, min(query_count, count)).astype(np.int64)
     return rows, (rows * 7919 + count // 2) % max(count, 1)
 
@@ -191,7 +218,7 @@ def sample_dense(vectors: Floats, metric: Metric, query_count: int = SAMPLE_QUER
 def sample_column(
     column: Vectors, metric: Metric, query_count: int, mask: RowMask | None = None, new_start: int = 0
 ) -> Sample:
-    """Like `sample_dense`, for the rows of a column that are in `mask` (None: all).
+    """Build calibration queries from a column's rows in `mask` (None: all), and find their true neighbours.
 
     With `new_start`, half of the queries derive from the rows before that row number, and half from the others.
     """
@@ -202,37 +229,43 @@ def sample_column(
         return Sample(column.take(rows), rows, {})
     rows = rows[np.unique(find_originals(column.take(rows)))]  # A frequent vector would be a frequent, easy query.
     anchors = prepare(column.take(rows), metric)
-    spread = column.take(candidates[_draw_positions(len(candidates), SPREAD_ROWS)])
-    kinds = [anchors, _perturb(column, mask, anchors, spread, metric)]
-    if (offset := offset_of(spread, metric)) is not None:
+    drawn = column.take(candidates[_draw_positions(len(candidates), SPREAD_ROWS)])
+    kinds = [anchors, _perturb(column, mask, anchors, drawn, metric)]
+    if (offset := offset_of(drawn, metric)) is not None:
         kinds.append(kinds[-1] - offset)
     queries = np.concatenate(kinds).astype(np.float32)
-    own = np.concatenate((rows, np.full(len(queries) - len(rows), -1)))
+    own_rows = np.concatenate((rows, np.full(len(queries) - len(rows), -1)))
     nearest = search_exact(column, queries, RANKS[-1] + 2, metric, mask)
-    is_other = _is_other_row(nearest.rows, own)
-    scores, truth = nearest.scores[is_other].reshape(len(own), -1), nearest.rows[is_other].reshape(len(own), -1)
+    is_other = _is_other_row(nearest.rows, own_rows)
+    scores = nearest.scores[is_other].reshape(len(own_rows), -1)
+    truth = nearest.rows[is_other].reshape(len(own_rows), -1)
     truths = {rank: truth[:, :rank] for rank in RANKS if rank < len(candidates)}
-    numbers = np.arange(len(queries)) // len(rows)
-    return _DenseSample(queries, own, truths, numbers, column=column, metric=metric, scores=scores)
+    kind_numbers = np.arange(len(queries)) // len(rows)
+    return _DenseSample(queries, own_rows, truths, kind_numbers, column=column, metric=metric, scores=scores)
 
 
 def offset_of(vectors: Floats, metric: Metric) -> Floats | None:
-    """Return the rows' mean (dim,) if it decides which rows have large inner products with each other, else None.
+    """Return the rows' mean (dim,) if it is large enough to dominate their inner products, or else None.
 
-    It does not for normalized rows, which an inner product ranks as a distance does.
+    The result is also None for any other metric, and for normalized rows, where the inner product ranks like a
+    distance.
     """
     if metric is not Metric.IP or not len(vectors):
         return None
-    spread = draw_rows(vectors, SPREAD_ROWS).astype(np.float64)
-    mean, squares = spread.mean(axis=0), np.einsum("ij,ij->i", spread, spread)
-    (low, high), square = np.quantile(squares, (0.1, 0.9)), float(mean @ mean)
-    matters = high > NORM_SQUARE_RATIO * low and square > OFFSET_SQUARE_SHARE * (squares.mean() - square)
+    drawn = draw_rows(vectors, SPREAD_ROWS).astype(np.float64)
+    mean = drawn.mean(axis=0)
+    squares = np.einsum("ij,ij->i", drawn, drawn)
+    (low, high) = np.quantile(squares, (0.1, 0.9))
+    mean_square = float(mean @ mean)
+    matters = high > NORM_SQUARE_RATIO * low and mean_square > OFFSET_SQUARE_SHARE * (squares.mean() - mean_square)
     return mean.astype(np.float32) if matters else None
 
 
 def draw_rows(vectors: Floats, count: int) -> Floats:
-    """Return `count` random rows, or all if there are no more. Evenly spaced ones could all be copies of one."""
-    return vectors if len(vectors) <= count else vectors[_draw_positions(len(vectors), count)]
+    """Return up to `count` randomly chosen vectors. Evenly spaced rows could all be copies of one vector."""
+    if len(vectors) <= count:
+        return vectors
+    return vectors[_draw_positions(len(vectors), count)]
 
 
 def _draw_positions(total: int, count: int) -> Rows:
@@ -242,7 +275,11 @@ def _draw_positions(total: int, count: int) -> Rows:
 
 
 def _perturb(column: Vectors, mask: RowMask | None, anchors: Floats, drawn: Floats, metric: Metric) -> Floats:
-    """Turn each prepared anchor about the mean of the `drawn` rows, until it has moved as far as its neighbour is."""
+    """Return queries made by moving each of the `anchors` by the distance to its nearest neighbour in `column`.
+
+    Each anchor is rotated in a random direction about the mean of `drawn`, a random sample of the rows. The anchors are
+    already normalized for COSINE.
+    """
     spread = prepare(drawn, metric).astype(np.float64)
     count = min(len(column) if mask is None else mask.count, RANKS[-1] + 1)
     if metric is Metric.COSINE:
@@ -262,7 +299,7 @@ def _perturb(column: Vectors, mask: RowMask | None, anchors: Floats, drawn: Floa
 
 
 def in_threads(search: Search, threads: int) -> Search:
-    """Wrap `search` to split its queries across threads. For our own kernels; faiss parallelizes by itself."""
+    """Wrap `search` to split its queries across threads. Only Elanus's own kernels need it; faiss has threads."""
 
     def shared(queries: np.ndarray, k: int, effort: int) -> BestRows:
         blocks = [block for block in np.array_split(queries, threads) if len(block)]
@@ -272,8 +309,8 @@ def in_threads(search: Search, threads: int) -> Search:
             responses[position] = search(blocks[position], k, effort)
 
         run_in_threads([partial(result, position) for position in range(len(blocks))])
-        found = [one for one in responses if one is not None]
-        return BestRows(np.concatenate([one.scores for one in found]), np.concatenate([one.rows for one in found]))
+        parts = [response for response in responses if response is not None]
+        return BestRows(np.concatenate([part.scores for part in parts]), np.concatenate([part.rows for part in parts]))
 
     return shared
 
@@ -285,30 +322,34 @@ def calibrate(
     coded_rows: int = 0,
     scan_effort: int = 0,
 ) -> tuple[Effort, ...]:
-    """Measure one calibration point per rank.
+    """Measure, for each rank, the `ef` or `nprobe` and the candidate count with which an index reaches `RECALL`.
 
-    `search(queries, k, effort)` searches the index. `ladder(rank)` gives the efforts to try in ascending order. If none
-    is enough, the point gets the last one, or a graph's `scan_effort`: its row count, so that the planner scans.
-    `coded_rows` is the row count of a quantized index, or 0 if scores are exact.
+    `search(queries, k, value)` searches the index with `value` as its `ef` or `nprobe`. `ladder(rank)` gives the values
+    to try, in ascending order. If none is enough, the point gets the last value or `scan_effort`, whichever is larger.
+    A graph passes its row count as `scan_effort`, which makes the planner scan instead. `coded_rows` is the row count
+    of a quantized index, or 0 if scores are exact.
 
-    If all ranks share one ladder, as with binary IVF, the effort is independent of the number of results. The
-    largest rank then runs first and the others reuse its results.
+    If all ranks share one ladder, as with binary IVF, the search does not depend on the number of results. The largest
+    rank then runs first and the others reuse its results.
     """
     is_shared = ladder(RANKS[0]) == ladder(RANKS[-1])
     responses: dict[int, Rows] = {}
 
     def locate(rank: int, k: int, effort: int) -> Rows:
-        found = responses.get(effort)
-        if found is None or found.shape[1] <= k or not (is_shared or found.shape[1] == k + 1):
-            responses[effort] = found = _search_sample(search, sample, k, effort)
-        return sample.locate_truth(without_own_row(found[:, : k + 1], sample.own), rank)
+        result_rows = responses.get(effort)
+        if result_rows is None or result_rows.shape[1] <= k or not (is_shared or result_rows.shape[1] == k + 1):
+            responses[effort] = result_rows = _search_sample(search, sample, k, effort)
+        return sample.locate_truth(without_own_row(result_rows[:, : k + 1], sample.own), rank)
 
     def recall_at(rank: int, k: int, effort: int) -> float:
         return sample.bound_recall(locate(rank, k, effort) < k)
 
     points = []
     for rank in sorted(sample.truths, reverse=True):
-        width = _width(partial(locate, rank), rank, ladder(rank), coded_rows) if coded_rows else rank
+        if coded_rows:
+            width = _width(partial(locate, rank), rank, ladder(rank), coded_rows)
+        else:
+            width = rank
         steps = ladder(width)
         if width > coded_rows > 0:
             points.append(Effort(rank, steps[-1], width))
@@ -321,34 +362,47 @@ def calibrate(
 
 
 def calibrate_probes(search: Search, sample: Sample, probes: Rows, coded_rows: int) -> tuple[Effort, ...]:
-    """Calibrate an IVF index like `calibrate`, but with about one search, or with none if its scores are exact.
+    """Measure, for each rank, the `nprobe` and the candidate count with which an IVF index reaches `RECALL`.
 
-    `probes` (q, largest rank) is the nprobe from which each query reaches the list of each of its true rows. A row is
-    found if its list is reached and it is among the candidates, and fewer lists only move it up among those. The
-    last few rows would make the search read nearly all lists, so they are taken to be candidates.
+    `probes` (q, largest rank) is the lowest nprobe at which each query scans the list of each of its true neighbours.
+    `coded_rows` is the row count of a quantized index, or 0 if scores are exact.
+
+    A neighbour is found if its list is scanned and it is among the candidates. Scanning fewer lists only improves its
+    rank among the candidates, so about one search serves for every nprobe, and exact scores need no search. The few
+    neighbours in the farthest lists would make that search read nearly all lists, so they are assumed to be candidates.
     """
-    nprobe_max, points = int(probes.max()), []
-    searched = math.ceil(np.quantile(probes, REACHED_SHARE))
-    found = np.empty((len(probes), 0), np.int64)
+    nprobe_max = int(probes.max())
+    points = []
+    searched_nprobe = math.ceil(np.quantile(probes, REACHED_SHARE))
+    result_rows = np.empty((len(probes), 0), np.int64)
 
     def locate(rank: int, k: int, _effort: int) -> Rows:
-        nonlocal found
-        if found.shape[1] < k:
-            found = without_own_row(_search_sample(search, sample, k, searched), sample.own)
-        return np.where(probes[:, :rank] > searched, 0, sample.locate_truth(found[:, :k], rank))
+        nonlocal result_rows
+        if result_rows.shape[1] < k:
+            result_rows = without_own_row(_search_sample(search, sample, k, searched_nprobe), sample.own)
+        return np.where(probes[:, :rank] > searched_nprobe, 0, sample.locate_truth(result_rows[:, :k], rank))
 
     def recall_at(is_candidate: Bools, nprobe: int) -> float:
         return sample.bound_recall(is_candidate & (probes[:, : is_candidate.shape[1]] <= nprobe))
 
     for rank in sorted(sample.truths, reverse=True):
-        width = _width(partial(locate, rank), rank, [coded_rows], coded_rows) if coded_rows else 0
-        is_candidate = locate(rank, width, 0) < width if 0 < width <= coded_rows else np.ones((len(probes), rank), bool)
+        if coded_rows:
+            width = _width(partial(locate, rank), rank, [coded_rows], coded_rows)
+        else:
+            width = 0
+        if 0 < width <= coded_rows:
+            is_candidate = locate(rank, width, 0) < width
+        else:
+            is_candidate = np.ones((len(probes), rank), bool)
         points.append(Effort(rank, bisect_left(range(nprobe_max), RECALL, key=partial(recall_at, is_candidate)), width))
     return tuple(reversed(points))
 
 
 def reuse_or_calibrate(similar: tuple[Effort, ...], measure: Callable[[int], tuple[Effort, ...]]) -> tuple[Effort, ...]:
-    """Return another segment's points if a spot check confirms them, or else measure. `measure` takes a query count."""
+    """Return `similar`, another segment's calibration points, if a small sample confirms them; else measure in full.
+
+    `measure(query_count)` calibrates the new index with that number of sample queries of each kind.
+    """
     if similar and len(spot := measure(SPOT_CHECK_QUERIES)) == len(similar):
         both = np.array([[(point.value, point.candidates) for point in points] for points in (spot, similar)])
         if (both.max(axis=0) <= SPOT_CHECK_RATIO_MAX * both.min(axis=0)).all():
@@ -357,7 +411,7 @@ def reuse_or_calibrate(similar: tuple[Effort, ...], measure: Callable[[int], tup
 
 
 def _search_sample(search: Search, sample: Sample, k: int, effort: int) -> Rows:
-    """Return k + 1 rows for each query, of which one may be its own."""
+    """Return k + 1 rows for each sample query, because one result may be the stored row that the query equals."""
     with threads_set(LONG_WORK.share(thread_limit())):
         return search(sample.queries, k + 1, effort).rows
 
@@ -365,7 +419,11 @@ def _search_sample(search: Search, sample: Sample, k: int, effort: int) -> Rows:
 def lowest_sufficient_effort(
     steps: Sequence[int], measured: Callable[[int], float], required: float = RECALL
 ) -> int | None:
-    """Return the lowest effort with the `required` recall, interpolated between steps, or None if no step does."""
+    """Return the lowest search parameter at which the recall `measured(parameter)` reaches `required`.
+
+    The ascending `steps` are tried in turn, and the result is interpolated between two of them. Return None if even the
+    last step falls short.
+    """
     before, reached_before = steps[0], 0.0
     for step in steps:
         reached = measured(step)
@@ -377,45 +435,54 @@ def lowest_sufficient_effort(
 
 
 def _width(locate: Callable[[int, int], Rows], rank: int, efforts: Sequence[int], row_count: int) -> int:
-    """Return how many top candidates by quantized score contain the true rows; above `row_count` if none suffices.
+    """Return how many top candidates by quantized score contain the `rank` true neighbours.
 
-    `locate(k, effort)` gives the true rows' positions among k candidates. A graph's effort is the size of its candidate
-    list. So low efforts can test the small widths in a fraction of the time, and are usually conclusive.
+    The result exceeds `row_count` if no count suffices. `locate(k, value)` gives the neighbours' positions among k
+    candidates, with one of `efforts` as the `ef` or `nprobe`. A graph returns up to `ef` candidates, so a low `ef`
+    tests the small counts in a fraction of the time, and is usually conclusive.
     """
     widths = [min(row_count, math.ceil(rank * factor)) for factor in WIDTH_FACTORS]
     last = len(widths) - 1
-    for at in WIDTHS_TRIED:
-        widest, effort = widths[at], min(row_count, efforts[at * (len(efforts) - 1) // last])
-        if effort < widest and at < last:
+    for step in WIDTHS_TRIED:
+        widest = widths[step]
+        effort = min(row_count, efforts[step * (len(efforts) - 1) // last])
+        if effort < widest and step < last:
             continue
         positions = locate(widest, effort)
         enough = (width for width in widths if width <= widest and float((positions < width).mean()) >= WIDTH_RECALL)
-        if (found := next(enough, None)) is not None:
-            return found
-    return widths[-1] if float((positions < widths[-1]).mean()) >= WIDTH_RECALL_MIN else row_count + 1
+        if (narrowest := next(enough, None)) is not None:
+            return narrowest
+    if float((positions < widths[-1]).mean()) >= WIDTH_RECALL_MIN:
+        return widths[-1]
+    return row_count + 1
 
 
 def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
-    """Interpolate the effort for `rank` by a power law through the points; without points use `fallback * rank`."""
-    return interpolate([(point.rank, point.value) for point in points], rank) if points else fallback * rank
+    """Return the `ef` or `nprobe` for the top `rank`, by a power law through the calibration points.
+
+    Without points, return `fallback * rank`.
+    """
+    if points:
+        return interpolate([(point.rank, point.value) for point in points], rank)
+    return fallback * rank
 
 
 def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
-    """Interpolate the candidate count for `rank`, like `effort_for`.
+    """Return the candidate count for the top `rank`, by a power law through the calibration points.
 
-    Returns `row_count` if there are no points, and more than that if the relevant point says that no count is enough.
+    Return `row_count` if there are no points, and `row_count + 1` if the calibration found no count to be enough.
     """
     if not points:
         return row_count
-    around = next((point for point in points if rank <= point.rank), points[-1])
-    if around.candidates > row_count:
+    next_point = next((point for point in points if rank <= point.rank), points[-1])
+    if next_point.candidates > row_count:
         return row_count + 1
     target = interpolate([(point.rank, point.candidates) for point in points], rank)
     return min(row_count, max(rank, math.ceil(target)))
 
 
 def interpolate(points: Sequence[tuple[int, int]], rank: int) -> float:
-    """Interpolate by a power law between the two points around `rank`, or extrapolate from the nearest two."""
+    """Return the value at `rank` by a power law through the two nearest of the ascending (rank, value) `points`."""
     if len(points) == 1 or rank <= points[0][0]:
         return points[0][1] * max(1.0, rank / points[0][0])
     (first_rank, first), (last_rank, last) = next(

@@ -49,14 +49,15 @@ class BestRows(NamedTuple):
 
 
 Found: TypeAlias = BestRows
-"""An alias of `BestRows` that index plug-ins may use."""
+"""An alias of `BestRows`, the scores and rows that a search returns, which index plug-ins may use."""
 
 
 class RowMask:
-    """The `count` rows of `row_count` that a search may return. It is immutable.
+    """An immutable set of the rows that a search may return: `count` rows out of `row_count`.
 
-    It is made from a bool array or from a list of rows, and derives the other form on first use. Scans of a selective
-    mask read only the list, so they cost nothing for the rows that fail. `nbytes` is the size of the forms that exist.
+    A mask is made from a bool array (`keep`) or from a list of rows (`rows`), and derives the other form on first use.
+    Scans of a selective mask read only the list, so they cost nothing for the rows that fail. `nbytes` is the size of
+    the forms that exist.
     """
 
     nbytes = 0
@@ -86,11 +87,11 @@ class RowMask:
 
     @property
     def is_dense(self) -> bool:
-        """Whether `keep` exists, so that reading it costs nothing."""
+        """Whether the mask already exists as the bool array `keep`, so that reading `keep` computes nothing."""
         return "keep" in vars(self)
 
     def contains(self, rows: Rows) -> Bools:
-        """Return whether each of these rows (any shape) passes. The padding -1 gives an arbitrary value."""
+        """Return whether each of `rows` (any shape) is in the mask. The padding row -1 gives an arbitrary value."""
         if self.is_dense:
             return self.keep[rows]
         if not self.count:
@@ -98,7 +99,7 @@ class RowMask:
         return np.asarray(self.rows.take(np.searchsorted(self.rows, rows), mode="clip") == rows)
 
     def intersect(self, keep: Bools) -> RowMask:
-        """Return the rows that also pass `keep` (row_count,). A list stays a list."""
+        """Return the mask of the rows that also pass `keep` (row_count,), without expanding a row list to bools."""
         if self.is_dense:
             return RowMask.of(self.keep & keep)
         return RowMask.of_rows(self.rows[keep[self.rows]], self.row_count)
@@ -127,9 +128,10 @@ class RowMask:
 
 
 class Effort(msgspec.Struct, frozen=True):
-    """A calibration point: the search parameter `value` that finds the `rank` nearest rows in the top `candidates`.
+    """A calibration point: the search parameter that an index needs to find the `rank` nearest rows.
 
-    `candidates` is 0 if the index's scores are exact, so that `rank` rows are enough.
+    `value` is the `ef` or `nprobe`. `candidates` is the number of rows that a quantized index must return for
+    rescoring, or 0 if the index's scores are exact.
     """
 
     rank: int
@@ -138,9 +140,10 @@ class Effort(msgspec.Struct, frozen=True):
 
 
 class BaseIndex(NamedTuple):
-    """The same index of a segment that is being replaced: its verified file, and what it was built over.
+    """The index of a segment that is being replaced, from which the new segment's index build may start.
 
-    `vectors` (n, dim) have their stored type. Only the `non_null` ones (None: all) were indexed.
+    `data` is the verified index file. `vectors` (n, dim) are the old segment's, in their stored type. Only the vectors
+    in `non_null` (None: all) were indexed.
     """
 
     data: memoryview
@@ -159,11 +162,14 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
     params: dict[str, Setting]
     needs_file: bool
     similar_efforts: tuple[Effort, ...] = ()
-    """The calibration of this index on a segment of about the same size, which a build may reuse."""
+    """The calibration points from another segment of about the same size, which a build may reuse."""
     has_column: bool = False
-    """Whether searches will have the same float32 vectors as a column, so that the file need not repeat them."""
+    """Whether searches can read the indexed float32 vectors from the segment's column, so the file may omit them."""
     base: BaseIndex | None = None
-    """An index that the build may start from, for types that declare `starts_from_base`. It may hold erased rows."""
+    """An older index that the build may start from, if its type declares `starts_from_base`.
+
+    The older index may hold rows that have been erased since.
+    """
 
 
 class VectorIndex(Protocol):
@@ -176,7 +182,7 @@ class VectorIndex(Protocol):
 
     @property
     def metric(self) -> Metric:
-        """The metric it was built for."""
+        """The metric that the index was built for."""
         ...
 
     @property
@@ -212,16 +218,16 @@ class VectorIndex(Protocol):
     def candidates(self, k: int, params: SearchParams) -> int:
         """Return how many candidates to fetch for a top-k search; the result is the best k after exact rescoring.
 
-        This is k itself if `scores_exactly`.
+        An index whose scores are exact returns k.
         """
         ...
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return search parameters that extend a top-k search to the `rank` nearest rows.
+        """Return the search parameters that find the `rank` nearest rows, given the `params` of a top-k search.
 
-        Their recall is `calibrate.RECALL` or the recall that `params` give for k, whichever is higher. Fetch as many
-        rows as `candidates` returns for these parameters. If that exceeds the row count, the index cannot reach this
-        rank.
+        A filtered search uses them to look beyond k. Their recall is `calibrate.RECALL` or the recall that `params`
+        give for k, whichever is higher. The caller fetches as many rows as `candidates` returns for the new parameters.
+        If that count exceeds the row count, the index cannot reach `rank`.
         """
         ...
 
@@ -231,7 +237,7 @@ class VectorIndex(Protocol):
 
 
 class IndexType(Protocol):
-    """A stateless index type. A new type needs a module that implements this and an entry in `registry`."""
+    """A stateless index type. A new type needs a class that implements this protocol, and an entry in `registry`."""
 
     @property
     def name(self) -> str:
@@ -240,12 +246,12 @@ class IndexType(Protocol):
 
     @property
     def data_types(self) -> frozenset[DataType]:
-        """Field types it can be defined on."""
+        """The field types on which the index can be defined."""
         ...
 
     @property
     def metrics(self) -> frozenset[Metric]:
-        """Metrics it can be built for; empty for scalar indexes."""
+        """The metrics for which the index can be built; empty for scalar indexes."""
         ...
 
     @property
@@ -297,15 +303,12 @@ class FileIndexType(IndexType, Protocol):
 
         `vectors` is float32 (n, dim) for dense types, uint8 (n, dim / 8) for binary types, and a large_binary array for
         sparse types. For vector arrays it holds all the element vectors. A plug-in may return any bytes, also as one
-        buffer: Elanus frames them, and passes `load` exactly those.
+        buffer: Elanus appends its trailer, and later passes only the plug-in's bytes to `load`.
         """
         ...
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
-        """Estimate the memory that an index file of this size uses when loaded and searched.
-
-        `params` are its build parameters.
-        """
+        """Estimate the bytes of memory that an index uses in searches, from its file size and build parameters."""
         ...
 
     def load(self, data: memoryview) -> VectorIndex:
@@ -318,9 +321,9 @@ class DiskIndexType(FileIndexType, Protocol):
     """An index type that reads most of its file from disk during searches."""
 
     def load_with(self, data: memoryview, file: ReadFile, in_memory: bool) -> VectorIndex:
-        """Open an index like `load`, reading most of it from `file`, of which `data` is the mapping.
+        """Open an index that reads most of its data from `file` during searches. `data` is a mapping of the same file.
 
-        With `in_memory`, the remaining parts are copied to the heap.
+        With `in_memory`, the parts that are not read on demand are copied to the heap.
         """
         ...
 
@@ -330,25 +333,25 @@ class BlockIndexType(Protocol):
     """An index type whose searches read only parts of its file. Its large files are stored with block checksums."""
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> Any:
-        """Open an index like `load`, from a file of which only the trailer is verified, or even present.
+        """Open an index from a mapped file of which only the trailer is known to be present and verified.
 
-        This call and the index must pass every other range of `data` to `blocks.verify` before they read it, and let
-        its errors pass. They are repeated once the missing blocks have been fetched.
+        Before this call or the index reads any other range of `data`, it must pass the range to `blocks.verify`, and
+        let any error propagate. After a cache miss, the caller fetches the missing blocks and repeats the call.
         """
         ...
 
 
 @runtime_checkable
 class ColdForm(Protocol):
-    """A partly verified index file that is searched by codes of its own until all of it is verified."""
+    """A graph's file that is not yet fully fetched and verified. Until it is, searches scan quantized codes in it."""
 
     @property
     def graph(self) -> VectorIndex | None:
-        """The index itself, once the whole file is verified. The first use opens it."""
+        """The graph index, or None until the whole file is verified. The first use opens the graph."""
         ...
 
     def detach_codes(self) -> Any:
-        """Return a copy of the codes for an interim index, which outlives the file. Raises CacheMissError."""
+        """Copy the quantized codes out of the file, for an interim index that outlives it. Raises CacheMissError."""
         ...
 
 
@@ -367,5 +370,5 @@ class ExactIndex:
         return params
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        """Estimate the microseconds that these queries take on one core."""
+        """Estimate the microseconds on one core to search the rows in `mask` (None: all) for all `queries`."""
         raise NotImplementedError

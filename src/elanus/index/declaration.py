@@ -13,6 +13,7 @@ from elanus.model.types import DataType, Metric
 FLOAT_TYPES = frozenset({DataType.FLOAT_VECTOR, DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR})
 DENSE_TYPES = FLOAT_TYPES | {DataType.INT8_VECTOR}
 LIST_TYPES = frozenset({DataType.ARRAY_OF_VECTOR})
+"""The field types that hold an array of vectors in each row."""
 FLOAT_METRICS = frozenset({Metric.L2, Metric.IP, Metric.COSINE})
 
 
@@ -27,10 +28,14 @@ class Declaration:
     supports_mmap: bool = True
     file_version: int = 1
     answers_alone: bool = False
+    """Whether searches read only the index, so that the vector column need not be in memory."""
     builds_in_place: bool = False
-    """Whether a build may overwrite `vectors.OwnVectors`, and so needs little additional memory."""
+    """Whether a build may overwrite input that is marked as `vectors.OwnVectors`, and so needs little more memory."""
     starts_from_base: bool = False
-    """Whether a build uses `ResolvedIndex.base`. It must leave nothing of the base's removed rows in its file."""
+    """Whether a build can start from a replaced segment's index, `ResolvedIndex.base`.
+
+    The new file must keep nothing of the rows that were removed.
+    """
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
         """Raise `IndexParameterError` unless the field's type is in `data_types`."""
@@ -48,11 +53,15 @@ class Declaration:
     def built(self, params: Mapping[str, str]) -> dict[str, Setting]:
         """Return the parsed build parameters, with defaults filled in."""
         provided: dict[str, Setting] = {
-            one.name: one.parse(params[one.name]) for one in self.build_parameters if one.name in params
+            parameter.name: parameter.parse(params[parameter.name])
+            for parameter in self.build_parameters
+            if parameter.name in params
         }
-        defaults = {one.name: one.default for one in self.build_parameters if one.default is not None}
+        defaults = {
+            parameter.name: parameter.default for parameter in self.build_parameters if parameter.default is not None
+        }
         return defaults | provided
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
-        """Count the whole file, since a search may touch any part of it."""
+        """Estimate a loaded index's memory as the whole file, since a search may touch any part of it."""
         return file_bytes

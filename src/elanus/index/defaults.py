@@ -1,4 +1,7 @@
-"""The search parameters of a user who sets none: the index's calibration, but no less than its own defaults."""
+"""The names of internal search parameters, and the parameters of a search whose user has set none.
+
+Such a search uses the index's calibrated values, unless the index's built-in defaults search more widely.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +22,14 @@ NO_EFFORT: Final = frozenset((EXACT, BACKGROUND, TARGET_RECALL, "radius", "range
 
 
 def default_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
-    """Add to `params`, which are among `NO_EFFORT`, what a top-k search without a filter needs for `calibrate.RECALL`.
+    """Return `params` plus the settings with which an unfiltered top-k search reaches `calibrate.RECALL`.
 
-    Where the index's own defaults search further, they stay, and only the number of rescored candidates is added.
+    `params` must not tune recall: all its keys are in `NO_EFFORT`. If the index's built-in defaults search more widely
+    than its calibration, the defaults stay, and only the number of rescored candidates is added.
     """
     calibrated = index.params_for(k, k, params)
     if index.cost_us(k, calibrated) >= index.cost_us(k, params):
         return calibrated
-    return {**params, CANDIDATES: calibrated[CANDIDATES]} if CANDIDATES in calibrated else params
+    if CANDIDATES in calibrated:
+        return {**params, CANDIDATES: calibrated[CANDIDATES]}
+    return params

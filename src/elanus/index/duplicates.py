@@ -17,7 +17,7 @@ from elanus.index.vectors import BLOCK_FLOATS
 
 HASH_SEED: Final = 20_190_908
 DIMENSIONS_MAX: Final = 16
-"""The dimensions whose factors are cached."""
+"""The most arrays of random hash multipliers that are cached. Each distinct vector dimension needs one."""
 
 
 @lru_cache(DIMENSIONS_MAX)
@@ -26,7 +26,7 @@ def _draw_factors(dimension: int) -> npt.NDArray[np.uint64]:
 
 
 def hash_rows(vectors: Floats) -> npt.NDArray[np.uint64]:
-    """Return a hash (n,) of each vector, which is the same for equal ones."""
+    """Return a 64-bit hash (n,) of each vector. Equal vectors have equal hashes."""
     factors = _draw_factors(vectors.shape[1])
     step = max(1, BLOCK_FLOATS // max(1, vectors.shape[1]))
     hashes = np.empty(len(vectors), np.uint64)

@@ -1,4 +1,8 @@
-"""The search parameters with which index types trade time for recall, and one scale for all of them."""
+"""Turns a search's effort into the parameters with which each index type trades time for recall.
+
+An effort is a multiple of an index's calibrated search parameters. One number thus serves all segments of a collection,
+though each has its own calibration and may need another `ef` or `nprobe`.
+"""
 
 from __future__ import annotations
 
@@ -17,50 +21,56 @@ from elanus.index.vectors import Vectors
 EXHAUSTIVE_TYPES: Final = ("FLAT", "BIN_FLAT")
 """The index types that compare a query with every row."""
 _WIDENING: Final = ("ef", "nprobe", "search_list")
+"""The search parameters that make an index visit more rows."""
 _RESCORING: Final = ("refine_k", "reorder_k")
+"""The search parameters that make a quantized index rescore more candidates."""
 _APPROXIMATING: Final = frozenset(
     (*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search", "retrieval_ann_ratio")
 )
+"""All search parameters with which a user decides a search's recall."""
 
 
 def effort_parameters(kind: IndexType) -> list[str]:
-    """Return the names of the type's parameters that widen the search, and then those that rescore more candidates."""
-    known = {one.name for one in kind.search_parameters}
-    return [name for name in (*_WIDENING, *_RESCORING) if name in known]
+    """Return the names of an index type's recall parameters: first for the search's width, then for rescoring."""
+    declared = {parameter.name for parameter in kind.search_parameters}
+    return [name for name in (*_WIDENING, *_RESCORING) if name in declared]
 
 
 def chosen_efforts(params: SearchParams) -> list[str]:
-    """Return the names of the given parameters that decide a search's recall."""
+    """Return the keys of `params` that decide a search's recall, such as `ef` and `nprobe`."""
     return sorted(_APPROXIMATING & params.keys())
 
 
 def plan_search(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan:
-    """Plan like `planner.plan_vector_search`, for a search that may have an effort."""
+    """Plan a search of the rows in `mask`, scaling the index's calibrated parameters by `request.effort`, if set."""
     return plan_with_effort(Scorer(index, vectors), request, mask)
 
 
 def plan_with_effort(scorer: Scorer, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
-    """Plan like `plan_search`, with a scorer that may have served earlier searches."""
+    """Plan a search with a reusable `scorer`, scaling the index's calibrated parameters by `request.effort`, if set."""
     if request.effort is None:
         return scorer.plan(request, mask)
     scaled = apply_effort(scorer.index, request)
     plan = scorer.plan(scaled, mask)
-    if isinstance(plan.run, Scan):  # It takes no effort.
+    if isinstance(plan.run, Scan):  # A scan has no parameters to scale.
         return plan
     return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.with_params(scaled.params)))
 
 
 def apply_effort(index: VectorIndex | None, request: VectorSearch) -> VectorSearch:
-    """Return the search with the index's own parameters in place of its effort."""
+    """Return `request` with its `effort` multiplier replaced by concrete index parameters, such as `ef` or `nprobe`."""
     if index is None or request.effort is None:
         return request
     return request.with_params(scaled_params(index, request.k, {**request.params, EFFORT: request.effort}))
 
 
 def scaled_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
-    """Replace `EFFORT` by the index's own parameters: those calibrated for k, multiplied by it."""
+    """Return `params` with the index's calibrated top-k parameters, multiplied by `params[EFFORT]`.
+
+    The key `EFFORT` itself is removed.
+    """
     factor = params[EFFORT]
     assert isinstance(factor, float)
     calibrated = index.params_for(k, k, {})

@@ -16,13 +16,13 @@ class IndexParameterError(ElanusError):
 
 
 class IndexTypeNotServedError(IndexParameterError):
-    """Milvus has this index type, but this server does not support it."""
+    """The requested index type exists in Milvus, but Elanus does not support it."""
 
     action = Action.UNSUPPORTED
 
 
 class IndexBuildError(ElanusError):
-    """The index library failed on this data with these parameters. A retry would fail too."""
+    """The index library failed to build an index from the given data and parameters. A retry would fail too."""
 
     code = 2099
     action = Action.FIX_REQUEST
@@ -36,7 +36,7 @@ class IndexPluginError(ElanusError):
 
 
 class MetricError(ElanusError):
-    """A plug-in metric failed on these vectors. A retry would fail too."""
+    """A plug-in metric failed to score vectors. A retry would fail too."""
 
     code = 2099
     action = Action.FIX_REQUEST
@@ -51,7 +51,7 @@ class SearchParameterError(ElanusError):
 
 @contextmanager
 def as_build_error(index_type: str) -> Iterator[None]:
-    """Turn any untyped error of an index type or its library into an IndexBuildError."""
+    """Turn any exception in the block, other than an ElanusError, into an IndexBuildError that names `index_type`."""
     try:
         yield
     except ElanusError:

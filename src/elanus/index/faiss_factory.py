@@ -1,7 +1,7 @@
 """FAISS: an index specified by a faiss factory string, such as `faiss_index_name="IVF64,Flat"`.
 
-Each supported string maps to a built-in index type, so the same limits on size and build time apply and results are
-scored just as exactly. Other factory strings are rejected.
+Each supported string maps to a built-in index type, and so gets that type's limits on size and build time, and its
+exact scores. Other factory strings are rejected.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _NAMES: Final[Mapping[str, IndexType]] = {
     "BFlat": BinFlat(),
     r"BIVF(?P<nlist>\d{1,9})": BinIvfFlat(),
 }
-"""Factory string patterns. Their named groups are build parameters of the type."""
+"""The index type of each factory string pattern. A pattern's named groups are build parameters of the type."""
 
 
 class FaissFactoryIndex(Declaration):
@@ -54,9 +54,9 @@ class FaissFactoryIndex(Declaration):
         """Validate the definition and its parameter ranges as the type that the factory string maps to."""
         super().check_field(params, field)
         kind, parsed = _parse_factory_string(params)
-        for one in kind.build_parameters:
-            if one.name in parsed:
-                one.parse(parsed[one.name])
+        for parameter in kind.build_parameters:
+            if parameter.name in parsed:
+                parameter.parse(parsed[parameter.name])
         kind.check_field(parsed, field)
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
@@ -70,9 +70,9 @@ def _parse_factory_string(params: Mapping[str, str]) -> tuple[IndexType, dict[st
     if not name:
         raise IndexParameterError(f"param '{NAME_KEY}' not exist in json")
     for pattern, kind in _NAMES.items():
-        found = re.fullmatch(pattern, name, re.IGNORECASE)
-        if found is not None:
-            parsed = {key: value for key, value in found.groupdict().items() if value is not None}
+        matched = re.fullmatch(pattern, name, re.IGNORECASE)
+        if matched is not None:
+            parsed = {key: value for key, value in matched.groupdict().items() if value is not None}
             return kind, {**params, **parsed, "index_type": kind.name}
     raise IndexParameterError(
         f"{NAME_KEY} {name} is not served; served: Flat, IVFn with Flat, SQ8, PQm or RaBitQ, HNSWn alone or with SQ6, "

@@ -4,8 +4,8 @@
 
 The trailer comes last so that faiss finds its format at offset 0 and the file can be mapped as it is. The magic carries
 the version of this container. Each index type also has its own version (`contract.IndexType.file_version`), which the
-manifest records with the file; changing the container version requires changing all of those. Reading maps the file and
-copies no vectors. The whole-file checksum is stored in the manifest.
+manifest records with the file; a new container version requires a new version of every index type. Reading maps the
+file and copies no vectors. The whole-file checksum is stored in the manifest.
 """
 
 from __future__ import annotations
@@ -31,15 +31,19 @@ MAGIC: Final = b"ELNSIDX1"
 ALIGNMENT: Final = 4096
 """Section alignment in bytes: one memory page and one disk sector."""
 FOOTER: Final = struct.Struct("<II8s")
+"""The last bytes of an index file: the trailer's length, its CRC-32, and the magic."""
 CHUNK_BYTES: Final = MIB
-"""The chunk size in which faiss's output is collected."""
+"""The size, in bytes, of the chunks in which a serialized faiss index is collected."""
 INNER_BYTES: Final = "inner_bytes"
 """The trailer parameter that holds the length of a nested index file."""
 _COUNT_BYTES: Final = 8
+"""The size, in bytes, of a count in faiss's format."""
 _MARK_BYTES: Final = 4
+"""The size, in bytes, of the marker that faiss writes in place of a graph's skipped storage."""
 _GRAPH_OVER_FLOATS: Final = b"IHNf"
+"""The type tag with which faiss starts an HNSW index over float32 vectors."""
 _ROW_COUNT_AT: Final = slice(8, 8 + _COUNT_BYTES)
-"""The row count's location in a serialized empty flat index, after type and dimension. The float count comes last."""
+"""The bytes of a serialized faiss `IndexFlat` that hold its row count, after its type tag and dimension."""
 
 
 class Section(msgspec.Struct, frozen=True):
@@ -51,7 +55,11 @@ class Section(msgspec.Struct, frozen=True):
 
 
 class SlackPoint(msgspec.Struct, frozen=True):
-    """A graph's `factor` on the least slack that finds the `rank` nearest rows, and the typical width of such walks."""
+    """The calibration of graph walks for the `rank` nearest rows.
+
+    The slack is the share of a distance by which a row may be farther than a walk's last hit and still be visited.
+    `factor` is the multiple of the smallest slack that such walks need, and `typical_ef` is their typical width.
+    """
 
     rank: int
     factor: float
@@ -59,10 +67,11 @@ class SlackPoint(msgspec.Struct, frozen=True):
 
 
 class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The description of an index file. `sections` locates the arrays of a non-faiss index by name.
+    """The description of an index file. `sections` locates the file's arrays by name.
 
-    A graph that was started from another has the `removed_share` of its rows since its last full build, and the
-    `full_build_efforts` that are to be expected of a full build at its present size.
+    `efforts` are the calibration points. Two fields describe a graph whose build started from an older graph:
+    `removed_share` is the share of rows removed since the last full build, and `full_build_efforts` is the calibration
+    expected of a full build at the present size.
     """
 
     index_type: str
@@ -75,11 +84,11 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
     slacks: tuple[SlackPoint, ...] = ()
-    """For the graph kernel's walks. faiss, and releases that do not know this field, search by `efforts`."""
+    """The calibration of the graph kernel's walks. faiss, and releases that lack this field, use `efforts`."""
     reused_rows: int = 0
-    """The rows that a graph took over with their links."""
+    """The number of rows whose links the build copied from an older graph."""
     two_bit_efforts: tuple[Effort, ...] = ()
-    """The candidates of a walk on `graphs.walk_codes`."""
+    """The candidate counts, by rank, that a walk on the graph's two-bit codes (`graphs.walk_codes`) needs."""
 
 
 class Sectioned(Protocol):
@@ -126,7 +135,10 @@ def write_with_refine_vectors(codes: Any, vectors: Floats, trailer: Trailer) -> 
 def append_array(
     file: Sequence[memoryview], name: str, array: npt.NDArray[Any], trailer: Trailer
 ) -> Sequence[memoryview]:
-    """Insert a section for `read_array` before the trailer of a faiss index's file. faiss does not read that far."""
+    """Return a faiss index's file with `array` inserted before the trailer, as the section `name`.
+
+    faiss stops reading at the end of its own bytes, so it ignores the section.
+    """
     size = sum(part.nbytes for part in file[:-1])
     padding = -size % array.itemsize
     sections = {**trailer.sections, name: Section(array.dtype.str, array.shape, size + padding)}
@@ -137,10 +149,10 @@ def append_array(
 def _flat(vectors: Floats, metric: int) -> list[memoryview]:
     """Return the bytes that faiss would write for an `IndexFlat` of these vectors."""
     faiss = library()
-    head = faiss.serialize_index(faiss.IndexFlat(vectors.shape[1], metric))
-    head[_ROW_COUNT_AT].view("<i8")[:] = len(vectors)
-    head[-_COUNT_BYTES:].view("<i8")[:] = vectors.size
-    return [head.data, vectors.reshape(-1).view(np.uint8).data]
+    header = faiss.serialize_index(faiss.IndexFlat(vectors.shape[1], metric))
+    header[_ROW_COUNT_AT].view("<i8")[:] = len(vectors)
+    header[-_COUNT_BYTES:].view("<i8")[:] = vectors.size
+    return [header.data, vectors.reshape(-1).view(np.uint8).data]
 
 
 def _serialize_in_chunks(write_index: Callable[..., None], index: FaissIndex, *flags: int) -> list[memoryview]:
@@ -223,7 +235,7 @@ def read_trailer(data: memoryview) -> Trailer:
 
 
 def verify_trailer(data: memoryview, verify: Callable[[int, int], None]) -> None:
-    """Verify what `read_trailer` reads of a nested file."""
+    """Call `verify(start, stop)` for the footer and the trailer of the index file `data`, before they are parsed."""
     end = len(data) - FOOTER.size
     verify(end, len(data))
     verify(max(0, end - FOOTER.unpack(data[end:])[0]), end)
@@ -233,9 +245,9 @@ def read_trailer_as(data: memoryview, kind: type[T], magic: bytes) -> T:
     """Read the trailer of a file that ends in `magic`. Raises CorruptedError if it is invalid."""
     if len(data) < FOOTER.size:
         raise CorruptedError(f"index file: too short ({len(data)} bytes)")
-    length, checksum, found = FOOTER.unpack(data[-FOOTER.size :])
-    if found != magic:
-        raise CorruptedError(f"index file: ends in {found!r}, not in {magic!r}")
+    length, checksum, stored_magic = FOOTER.unpack(data[-FOOTER.size :])
+    if stored_magic != magic:
+        raise CorruptedError(f"index file: ends in {stored_magic!r}, not in {magic!r}")
     text = bytes(data[max(0, len(data) - FOOTER.size - length) : len(data) - FOOTER.size])
     if len(text) != length or zlib.crc32(text) != checksum:
         raise CorruptedError("index file: the trailer's checksum does not match")
@@ -254,8 +266,11 @@ def map_faiss(data: memoryview, is_binary: bool = False) -> tuple[Any, object]:
 
 
 def map_with_refine_vectors(data: memoryview) -> tuple[Any, object]:
-    """Map a file from `write_with_refine_vectors` like `map_faiss`, as an index that refines quantized hits by the raw
-    vectors."""
+    """Map a file of quantized codes and raw vectors as one faiss index, which rescores its hits by the vectors.
+
+    Return the index, which views `data`, and the objects that must outlive it. `write_with_refine_vectors` writes such
+    files.
+    """
     faiss = library()
     reader, view = _reader(data)
     codes, vectors = (faiss.read_index(reader, faiss.IO_FLAG_MMAP_IFC) for _ in range(2))

@@ -1,8 +1,8 @@
 """Indexes over nullable vector columns: any index over the non-null vectors, plus their row numbers.
 
-To callers it behaves like an index of all rows in whose rankings the nulls are evenly spread: asked for k rows, it
-returns as many as are non-null on average. So the planner, which searches deeper when fewer rows pass, ends up
-searching exactly as deep as in a column without nulls.
+Callers see an index of all rows, with the nulls spread evenly through every ranking. If half of the rows are null, a
+search for k rows returns k / 2. So the planner, which searches deeper when fewer rows pass, ends up searching exactly
+as deep as in a column without nulls.
 
 The file is the inner index's file followed by `given`, int64 (vectors): the ascending row of each vector.
 """
@@ -33,8 +33,9 @@ from elanus.index.vectors import OwnVectors, Vectors
 from elanus.model.types import Metric
 
 NON_NULL: Final = "given"
+"""The name of the file section that holds the row number of each indexed vector."""
 MOVED_ROWS: Final = 4096
-"""Vectors moved at a time when compacting in place."""
+"""The number of vectors that are moved at a time when null rows are removed from an array in place."""
 
 
 def build_nullable(
@@ -43,14 +44,15 @@ def build_nullable(
     """Build the index file over the rows of `vectors` where `non_null` is true."""
     rows: Rows = np.flatnonzero(non_null)
     if not len(rows):  # An index needs one vector. Its row is null, so no search returns it.
-        rows, vectors = np.zeros(1, np.int64), np.zeros_like(vectors[:1])
+        rows = np.zeros(1, np.int64)
+        vectors = np.zeros_like(vectors[:1])
     inner = kind.build(resolved, take_non_null(vectors, rows), threads)
     metric = resolved.metric or Metric.COSINE
     return write_nested(inner, {NON_NULL: rows}, Trailer(resolved.index_type, metric, len(non_null), vectors.shape[1]))
 
 
 def take_non_null(vectors: Any, rows: Rows) -> Any:
-    """Return these ascending rows. `OwnVectors` move them to their front in place."""
+    """Return `vectors[rows]` for ascending `rows`. An `OwnVectors` array is compacted in place instead of copied."""
     if not isinstance(vectors, OwnVectors):
         return vectors[rows]
     for start in range(0, len(rows), MOVED_ROWS):
@@ -60,7 +62,7 @@ def take_non_null(vectors: Any, rows: Rows) -> Any:
 
 
 def is_nullable_index(trailer: Trailer) -> bool:
-    """Return whether the file was made by `build_nullable`."""
+    """Return whether the trailer belongs to an index of only the non-null rows of a column."""
     return INNER_BYTES in trailer.params and NON_NULL in trailer.sections
 
 
@@ -86,13 +88,13 @@ class NullableIndex(PlanningIndex):
         return PostFilter(self, vectors, bounds_fetches=True)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Search the inner index and map its hits back to row numbers."""
+        """Search the index of the non-null vectors, and translate its hits to the column's row numbers."""
         result = empty_best_rows(len(queries), k, self.metric)
         passing = None if mask is None else RowMask.of(mask.keep[self._rows])
         count = min(self._among_non_null(k) if passing is None else k, self._inner.row_count)
-        found = self._inner.search(queries, count, passing, params)
-        result.scores[:, :count] = found.scores
-        result.rows[:, :count] = np.where(found.rows < 0, -1, self._rows[found.rows])
+        inner_best = self._inner.search(queries, count, passing, params)
+        result.scores[:, :count] = inner_best.scores
+        result.rows[:, :count] = np.where(inner_best.rows < 0, -1, self._rows[inner_best.rows])
         return result
 
     def candidates(self, k: int, params: SearchParams) -> int:
@@ -108,7 +110,7 @@ class NullableIndex(PlanningIndex):
         return self._inner.cost_us(self._among_non_null(k), params)
 
     def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
-        """Estimate the wait for the object store of this many queries."""
+        """Estimate the microseconds that `query_count` top-k queries wait for the object store."""
         return as_planning(self._inner).fetch_us(k, params, query_count)
 
     def _among_non_null(self, count: int) -> int:

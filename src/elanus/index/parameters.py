@@ -22,7 +22,7 @@ INTEGER: Final = re.compile(r"[+-]?\d+")
 
 
 class IntegerParameter(msgspec.Struct, frozen=True, tag="integer"):
-    """An integer in [low, high]. A `default` of None lets the index choose."""
+    """An integer parameter in [low, high]. A `default` of None lets the index choose."""
 
     name: str
     low: int
@@ -127,9 +127,9 @@ class FlagParameter(msgspec.Struct, frozen=True, tag="flag"):
 
 
 class ChoiceParameter(msgspec.Struct, frozen=True, tag="choice"):
-    """One of `choices`, matched case-insensitively and returned in its canonical spelling.
+    """A parameter whose value is one of `choices`, matched in any case and returned in its canonical spelling.
 
-    `refusal` is the error message for any other value, which replaces `{}`.
+    `refusal` is the error message for any other value, with `{}` standing for that value.
     """
 
     name: str
@@ -139,17 +139,17 @@ class ChoiceParameter(msgspec.Struct, frozen=True, tag="choice"):
 
     def parse(self, text: str) -> str:
         """Parse a build parameter. Raises IndexParameterError if it is invalid."""
-        found = self._find(text)
-        if found is None:
+        choice = self._find(text)
+        if choice is None:
             raise IndexParameterError(self.refusal.format(text))
-        return found
+        return choice
 
     def check(self, value: object) -> str:
         """Validate a search parameter. Raises SearchParameterError if it is invalid."""
-        found = self._find(value)
-        if found is None:
+        choice = self._find(value)
+        if choice is None:
             raise SearchParameterError(self.refusal.format(value))
-        return found
+        return choice
 
     def _find(self, value: object) -> str | None:
         text = str(value).strip().upper()

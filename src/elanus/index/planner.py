@@ -2,18 +2,20 @@
 
 *The guarantee.* A search returns min(k, passing) rows, all of which pass the mask, at any selectivity and however the
 mask correlates with the query. If at most `NEARLY_ALL` of the rows pass, mean recall over queries that resemble the
-data is at least 0.95, however low the search parameters are, and no lower than with the same parameters and no mask. A
-mask that passes more rows, such as a few deletes, changes nothing: each of the user's parameters replaces its own
-calibrated value (`defaults`). Only an IVF search that would wait for the object store keeps Milvus's.
-`testing.conformance.filtered_search` checks this for every index type, including plug-ins.
+data is at least 0.95, however low the search parameters are, and no lower than with the same parameters and no mask.
+`testing.conformance.filtered_search` checks the guarantee for every index type, including plug-ins.
 
-An HNSW search that just drops failing rows breaks both parts: at 2 % selectivity half of the results are missing, and
-if the failing rows surround the query, all of them are. So each index plans a search that keeps them (`plans`): the
-graph kernel in `graphs.kernel_plans`, and most others by `post_filter`. Its cost grows as fewer rows pass, while that
-of brute force falls, and a cost model with measured constants picks the cheaper.
+A mask that passes more rows, such as a few deletes, is searched like no mask: with the parameters that the user has
+set, and calibrated values for the rest (`defaults`). Only an IVF search that would wait for the object store uses
+Milvus's defaults instead.
 
-Bytes that are only in the object store count too, and outweigh the rest. So a selective filter on a cold segment
-fetches the blocks of its rows instead of much of the index.
+An HNSW search that just drops failing rows loses both the count and the recall: at 2 % selectivity half of the results
+are missing, and if the failing rows surround the query, all of them are. So each index plans a search that keeps the
+guarantee (`plans`): the graph kernel in `graphs.kernel_plans`, and most others by `post_filter`. As fewer rows pass,
+such a search gets more expensive and brute force cheaper. A cost model with measured constants picks the cheaper.
+
+The model also counts the bytes that must be fetched from the object store, which outweigh all other costs. So a
+selective filter on a cold segment fetches the blocks of its rows instead of much of the index.
 """
 
 from __future__ import annotations
@@ -40,10 +42,13 @@ from elanus.index.states import choose_planner
 from elanus.index.vectors import Vectors
 
 SPARE_CANDIDATES: Final = 8
-"""The fewest rows beyond k that an exact search takes from the kernel's scan, whose scores round differently."""
+"""The fewest extra candidates, beyond k, that an exact search takes from the graph kernel's scan.
+
+The kernel rounds scores differently from brute force, so its top k alone could miss a row.
+"""
 
 SearchRequest: TypeAlias = VectorSearch
-"""An alias of `VectorSearch` that index plug-ins may use."""
+"""An alias of `VectorSearch`, the queries, k, metric and parameters of a search, which index plug-ins may use."""
 
 
 def search_planned(
@@ -60,14 +65,14 @@ def search_planned(
 def plan_vector_search(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> VectorSearchPlan:
-    """Plan `search_planned` without running it, so that the caller can choose a thread by its cost."""
+    """Plan a top-k search of the rows in `mask` without running it, so the caller can choose a thread by its cost."""
     return Scorer(index, vectors).plan(request, mask)
 
 
 class Scorer:
-    """Plans the searches of one column that have one metric and the same parameters. Threads may share it.
+    """Plans searches of one vector column, all with the same metric and parameters. Threads may share a scorer.
 
-    What depends on neither the queries nor the rows is prepared once, so a new mask costs only the choice of a plan.
+    Whatever does not depend on the queries or the mask is prepared once, so a new mask costs only the choice of a plan.
     """
 
     __slots__ = ("_plans", "index", "index_planner", "row_count", "vectors")
@@ -83,7 +88,8 @@ class Scorer:
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan the search of the rows in `mask` (None: all)."""
-        index, vectors = self.index, self.vectors
+        index = self.index
+        vectors = self.vectors
         if mask is not None and mask.row_count != self.row_count:
             raise InvariantError("the mask and the vectors differ in length")
         if index is not None and index.metric is not request.metric:
@@ -108,20 +114,28 @@ class Scorer:
 
     def _plan_uncached(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         planner = self.index_planner
-        by_index = self._plan_exact(request, mask) if request.is_exact else planner.plan(request, mask)
-        unbounded = by_index or planner.plan_scan(request, mask)
-        return plan_range_search(planner, unbounded, request, mask) if "radius" in request.params else unbounded
+        if request.is_exact:
+            index_plan = self._plan_exact(request, mask)
+        else:
+            index_plan = planner.plan(request, mask)
+        top_k_plan = index_plan or planner.plan_scan(request, mask)
+        if "radius" in request.params:
+            return plan_range_search(planner, top_k_plan, request, mask)
+        return top_k_plan
 
     def _plan_exact(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
-        """Plan an exact search whose candidates come from the index's codes; return None unless that is cheaper.
+        """Plan an exact search whose candidates come from the index's codes; return None if a scan is cheaper.
 
         The result is brute force's, bit for bit, since an iterator compares the scores of separate searches.
         """
-        planner, vectors = self.index_planner, self.vectors
+        planner = self.index_planner
+        vectors = self.vectors
         if self.index is None or not isinstance(vectors, Vectors):
             return None
         if request.is_measurement:  # The kernel's own scores are good enough, and do not page in the vectors.
-            return None if "radius" in request.params else planner.plan_code_scan(request, mask)
+            if "radius" in request.params:
+                return None
+            return planner.plan_code_scan(request, mask)
         count = request.k + request.k // 16 + SPARE_CANDIDATES
         scan = planner.plan_code_scan(request.for_queries(request.queries, count), mask)
         if scan is None:
@@ -135,14 +149,14 @@ class Scorer:
 def estimate_us(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> float:
-    """Estimate the microseconds of `search_planned` on one core, for callers that do not need the plan."""
+    """Estimate the microseconds on one core of the cheapest plan for searching the rows in `mask` (None: all)."""
     return plan_vector_search(index, vectors, request, mask).cost_us
 
 
 def nearest(
     index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, width: int, params: SearchParams
 ) -> BestRows:
-    """Return the `width` nearest rows that the index finds, with the scores of `vectors`."""
+    """Return the `width` nearest rows without a filter, rescored from `vectors` if the index is quantized."""
     return PostFilter(index, vectors).find_nearest(request, width, params)
 
 
@@ -156,10 +170,13 @@ def _search_column(vectors: ScoredVectors, mask: RowMask | None, request: Vector
 def _search_exactly_by_codes(
     scan: VectorSearchPlan, count: int, vectors: Vectors, mask: RowMask | None, request: VectorSearch
 ) -> BestRows:
-    """Rescore the `count` rows of the kernel's scan, and use brute force where rounding leaves the result open."""
-    near = scan.run(replace(request, k=count))
-    best = best_among(vectors, request.queries, request.k, request.metric, near.rows)
-    is_settled = are_apart(vectors, request.queries, request.metric, best.scores[:, -1], near.scores[:, -1])
+    """Return the exact top k by rescoring the `count` candidates that the plan `scan` finds.
+
+    A query falls back to brute force if its k-th score is within rounding error of the last candidate's.
+    """
+    candidates = scan.run(replace(request, k=count))
+    best = best_among(vectors, request.queries, request.k, request.metric, candidates.rows)
+    is_settled = are_apart(vectors, request.queries, request.metric, best.scores[:, -1], candidates.scores[:, -1])
     if not is_settled.all():
         IndexPlanner(vectors).scan_into(best, np.flatnonzero(~is_settled), request, mask)
     return best

@@ -1,4 +1,9 @@
-"""A search of one column, its plan, and the base of the planners with which indexes plan their own searches."""
+"""The request and the plan of a search of one vector column, and the base classes of planners.
+
+Planning is separate from running, so that a caller knows a search's cost before it chooses a thread. A plan does not
+hold the queries, and can be cached for all searches with the same mask, k and parameters. A planner that returns no
+plan leaves the search to brute force, which every planner inherits from `IndexPlanner`.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +33,11 @@ from elanus.index.vectors import Vectors, prepare
 from elanus.model.types import Metric
 
 NEARLY_ALL: Final = 0.99
-"""Above this passing fraction, a mask does not change the search parameters."""
+"""The share of passing rows above which a filtered search uses the same parameters as an unfiltered one."""
 MEMO_ENTRIES_MAX: Final = 64
-"""The plans, and the widths of walks, that one planner retains."""
+"""The most entries in each of a planner's caches, such as its plans or the widths of its walks."""
 _FIELDS_BY_PARAMETER: Final = {EXACT: "is_exact", BACKGROUND: "is_measurement", EFFORT: "effort"}
+"""The field of `VectorSearch` that each internal search parameter sets."""
 
 
 @dataclass(frozen=True)
@@ -39,8 +45,8 @@ class VectorSearch:
     """A vector search over one column.
 
     `queries` is float32 (q, dim), or the layout defined by the binary or sparse column module. `params` come from
-    `registry.validate_search` and include `radius` and `range_filter`. Nodes send each other the last three fields
-    among the parameters, from which they are removed here.
+    `registry.validate_search` and include `radius` and `range_filter`. Between nodes, `is_exact`, `is_measurement` and
+    `effort` travel inside `params`; the constructor moves them to their fields.
     """
 
     queries: np.ndarray
@@ -48,7 +54,7 @@ class VectorSearch:
     metric: Metric
     params: SearchParams = field(default_factory=dict)
     is_exact: bool = False
-    """Whether the result must be that of brute force, bit for bit."""
+    """Whether the search must return the same rows and scores as brute force, bit for bit."""
     is_measurement: bool = False
     """Whether the search only measures recall, so that scores may differ by rounding."""
     effort: float | None = None
@@ -62,30 +68,34 @@ class VectorSearch:
 
     @cached_property
     def prepared_queries(self) -> Floats:
-        """The dense queries as scans take them, computed once for all segments."""
+        """The dense queries as contiguous float32, normalized for COSINE. They are computed once for all segments."""
         return prepare(self.queries, self.metric)
 
     @cached_property
     def rotated_queries(self) -> dict[int, Floats]:
-        """The prepared queries by the checksum of a rotation, which the segments' indexes have in common."""
+        """A cache of the queries after IVF_RABITQ's rotation, keyed by the rotation's checksum.
+
+        The indexes of a field's segments have the same rotation, so a search rotates its queries only once.
+        """
         return {}
 
     def for_queries(self, queries: np.ndarray, k: int) -> VectorSearch:
-        """Return the same search for the top k of these queries."""
+        """Return a copy of the search with other queries and another k."""
         search = VectorSearch(queries, k, self.metric, self.params, self.is_exact, self.is_measurement, self.effort)
         if queries is self.queries:
             search.__dict__["rotated_queries"] = self.rotated_queries
         return search
 
     def with_params(self, params: SearchParams) -> VectorSearch:
-        """Return the same search with other parameters, which replace its effort too."""
+        """Return a copy of the search with other parameters, and with `effort` cleared."""
         return VectorSearch(self.queries, self.k, self.metric, params, self.is_exact, self.is_measurement)
 
 
 class VectorSearchPlan(NamedTuple):
     """A search plan: its estimated microseconds on one core, and a function that runs it on any thread.
 
-    The plan is valid for any search that differs only in its queries. The cost is that of the planned number of them.
+    The plan is valid for any search that differs only in its queries. `cost_us` assumes the number of queries that the
+    plan was made for.
     """
 
     cost_us: float
@@ -94,32 +104,40 @@ class VectorSearchPlan(NamedTuple):
 
 @dataclass(slots=True)
 class Scan:
-    """The `run` of a plan that reads all passing rows, with what `splitting` has to know of it."""
+    """A callable search that reads all passing rows, with the costs by which `splitting` divides it among threads.
+
+    `search_part` searches one part of the rows, and is None if the scan cannot be split by rows.
+    """
 
     search: Callable[[VectorSearch], BestRows]
     search_part: Callable[[VectorSearch, RowPart], BestRows] | None
     pass_us: float
-    """The cost of reading the rows, if the queries share that."""
+    """The cost of the pass over the rows that a batch's queries share, in microseconds; 0 if each makes its own."""
     result_us: float
-    """The cost of one exact score."""
+    """The cost of computing one hit's exact score, in microseconds."""
 
     def __call__(self, request: VectorSearch) -> BestRows:
         return self.search(request)
 
 
 class PlanCache:
-    """The plans of searches that have the same parameters, by their rows, k and number of queries."""
+    """A cache of plans for searches with the same parameters, keyed by mask, k and number of queries."""
 
     __slots__ = ("_masked", "_unmasked")
 
     def __init__(self) -> None:
         self._unmasked: dict[tuple[int, int], VectorSearchPlan] = {}
         self._masked: tuple[RowMask | None, dict[tuple[int, int], VectorSearchPlan]] = None, {}
-        """The plans of the last mask. A repeated filter's mask comes again, and so does that of the live rows."""
+        """The most recent mask and its plans.
+
+        A repeated filter reuses its mask, and so do searches of all live rows.
+        """
 
     def find(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         last_mask, plans = (None, self._unmasked) if mask is None else self._masked
-        return plans.get((request.k, len(request.queries))) if last_mask is mask else None
+        if last_mask is mask:
+            return plans.get((request.k, len(request.queries)))
+        return None
 
     def add(self, request: VectorSearch, mask: RowMask | None, plan: VectorSearchPlan) -> VectorSearchPlan:
         """Retain a plan, and return it."""
@@ -134,37 +152,42 @@ class PlanCache:
 
 
 class Estimator(Protocol):
-    """Finds candidates without reading the `stored` vectors, and leaves them to `rescoring`."""
+    """Finds candidates by quantized scores, without reading the `stored` vectors.
+
+    `rescoring` then scores them exactly.
+    """
 
     @property
     def stored(self) -> Vectors: ...
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
-        """Plan a search for the rows that may be among the top k. They are best first, by estimated scores."""
+        """Plan a search that returns the candidates for the top k, best first by their estimated scores."""
         ...
 
     def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> BestRows | None:
-        """Search again, because the last candidate may still be a hit. Return None if that would gain nothing.
+        """Return more candidates, enough for the top `depth`, or None if searching again would gain nothing.
 
-        The result has the candidates for the top `depth`. For None the codes have failed, and it has the top k itself.
+        The caller asks when the last candidate so far may still be a hit. A `depth` of None means that the quantized
+        scores have proved too inaccurate; the result is then the top k itself.
         """
         ...
 
 
 class IndexPlanner:
-    """Plans an index's searches of one column that have the same parameters. Threads may share it.
+    """Plans searches of one vector column, all with the same parameters. Threads may share a planner.
 
-    This base class stands for no index. Its plans ignore a range, unless it is `is_exhaustive`.
+    The base class plans only brute force, and subclasses add an index. Plans ignore `radius` and `range_filter` unless
+    the planner `is_exhaustive`.
     """
 
     is_exhaustive = False
-    """Whether `plan` always gives the true top k within the range, at a cost that depends on the queries."""
+    """Whether `plan` always gives the true top k and applies `radius` itself. Its cost then depends on the queries."""
     prunes_by_radius = False
     """Whether a radius makes a search cheaper."""
     is_cheaper_for_fewer = False
-    """Whether the cost of a search follows k, so that it pays to ask for less at first."""
+    """Whether a smaller k makes a search cheaper, so that it pays to request few rows first and more only if needed."""
     is_provisional = False
-    """Whether the segment's state will soon allow a better planner, so that neither this nor its plans are kept."""
+    """Whether a better planner will soon be available, so that this planner and its plans must not be cached."""
 
     def __init__(self, vectors: Vectors | ScoredVectors) -> None:
         self.vectors = vectors
@@ -174,20 +197,25 @@ class IndexPlanner:
         return None
 
     def plan_code_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
-        """Like `plan`, for the true top k. The scores may differ from those of `plan_scan` by rounding."""
+        """Plan a scan of the index's quantized codes that finds the true top k.
+
+        Return None if the index has no such scan, or if brute force is cheaper. The scores may differ from brute
+        force's by rounding.
+        """
         return None
 
     def prepare_unfiltered(self, request: VectorSearch) -> Callable[[VectorSearch], BestRows]:
-        """Return a search of all rows that uses the index however cheap a scan is, for a measurement on a sample."""
+        """Return a function that searches all rows with the index even if a scan is cheaper, to measure the index."""
         return (self.plan(request, None) or self.plan_scan(request, None)).run
 
     def estimator(self) -> Estimator | None:
-        """Return what searches the index alone, if it has codes for that."""
+        """Return an object that finds candidates by quantized scores alone, or None if the index cannot."""
         return None
 
     def plan_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan a search by brute force."""
-        vectors, query_count = self.vectors, len(request.queries)
+        vectors = self.vectors
+        query_count = len(request.queries)
         scan_us = self.scan_us(request, mask)
         if not isinstance(vectors, Vectors):
             return VectorSearchPlan(scan_us, partial(self.scan, mask))
@@ -211,12 +239,12 @@ class IndexPlanner:
         return search_scored(vectors, request.queries, request.k, request.metric, mask, {})
 
     def scan_into(self, result: BestRows, positions: Rows, request: VectorSearch, mask: RowMask | None) -> None:
-        """Replace the results of the queries at these positions by those of `scan`."""
+        """Search the queries at `positions` by brute force, and overwrite their lines of `result`."""
         rest = request.for_queries(request.queries[positions], request.k)
         result.scores[positions], result.rows[positions] = self.scan(mask, rest)
 
     def scan_us(self, request: VectorSearch, mask: RowMask | None) -> float:
-        """Estimate the microseconds of `scan`."""
+        """Estimate the microseconds of a brute-force search of the rows in `mask` (None: all)."""
         vectors = self.vectors
         if not isinstance(vectors, Vectors):
             return scored_cost_us(vectors, request.queries)
@@ -224,7 +252,7 @@ class IndexPlanner:
 
 
 class ExhaustiveIndex(VectorIndex, Protocol):
-    """A `VectorIndex` that is also an `ExactIndex`."""
+    """A vector index that returns the true top k under any mask, and can estimate the cost of given queries."""
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float: ...
 
@@ -247,14 +275,14 @@ class ExhaustivePlanner(IndexPlanner):
 
 
 class PlanningIndex:
-    """The base class of the indexes that plan their own searches. It is no part of the plug-in contract."""
+    """The base class of the indexes that plan their own searches. Plug-ins do not implement it."""
 
     unread_vectors: SparseVectors | None = None
-    """Stands in for the column if searches never read that."""
+    """A placeholder column, for an index whose searches read no vectors."""
     reads_whole_column = False
-    """Whether searches are fastest once all vectors are verified, since they may then read any."""
+    """Whether the index's fastest search reads vectors at random, and so needs the whole column to be verified."""
     walked_parts: Sequence[Bytes] = ()
-    """The parts of the file of which even a search beyond memory reads some at random."""
+    """The sections of the index file that a graph walk reads at random, even when the vectors stay on disk."""
     fetches_by_query = False
     """Whether a search of a partly cached file fetches the parts that its queries need."""
 
@@ -263,21 +291,21 @@ class PlanningIndex:
         raise NotImplementedError
 
     def complete_params(self, k: int, params: SearchParams) -> SearchParams:
-        """Add the calibrated values of the parameters that a user, who has set others, has left out."""
+        """Return the user's search parameters, plus calibrated top-k values for the ones that the user left out."""
         return params
 
     def fetch_us(self, k: int, params: SearchParams, query_count: int) -> float:
-        """Estimate the wait for the object store of this many queries."""
+        """Estimate the microseconds that `query_count` top-k queries wait for the object store."""
         return 0.0
 
 
 def estimate_scan_us(vectors: Vectors, passing: int, query_count: int) -> float:
-    """Estimate the microseconds of a scan of this many rows, with its wait for them."""
+    """Estimate the microseconds to scan `passing` rows by brute force, including any wait for the object store."""
     return cost_us(vectors, passing, query_count) + vectors.fetch_us(passing)
 
 
 def is_nearly_all(mask: RowMask | None) -> bool:
-    """Return whether so many rows pass that the caller's parameters apply instead of calibrated ones."""
+    """Return whether the mask passes so large a share of the rows that a search can use unfiltered parameters."""
     return mask is None or mask.count > NEARLY_ALL * mask.row_count
 
 

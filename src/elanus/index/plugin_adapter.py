@@ -1,7 +1,7 @@
-"""Stands between Elanus and a plug-in index type, in a server and in the conformance suite alike.
+"""Wraps a plug-in's index, in a server and in the conformance suite alike.
 
-The plug-in gets arrays that are its own: writable, C-contiguous, and of no other use to the caller. What it returns is
-checked, and every error names it.
+The plug-in gets writable, C-contiguous arrays that the caller does not use again. Its results are checked for shape,
+row range and mask, and every error names the plug-in.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from elanus.index.plans import PlanningIndex
 
 
 def own_array(values: Any) -> Any:
-    """Return an array that a native binding accepts. Some refuse read-only ones, though they only read."""
+    """Return a NumPy array as writable, aligned and C-contiguous, copying it if needed. Other values pass unchanged.
+
+    Some native bindings refuse read-only arrays even though they only read them.
+    """
     if isinstance(values, np.ndarray):
         return np.require(values, requirements=("C_CONTIGUOUS", "ALIGNED", "WRITEABLE"))
     return values
@@ -31,17 +34,22 @@ def load_plugin_index(name: str, load: Callable[[], VectorIndex]) -> VectorIndex
         index = load()
         if isinstance(index, PlanningIndex):  # One of the built-in classes.
             return index
-        return _ExactPluginIndex(name, index) if isinstance(index, ExactIndex) else _PluginIndex(name, index)
+        if isinstance(index, ExactIndex):
+            return _ExactPluginIndex(name, index)
+        return _PluginIndex(name, index)
 
 
 class _PluginIndex:
-    """Implements `VectorIndex`. Whatever else the plug-in's index has is passed through."""
+    """Wraps a plug-in's index, checks its results, and names it in errors. Other attributes are passed through."""
 
     def __init__(self, name: str, index: VectorIndex) -> None:
         self._name = name
         self._index = index
-        self.index_type, self.metric, self.scores_exactly = index.index_type, index.metric, index.scores_exactly
-        self.row_count, self.dimension = index.row_count, index.dimension
+        self.index_type = index.index_type
+        self.metric = index.metric
+        self.scores_exactly = index.scores_exactly
+        self.row_count = index.row_count
+        self.dimension = index.dimension
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._index, name)
@@ -52,8 +60,8 @@ class _PluginIndex:
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         with _naming_plugin(self._name, "search"):
-            own_queries = queries.copy() if isinstance(queries, np.ndarray) else queries
-            scores, rows = self._index.search(own_queries, k, mask, params)
+            copied_queries = queries.copy() if isinstance(queries, np.ndarray) else queries
+            scores, rows = self._index.search(copied_queries, k, mask, params)
             best = BestRows(own_array(np.asarray(scores, np.float32)), own_array(np.asarray(rows, np.int64)))
             self._check(best, (len(queries), k), mask)
         return best

@@ -38,23 +38,24 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 ATTEMPTS_MAX: Final = 3
+"""The most index searches that a post-filtered query makes before it falls back to brute force."""
 WIDENING_MAX: Final = 4
-"""The maximum growth of the width per attempt, however few rows passed.
+"""The largest factor by which the number of fetched rows grows from one post-filtering attempt to the next.
 
-A handful of rows is a poor estimate, and overshooting costs more than one extra attempt.
+A handful of passing rows is a poor estimate of selectivity, and overshooting costs more than one extra attempt.
 """
 WIDTH_ENTRIES_MAX: Final = 4 << 20
 """The maximum size (queries x width) of an unfiltered result held in memory at once."""
 FEW_SCORES: Final = 64
-"""Up to this many scores, a Python set detects ties faster than NumPy."""
+"""The most scores for which a Python set detects ties faster than NumPy."""
 
 
 class Attempt(NamedTuple):
-    """One post-filtering attempt: fetch the `width` nearest rows with `params`.
+    """One post-filtering attempt: fetch the `width` nearest rows from the index with `params`, and then filter them.
 
-    The parameters are calibrated for the average number of rows needed for k to pass; if not `is_calibrated`, they
-    include the user's. The rest of the width is a margin that makes k rows pass nearly always. If a row in the
-    margin is missed, the next one takes its place.
+    If `is_calibrated`, the parameters are calibrated for the average number of rows needed for k to pass; otherwise
+    they include the user's. The rest of the width is a margin that makes k rows pass nearly always. If the index misses
+    a row in the margin, the next row takes its place.
     """
 
     width: int
@@ -63,7 +64,7 @@ class Attempt(NamedTuple):
 
 
 class PostFilter(IndexPlanner):
-    """Plans with nothing but the methods of `VectorIndex`."""
+    """A planner that searches an index without the filter and then drops failing rows. It suits any `VectorIndex`."""
 
     def __init__(
         self,
@@ -73,7 +74,11 @@ class PostFilter(IndexPlanner):
         has_parameters: bool = True,
         bounds_fetches: bool = False,
     ) -> None:
-        """An index that `bounds_fetches` keeps Milvus's defaults where its calibration would wait for the store."""
+        """Create a planner for an index over `vectors`.
+
+        `has_parameters` is false for an index that ignores the user's search parameters. With `bounds_fetches`, an
+        unfiltered search uses Milvus's default parameters if the calibrated ones would wait for the object store.
+        """
         self.index = index
         self.vectors = vectors
         self._has_parameters = has_parameters
@@ -84,7 +89,8 @@ class PostFilter(IndexPlanner):
         passing = len(self.vectors) if mask is None else mask.count
         if passing <= request.k:
             return None
-        attempt, query_count = self.choose_first_attempt(request, mask), len(request.queries)
+        attempt = self.choose_first_attempt(request, mask)
+        query_count = len(request.queries)
         index_us = self._attempt_us(attempt, query_count)
         if query_count > 1 and self._has_parameters and plans_each_query(request, mask):
             scan_us = query_count * self.scan_us(request.for_queries(request.queries[:1], request.k), mask)
@@ -101,7 +107,9 @@ class PostFilter(IndexPlanner):
 
     def choose_first_attempt(self, request: VectorSearch, mask: RowMask | None) -> Attempt:
         """Choose the first attempt, assuming that the mask is independent of the query."""
-        index, k, params = self.index, request.k, request.params
+        index = self.index
+        k = request.k
+        params = request.params
         share = 1.0 if mask is None else max(mask.count, 1) / mask.row_count
         width = k if mask is None else _width(k, share)
         if not is_nearly_all(mask):
@@ -112,8 +120,10 @@ class PostFilter(IndexPlanner):
         return attempt
 
     def find_nearest(self, request: VectorSearch, width: int, params: SearchParams) -> BestRows:
-        """Return the `width` nearest rows that the index finds, with the scores of the vectors."""
-        index, vectors, queries = self.index, self.vectors, request.queries
+        """Return the `width` nearest rows without a filter, rescored from the vectors if the index is quantized."""
+        index = self.index
+        vectors = self.vectors
+        queries = request.queries
         if not self._rescores:
             note_index_search(index, len(queries), width, params)
             return index.search(queries, width, None, params)
@@ -141,38 +151,49 @@ class PostFilter(IndexPlanner):
     def _filter_nearest(self, request: VectorSearch, mask: RowMask, attempt: Attempt) -> BestRows:
         """Filter each query's nearest rows. Widen the search for queries with too few, then use brute force."""
         result = empty_best_rows(len(request.queries), request.k, request.metric)
-        left, pending = request, np.arange(len(request.queries))
+        pending_request = request
+        pending = np.arange(len(request.queries))
         for _ in range(ATTEMPTS_MAX):
-            near = self.find_nearest(left, attempt.width, attempt.params)
-            passing = mask.contains(near.rows) & (near.rows >= 0)
+            nearest = self.find_nearest(pending_request, attempt.width, attempt.params)
+            passing = mask.contains(nearest.rows) & (nearest.rows >= 0)
             if len(request.queries) == 1 and len(first := passing[0].nonzero()[0][: request.k]) == request.k:
-                return _order_ties(BestRows(near.scores[:, first], near.rows[:, first]), request.metric)
+                return _order_ties(BestRows(nearest.scores[:, first], nearest.rows[:, first]), request.metric)
             counts = passing.sum(axis=1)
-            done = counts >= request.k
-            _take_first(result, pending[done], BestRows(near.scores[done], near.rows[done]), passing[done])
-            pending = pending[~done]
+            has_enough = counts >= request.k
+            _take_first(
+                result,
+                pending[has_enough],
+                BestRows(nearest.scores[has_enough], nearest.rows[has_enough]),
+                passing[has_enough],
+            )
+            pending = pending[~has_enough]
             if not len(pending):
                 return _order_ties(result, request.metric)
-            left = request.for_queries(request.queries[pending], request.k)
-            attempt = self._widen(attempt, request, float(counts[~done].mean()))
-            costs_more = self._attempt_us(attempt, len(pending)) >= self.scan_us(left, mask)
+            pending_request = request.for_queries(request.queries[pending], request.k)
+            attempt = self._widen(attempt, request, float(counts[~has_enough].mean()))
+            costs_more = self._attempt_us(attempt, len(pending)) >= self.scan_us(pending_request, mask)
             if costs_more or len(pending) * attempt.width > 2 * WIDTH_ENTRIES_MAX:
                 break
         self.scan_into(result, pending, request, mask)
         return _order_ties(result, request.metric)
 
     def _widen(self, attempt: Attempt, request: VectorSearch, passed: float) -> Attempt:
-        """Choose the attempt after one where only `passed` rows passed. Passing rows may all be at the far end."""
+        """Return a wider attempt, after one in which only `passed` rows per query passed the filter, on average.
+
+        The new parameters are calibrated for the whole width, since the passing rows may all be the farthest.
+        """
         needed = _width(request.k, (passed + 0.5) / attempt.width)
         width = min(max(needed, 2 * attempt.width), WIDENING_MAX * attempt.width)
         return Attempt(width, self.index.params_for(request.k, width, request.params))
 
     def _fetch_us(self, attempt: Attempt, query_count: int) -> float:
-        """Estimate an attempt's wait for the object store.
+        """Estimate the microseconds that an attempt waits for the object store.
 
-        Beside complete vectors the index counts as present, or scans would win every time and it would never arrive.
+        If all vectors are local, the wait for the index counts as 0. Otherwise a scan would win every time, and the
+        index would never be fetched.
         """
-        index, vectors = self.index, self.vectors
+        index = self.index
+        vectors = self.vectors
         if not isinstance(vectors, Vectors) or vectors.is_local:
             return 0.0
         wait_us = as_planning(index).fetch_us(attempt.width, attempt.params, query_count)
@@ -181,8 +202,12 @@ class PostFilter(IndexPlanner):
         return wait_us
 
     def _attempt_us(self, attempt: Attempt, query_count: int) -> float:
-        """Estimate an attempt's cost with rescoring; infinite if the width is most of the index or is unreachable."""
-        index, vectors = self.index, self.vectors
+        """Estimate an attempt's microseconds, including rescoring.
+
+        A calibrated attempt costs infinity if it fetches more than half of the rows, or more than the index can find.
+        """
+        index = self.index
+        vectors = self.vectors
         count = index.candidates(attempt.width, attempt.params)
         if attempt.is_calibrated and (2 * attempt.width > index.row_count or count > index.row_count):
             return math.inf
@@ -194,7 +219,7 @@ class PostFilter(IndexPlanner):
 
 
 class _PlainIndex(PlanningIndex):
-    """Plans for an index that implements only the plug-in contract, or for none."""
+    """Supplies the default planner for an index that implements only the plug-in contract, or for a missing index."""
 
     def __init__(self, index: VectorIndex | None) -> None:
         self._index = index
@@ -208,8 +233,13 @@ class _PlainIndex(PlanningIndex):
 
 
 def as_planning(index: object) -> PlanningIndex:
-    """Return an index (None: no index) with the default plans, unless it has its own."""
-    return index if isinstance(index, PlanningIndex) else _PlainIndex(cast("VectorIndex | None", index))
+    """Return `index` if it plans its own searches, or else a wrapper that supplies the default planner.
+
+    For None, the default planner uses brute force.
+    """
+    if isinstance(index, PlanningIndex):
+        return index
+    return _PlainIndex(cast("VectorIndex | None", index))
 
 
 def choose_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
@@ -234,7 +264,7 @@ def _width(k: int, share: float) -> int:
 
 
 def _take_first(result: BestRows, positions: Rows, near: BestRows, passing: Bools) -> None:
-    """Write the first k kept rows of each line of `near` to the lines `positions` of `result`."""
+    """Write each query's first k `passing` rows of `near` to its line of `result`, which `positions` gives."""
     k = result.rows.shape[1]
     chosen = passing & (np.cumsum(passing, axis=1) <= k)
     result.scores[positions] = near.scores[chosen].reshape(-1, k)

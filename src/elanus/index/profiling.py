@@ -1,4 +1,8 @@
-"""Notes in a request's profile how a segment was searched: the `way`, and the coarser and older `strategy`."""
+"""Records in a request's profile (EXPLAIN) how a segment was searched.
+
+Each search notes two keys: `way`, a value of `ways.Way`, and the older and coarser `strategy`. A search that falls back
+from one method to another lists both, in order. Nothing is recorded unless the request is being profiled.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ INTERIM: Final = "interim index"
 INTERIM_INDEX: Final = "INTERIM"
 """The index type of every interim index."""
 UNVERIFIED_SCAN: Final = "scan until verified"
-"""A scan of the codes in a graph's file, whose other parts are not yet verified or fetched."""
+"""The strategy that scans the quantized codes in a graph's file until the rest of it is fetched and verified."""
 UNVERIFIED_INDEX: Final = "UNVERIFIED_HNSW"
 """The index type that a profile names until the graph's file is verified."""
 POSTINGS: Final = "postings"
@@ -23,8 +27,9 @@ SCAN: Final = "scan"
 SQ8_SCAN: Final = "sq8 scan"
 TWO_BIT_SCAN: Final = "two-bit scan"
 THEN: Final = ", then "
-"""Joins the strategies of a search that fell back from one to another."""
+"""The separator between the strategies of a search that fell back from one to another."""
 _FAMILIES: Final = {"HNSW": GRAPH, "DISKANN": GRAPH, "IVF": IVF, "SCANN": IVF, "SPARSE": POSTINGS}
+"""The strategy of each index type, by a word in the type's name."""
 _WAYS: Final = {
     GRAPH: Way.POST_FILTERED_WALK,
     IVF: Way.LISTS,
@@ -35,8 +40,9 @@ _WAYS: Final = {
     SQ8_SCAN: Way.SQ8_SCAN,
     TWO_BIT_SCAN: Way.TWO_BIT_SCAN,
 }
-"""The way of each strategy, unless its planner names another."""
+"""The `way` that a profile reports for each strategy, unless the planner names another."""
 _QUERY_VALUES: Final = ("radius", "range_filter")
+"""The search parameters that a profile omits, because they belong to the query instead of the index."""
 
 
 def note_index_search(
@@ -47,7 +53,11 @@ def note_index_search(
     walked: str = "",
     way: Way | None = None,
 ) -> None:
-    """Note that the index was asked for this many candidates for each query, and what a graph has `walked`."""
+    """Record in the request's profile that `index` was searched for `candidates` rows per query.
+
+    For a graph, `walked` names the form of the vectors that the walk compared. `way` overrides the default for the
+    index's type.
+    """
     if (span := open_span()) is None:
         return
     if index.index_type == INTERIM_INDEX and isinstance(index, ExactIndex):
@@ -62,7 +72,7 @@ def note_index_search(
 
 
 def note_scan(strategy: str, query_count: int, vectors: Sized, mask: RowMask | None, way: Way | None = None) -> None:
-    """Note that each query was compared with all passing rows."""
+    """Record in the request's profile that each query was compared with all rows in `mask` (None: all)."""
     if (span := open_span()) is not None:
         _note_strategy(span, strategy, way)
         span.count("scanned", query_count * (len(vectors) if mask is None else mask.count))
@@ -73,12 +83,12 @@ def _strategy_of(index: VectorIndex) -> str:
         return UNVERIFIED_SCAN
     if index.index_type == INTERIM_INDEX and not isinstance(index, ExactIndex):
         return INTERIM
-    other = "exact index" if isinstance(index, ExactIndex) else "index"
-    return next((family for word, family in _FAMILIES.items() if word in index.index_type), other)
+    fallback = "exact index" if isinstance(index, ExactIndex) else "index"
+    return next((family for word, family in _FAMILIES.items() if word in index.index_type), fallback)
 
 
 def _note_strategy(span: Span, strategy: str, way: Way | None) -> None:
-    """Add the strategy and the way to those that the search has used before."""
+    """Append `strategy` and `way` to the profile span's lists, unless they are listed already."""
     way = way or _WAYS.get(strategy, Way.OTHER_INDEX)
     for key, name in (("strategy", strategy), ("way", way.value)):
         earlier = span.details.get(key, name).split(THEN)

@@ -10,13 +10,13 @@ T = TypeVar("T")
 
 
 class BuildProgress:
-    """The share of one build that is done. It stays 0 for index types that report none."""
+    """The progress of one index build. `share()` returns 0 to 1, and stays 0 for index types that report nothing."""
 
     def __init__(self) -> None:
         self.share: Callable[[], float] = float
 
     def run(self, build: Callable[..., T], *arguments: Any) -> T:
-        """Call `build` on this thread, and receive what it passes to `report_progress`."""
+        """Call `build(*arguments)` on this thread, and direct its `report_progress` calls to this object."""
         token = _current.set(self)
         try:
             return build(*arguments)
@@ -28,6 +28,6 @@ _current: ContextVar[BuildProgress | None] = ContextVar("build_progress", defaul
 
 
 def report_progress(share: float | Callable[[], float]) -> None:
-    """Report the share, from 0 to 1, of this thread's build that is done, or a function that reads it."""
+    """Report how much of this thread's index build is done: a share from 0 to 1, or a function that returns one."""
     if (progress := _current.get()) is not None:
         progress.share = share if callable(share) else lambda: share

@@ -1,7 +1,8 @@
 """Range searches: the top k rows between a `radius` and a `range_filter`, on top of any index's top-k plans.
 
 A search for duplicates has a generous limit and few hits. So a search fetches a few of the nearest rows first, and more
-only for the queries that those do not settle.
+only for the queries that are not yet *settled*. A query is settled once it has k hits, or once its results extend
+beyond the radius. Brute force answers the queries that no attempt settles.
 """
 
 from __future__ import annotations
@@ -23,11 +24,17 @@ from elanus.index.scan.range_search import in_range
 from elanus.index.vectors import Vectors
 
 SHALLOW_DEPTHS: Final = (64, 1024)
-"""The numbers of rows that a search with a larger limit fetches first."""
+"""The numbers of nearest rows that a range search with a large limit tries first, before it fetches the top k."""
 SHALLOW_COST_SHARE_MAX: Final = 0.25
-"""Such an attempt is made only if it costs at most this share of the whole top k. A wide range pays for both."""
+"""The most that a range search's first, small attempt may cost, as a share of the full top-k search.
+
+A query with many rows in its range pays for both searches.
+"""
 SHALLOW_HIT_SHARE: Final = 0.25
-"""It settles a query whose range ends within this share of its rows. An index misses mostly rows that rank later."""
+"""The largest share of a small attempt's rows that may lie within the radius if the result is to count as complete.
+
+The rows that an index misses mostly rank near the end of its result.
+"""
 RANGE_FACTORS: Final = (4, 32)
 """The multiples of k that a search with `range_filter` fetches from the index before it falls back to brute force."""
 
@@ -42,7 +49,7 @@ class _Attempt(NamedTuple):
 def plan_range_search(
     planner: IndexPlanner, unbounded: VectorSearchPlan, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan:
-    """Plan a search that has a radius, given the plan that ignores it."""
+    """Plan a search that has a `radius`, given `unbounded`, the plan of the same search without the range."""
     attempts = [] if request.is_exact else _plan_shallow_attempts(planner, unbounded, request, mask)
     if "range_filter" not in request.params:
         attempts.append(_Attempt(request.k, unbounded))
@@ -62,11 +69,15 @@ def plan_range_search(
 def _plan_shallow_attempts(
     planner: IndexPlanner, unbounded: VectorSearchPlan, request: VectorSearch, mask: RowMask | None
 ) -> list[_Attempt]:
-    vectors, attempts = planner.vectors, []
+    vectors = planner.vectors
+    attempts = []
     # The estimate of a scan leaves out the exact scores of its results.
-    result_us = pairs_cost_us(vectors, len(request.queries)) if isinstance(vectors, Vectors) else 0.0
+    if isinstance(vectors, Vectors):
+        result_us = pairs_cost_us(vectors, len(request.queries))
+    else:
+        result_us = 0.0
     allowed_us = SHALLOW_COST_SHARE_MAX * (unbounded.cost_us + result_us * request.k)
-    # Only a walk by slack adapts to queries that its calibration did not foresee, for which IVF would miss most hits.
+    # A walk's slack adapts to queries that the calibration did not foresee. IVF would miss most of their hits.
     may_walk = planner.is_cheaper_for_fewer and request.params.keys() <= NO_EFFORT
     for depth in SHALLOW_DEPTHS:
         if depth <= SHALLOW_COST_SHARE_MAX * request.k:
@@ -79,7 +90,10 @@ def _plan_shallow_attempts(
 
 
 def _search_radius(unbounded: VectorSearchPlan, request: VectorSearch) -> BestRows:
-    """Return those of the top k that are within the radius. A small search would notice `_search_range`'s overhead."""
+    """Run the top-k plan `unbounded`, and replace the rows outside the radius by padding.
+
+    The general `_search_range` gives the same rows, but its overhead is noticeable in a small search.
+    """
     nearest = unbounded.run(request)
     is_outside = ~in_range(nearest.scores, request.metric, request.params)
     nearest.rows[is_outside] = -1
@@ -90,9 +104,12 @@ def _search_radius(unbounded: VectorSearchPlan, request: VectorSearch) -> BestRo
 def _search_range(
     attempts: Sequence[_Attempt], planner: IndexPlanner, mask: RowMask | None, request: VectorSearch
 ) -> BestRows:
-    """Make each attempt for the queries that are left, and scan for those that none has settled."""
-    k, metric, radius = request.k, request.metric, {"radius": request.params["radius"]}
-    result, pending = empty_best_rows(len(request.queries), k, metric), np.arange(len(request.queries))
+    """Run the attempts in turn on the queries whose hits are still incomplete, then use brute force for the rest."""
+    k = request.k
+    metric = request.metric
+    radius = {"radius": request.params["radius"]}
+    result = empty_best_rows(len(request.queries), k, metric)
+    pending = np.arange(len(request.queries))
     for depth, plan in attempts:
         scores, rows = plan.run(request.for_queries(request.queries[pending], depth))
         is_hit = in_range(scores, metric, request.params) & (rows >= 0)

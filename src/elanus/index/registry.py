@@ -1,7 +1,7 @@
 """The registry of index types, and the validation of index definitions and search parameters.
 
-A built-in type needs a module with an `IndexType` and an entry in one of the two tuples; plug-in types come from
-`extensions`. Milvus types that are not supported are listed by name, so that the error can say so.
+A built-in type needs a module with an `IndexType` and an entry in `_FILE_TYPES` or `_OTHER_TYPES`; plug-in types come
+from `extensions`. Milvus types that are not supported are listed by name, so that the error can say so.
 """
 
 from __future__ import annotations
@@ -75,9 +75,12 @@ from elanus.model.segment import IndexFile
 from elanus.model.types import DataType, Metric
 
 INDEX_ROWS_MIN: Final = 1024
-"""Segments with fewer rows get no index file: scanning them is faster."""
+"""The fewest rows for which a segment gets an index file. Smaller segments are faster to scan."""
 NULLABLE_VERSION_OFFSET: Final = 1000
-"""Added to the version of files that omit nulls (`nullable`), so that releases without that support rebuild them."""
+"""The number added to the format version of an index file that omits null rows (`nullable`).
+
+A release that cannot read such a file thus sees an unknown version, and rebuilds the index.
+"""
 
 _FILE_TYPES: Final[tuple[FileIndexType, ...]] = (
     Hnsw(),
@@ -95,6 +98,7 @@ _FILE_TYPES: Final[tuple[FileIndexType, ...]] = (
     SparseInverted(),
     SparseWand(),
 )
+"""The built-in vector index types that build a file."""
 _OTHER_TYPES: Final[tuple[IndexType, ...]] = (
     Auto(),
     FaissFactoryIndex(),
@@ -102,11 +106,12 @@ _OTHER_TYPES: Final[tuple[IndexType, ...]] = (
     BinFlat(),
     *SCALAR_TYPES,
 )
+"""The scalar index types, and the vector index types that build no file or resolve to another type."""
 OFFSET_CACHE: Final = "indexoffsetcache.enabled"
-INDEX_TYPES: Final[Mapping[str, IndexType]] = {one.name.upper(): one for one in (*_FILE_TYPES, *_OTHER_TYPES)}
+INDEX_TYPES: Final[Mapping[str, IndexType]] = {kind.name.upper(): kind for kind in (*_FILE_TYPES, *_OTHER_TYPES)}
 _ALIASES: Final = {"MARISA-TRIE": "TRIE", "": "AUTOINDEX"}
-_BY_FILE: Final = {one.name: one for one in _FILE_TYPES}
-_SCALARS: Final = {one.name: one for one in SCALAR_TYPES}
+_BY_FILE: Final = {kind.name: kind for kind in _FILE_TYPES}
+_SCALARS: Final = {kind.name: kind for kind in SCALAR_TYPES}
 _POSTINGS_TYPES: Final = (SparseInverted.name, SparseWand.name, WORDS)
 
 UNSUPPORTED_INDEX_TYPES: Final[Mapping[str, frozenset[DataType]]] = {"AISAQ": FLOAT_TYPES}
@@ -133,14 +138,14 @@ def find_index_type(name: str) -> IndexType:
             f"invalid parameter[expected=valid index][actual=invalid index type: {name}]: "
             "it needs a GPU, and this server uses none"
         )
-    found = INDEX_TYPES.get(_ALIASES.get(upper, upper))
-    if found is not None:
-        return found
+    built_in = INDEX_TYPES.get(_ALIASES.get(upper, upper))
+    if built_in is not None:
+        return built_in
     if upper in UNSUPPORTED_INDEX_TYPES:
         raise IndexTypeNotServedError(f"index type {name} is not served yet")
-    foreign = find_extension(upper)
-    if foreign is not None:
-        return foreign
+    plugin = find_extension(upper)
+    if plugin is not None:
+        return plugin
     raise IndexParameterError(f"invalid parameter[expected=valid index][actual=invalid index type: {name}]")
 
 
@@ -168,14 +173,14 @@ def validate_definition(params: Mapping[str, str], field: FieldSchema) -> dict[s
 
 
 def ignored_build_parameters(stored: Mapping[str, str]) -> list[str]:
-    """Return the keys of a validated definition that its index type does not use, if the type declares its keys."""
-    declared = {one.name for one in find_index_type(stored["index_type"]).build_parameters}
+    """Return the keys of a validated index definition that its type ignores; none if it declares no parameters."""
+    declared = {parameter.name for parameter in find_index_type(stored["index_type"]).build_parameters}
     common = {"index_type", "metric_type", "dim", "mmap.enabled", "bm25_k1", "bm25_b", OFFSET_CACHE}
     return sorted(stored.keys() - declared - common) if declared else []
 
 
 def plugin_fault(params: Mapping[str, str], field: FieldSchema) -> str:
-    """Return why this process cannot use a stored definition, as without its plug-in, or an empty string."""
+    """Return why this process cannot use a stored index definition, such as a missing plug-in; "" if it can."""
     try:
         resolve(params, field)
     except (IndexParameterError, BadParameterError) as error:
@@ -193,13 +198,15 @@ def validate_search(
 ) -> dict[str, object]:
     """Validate and return the search parameters that the index type uses, dropping unknown keys.
 
-    If `k` is given, a built index must accept them with that k (see `search_refusal`). `index_type` is the
-    definition's; for AUTOINDEX, add `validate_auto_search`. `radius` and `range_filter` are returned as floats. Raises
-    SearchParameterError if a parameter is invalid.
+    If `k` is given, the parameters must also suit that k. `index_type` is the name in the index definition; for
+    AUTOINDEX, the caller adds the result of `validate_auto_search`. `radius` and `range_filter` are returned as floats.
+    Raises SearchParameterError if a parameter is invalid.
     """
     kind = find_index_type(index_type)
-    known = (*kind.search_parameters, *_RANGE_PARAMETERS)
-    checked: dict[str, object] = {one.name: one.check(params[one.name]) for one in known if one.name in params}
+    declared = (*kind.search_parameters, *_RANGE_PARAMETERS)
+    checked: dict[str, object] = {
+        parameter.name: parameter.check(params[parameter.name]) for parameter in declared if parameter.name in params
+    }
     if metric.compares_lists and params.get(TARGET_RECALL) is None:
         with suppress(KeyError, SearchParameterError):  # Earlier releases accepted any value, also beside a target.
             checked[RETRIEVAL_ANN_RATIO.name] = RETRIEVAL_ANN_RATIO.check(params[RETRIEVAL_ANN_RATIO.name])
@@ -218,15 +225,15 @@ def validate_auto_search(
     raised to k by the index.
     """
     checked: dict[str, object] = {}
-    for one in find_index_type(resolve(definition, field).index_type).search_parameters:
+    for parameter in find_index_type(resolve(definition, field).index_type).search_parameters:
         with suppress(SearchParameterError):
-            if one.name in params:
-                checked[one.name] = one.check(params[one.name])
+            if parameter.name in params:
+                checked[parameter.name] = parameter.check(params[parameter.name])
     return checked
 
 
 def search_refusal(index_type: str, params: SearchParams, k: int) -> str:
-    """Return why a built index of this type rejects these validated parameters with this k, or an empty string."""
+    """Return the error message with which an index type rejects validated `params` for a top-k search, or ""."""
     try:
         find_index_type(index_type).check_search(params, k)
     except SearchParameterError as error:
@@ -238,8 +245,8 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools |
     """Build an index over `vectors` (see `contract.FileIndexType`) and return its file as consecutive buffers.
 
     Only the `non_null` rows (None: all) are indexed, unless the type `answers_alone`. Vector arrays carry their own
-    null mask. This takes seconds per ten thousand rows, on up to `threads` cores. Raises IndexBuildError for any
-    untyped error from the index type or its library.
+    null mask. A build takes seconds per ten thousand rows, on up to `threads` cores. Raises IndexBuildError in place of
+    any exception, other than an ElanusError, from the index type or its library.
     """
     kind = _file_type(resolved.index_type)
     if resolved.index_type not in _BY_FILE:
@@ -258,19 +265,19 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools |
 
 
 def build_scalar(definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-    """Build a scalar index and return its file as consecutive buffers. Raises IndexBuildError like `build`."""
+    """Build a scalar index and return its file as consecutive buffers. Raises IndexBuildError if the build fails."""
     kind = _SCALARS[resolve(definition.params, field).index_type]
     with as_build_error(kind.name):
         return kind.build(definition, field, column)
 
 
 def is_scalar(index_type: str) -> bool:
-    """Return whether this is a scalar index type, which serves filters."""
+    """Return whether `index_type` names a scalar index, which serves filters."""
     return index_type in _SCALARS
 
 
 def load_scalar(index_type: str, data: memoryview, in_memory: bool = False) -> ScalarIndex:
-    """Open a scalar index from a mapped file, like `load`."""
+    """Open a scalar index from a mapped file. Nothing is copied unless `in_memory` is set."""
     return _SCALARS[index_type].load(copy_to_heap(data) if in_memory else data)
 
 
@@ -282,8 +289,8 @@ def file_version(index_type: str, *, has_nulls: bool = False) -> int:
         return 0
     if kind is None:
         return 0
-    leaves_out = has_nulls and not is_scalar(index_type) and not answers_alone(index_type)
-    return kind.file_version + (NULLABLE_VERSION_OFFSET if leaves_out else 0)
+    omits_nulls = has_nulls and not is_scalar(index_type) and not answers_alone(index_type)
+    return kind.file_version + (NULLABLE_VERSION_OFFSET if omits_nulls else 0)
 
 
 def is_readable(file: IndexFile) -> bool:
@@ -299,7 +306,7 @@ def is_readable(file: IndexFile) -> bool:
 
 
 def has_compressed_postings(file: IndexFile) -> bool:
-    """Return whether this is a file of `inverted_index.text_format`."""
+    """Return whether an index file holds postings in the compressed format of `inverted_index.text_format`."""
     return file.version == COMPRESSED_VERSION and file.resolved_type in _POSTINGS_TYPES
 
 
@@ -309,7 +316,7 @@ def resident_bytes(index_type: str, file_bytes: int, params: Mapping[str, str]) 
 
 
 def streamed_build_bytes(resolved: ResolvedIndex, field: FieldSchema, row_count: int) -> int | None:
-    """Estimate the memory of a build that streams the field's mapped vectors; None if the build copies them."""
+    """Estimate the bytes of memory for an index build that streams the mapped vectors; None if it cannot stream."""
     kind = _BY_FILE.get(resolved.index_type)
     if not isinstance(kind, IvfType) or field.data_type is not DataType.FLOAT_VECTOR or field.nullable:
         return None
@@ -317,21 +324,32 @@ def streamed_build_bytes(resolved: ResolvedIndex, field: FieldSchema, row_count:
 
 
 def builds_in_place(index_type: str) -> bool:
-    """Return whether this index type's build accepts `OwnVectors`. Plug-in types need not declare it."""
+    """Return whether an index type's build may overwrite its input (`OwnVectors`).
+
+    The default for plug-ins is False.
+    """
     return bool(getattr(find_index_type(index_type), "builds_in_place", False))
 
 
 def starts_from_base(index_type: str) -> bool:
-    """Return whether this index type's build uses `ResolvedIndex.base`. Plug-in types need not declare it."""
+    """Return whether an index type's build can start from a replaced segment's index.
+
+    The default for plug-ins is False.
+    """
     return bool(getattr(find_index_type(index_type), "starts_from_base", False))
 
 
 def read_reusable_efforts(resolved: ResolvedIndex, parts: Sequence[memoryview]) -> tuple[Effort, ...]:
-    """Return what a file from `build` offers the next build as `ResolvedIndex.similar_efforts`."""
+    """Return the calibration points of a newly built index file, if the build of a similar segment may reuse them.
+
+    Only IVF types reuse points, and only if fewer candidates than rows are enough. Otherwise the result is empty.
+    """
     if not isinstance(_BY_FILE.get(resolved.index_type), IvfType):
         return ()
     trailer = read_trailer(parts[-1])
-    return trailer.efforts if all(point.candidates < trailer.row_count for point in trailer.efforts) else ()
+    if all(point.candidates < trailer.row_count for point in trailer.efforts):
+        return trailer.efforts
+    return ()
 
 
 def answers_alone(index_type: str) -> bool:
@@ -362,11 +380,13 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
         return ScanOnlyIndex(trailer, len(data))
     if is_vector_array_index(trailer):
         return VectorArrayIndex(data, open_one)
-    return NullableIndex(data, open_one) if is_nullable_index(trailer) else open_one(data)
+    if is_nullable_index(trailer):
+        return NullableIndex(data, open_one)
+    return open_one(data)
 
 
 def has_blocks(index: IndexFile) -> bool:
-    """Return whether `open_blocks` can leave most of this index's file to the searches that read it."""
+    """Return whether an index file can be opened unfetched, so that searches fetch only the blocks they read."""
     if index.code_bytes:
         return True
     if index.resolved_type in _POSTINGS_TYPES:
@@ -375,9 +395,9 @@ def has_blocks(index: IndexFile) -> bool:
 
 
 def open_blocks(index: IndexFile, data: memoryview, blocks: FileBlocks) -> VectorIndex | ScalarIndex | ColdForm:
-    """Open an index that `has_blocks`, from a file of which only the trailer is verified.
+    """Open an index from a file of which only the trailer is verified. `has_blocks(index)` must be true.
 
-    Raises CorruptedError and CacheMissError, and so may its searches.
+    Raises CorruptedError and CacheMissError, and so may the index's searches.
     """
     if index.code_bytes:
         return ColdGraph(data, blocks, load)
@@ -390,7 +410,10 @@ def open_blocks(index: IndexFile, data: memoryview, blocks: FileBlocks) -> Vecto
 
 
 def open_vector_blocks(data: memoryview, blocks: FileBlocks) -> VectorIndex:
-    """Like `load`, for a file of which only the trailer is verified. Raises like `open_blocks`."""
+    """Open a vector index from a mapped file of which only the trailer is verified.
+
+    Raises CorruptedError and CacheMissError, and so may the index's searches.
+    """
     trailer = read_trailer(data)
     if is_nullable_index(trailer):
         inner, _ = split_nested(data, trailer)
@@ -401,18 +424,22 @@ def open_vector_blocks(data: memoryview, blocks: FileBlocks) -> VectorIndex:
     if SCAN_ONLY in trailer.params or is_vector_array_index(trailer) or not isinstance(kind, BlockIndexType):
         blocks.verify(0, len(data))
         return load(data)
-    open_own: Callable[[], VectorIndex] = partial(kind.open_blocks, strip_frame(data), blocks)
-    return open_own() if trailer.index_type in _BY_FILE else load_plugin_index(trailer.index_type, open_own)
+    open_index: Callable[[], VectorIndex] = partial(kind.open_blocks, strip_frame(data), blocks)
+    if trailer.index_type in _BY_FILE:
+        return open_index()
+    return load_plugin_index(trailer.index_type, open_index)
 
 
 def open_as_missing(data: memoryview) -> VectorIndex | None:
-    """Return a stand-in for an index that does not load, with which its segment is scanned; None for vector arrays."""
+    """Return a placeholder for an index that failed to load, which makes searches scan; None for vector arrays."""
     trailer = read_trailer(data)
-    return None if is_vector_array_index(trailer) else ScanOnlyIndex(trailer, len(data))
+    if is_vector_array_index(trailer):
+        return None
+    return ScanOnlyIndex(trailer, len(data))
 
 
 def reads_whole_column(index: VectorIndex | ScalarIndex | ColdForm) -> bool:
-    """Return whether the index is fastest once all of its field's vectors are verified, since it then may read any."""
+    """Return whether the index's fastest search reads vectors at random, and so needs the whole column verified."""
     return isinstance(index, ColdGraph) or as_planning(index).reads_whole_column
 
 
@@ -422,7 +449,7 @@ def is_disk_index(index_type: str) -> bool:
 
 
 def _find_for(name: str, field: FieldSchema) -> IndexType:
-    """Find an index type. If it is both unsupported and unsuitable for the field, report the latter."""
+    """Return the index type `name`. If it is unsupported and also unsuitable for `field`, the error says unsuitable."""
     fitting = UNSUPPORTED_INDEX_TYPES.get(name.upper())
     if fitting is not None and field.data_type not in fitting:
         raise IndexParameterError(f"data type {field.data_type.label} can't build with this index {name}")
@@ -430,10 +457,10 @@ def _find_for(name: str, field: FieldSchema) -> IndexType:
 
 
 def _file_type(name: str) -> FileIndexType:
-    found = _BY_FILE.get(name) or find_extension(name.upper())
-    if found is None:
+    kind = _BY_FILE.get(name) or find_extension(name.upper())
+    if kind is None:
         raise InvariantError(f"index type {name} has no file")
-    return found
+    return kind
 
 
 def metrics_of(kind: IndexType, data_type: DataType) -> frozenset[Metric]:
@@ -470,7 +497,10 @@ def _checked_metric(kind: IndexType, params: Mapping[str, str], field: FieldSche
 def _checked_list_metric(metric: str, field: FieldSchema) -> str:
     """Return `metric` if it fits the element type of the vector array `field`. Raises IndexParameterError otherwise."""
     is_binary = field.vector_type is DataType.BINARY_VECTOR
-    supported = BINARY_LIST_METRICS | {Metric.HAMMING, Metric.JACCARD} if is_binary else MULTI_METRICS | FLOAT_METRICS
+    if is_binary:
+        supported = BINARY_LIST_METRICS | {Metric.HAMMING, Metric.JACCARD}
+    else:
+        supported = MULTI_METRICS | FLOAT_METRICS
     if metric not in supported:
         raise IndexParameterError(
             f"metric type {metric} not found or not supported, supported: [{' '.join(sorted(supported))}]"
@@ -509,7 +539,7 @@ def check_index_properties(index_type: str, params: Mapping[str, str]) -> None:
 
 
 def check_mmap(index_type: str, value: str) -> None:
-    """Raise `IndexParameterError` unless a definition of that type may have this value of `mmap.enabled`."""
+    """Raise `IndexParameterError` unless `value` is a valid setting of `mmap.enabled` for `index_type`."""
     kind = find_index_type(index_type)
     if value.lower() not in ("true", "false"):
         raise IndexParameterError(f"invalid mmap.enabled value: {value}, expected: true, false")
@@ -518,14 +548,15 @@ def check_mmap(index_type: str, value: str) -> None:
 
 
 def _check_range(metric: Metric, params: SearchParams) -> None:
-    radius, inner = params.get("radius"), params.get("range_filter")
-    if not isinstance(radius, float) or not isinstance(inner, float):
+    radius = params.get("radius")
+    range_filter = params.get("range_filter")
+    if not isinstance(radius, float) or not isinstance(range_filter, float):
         return
-    if metric.larger_is_better and inner <= radius:
+    if metric.larger_is_better and range_filter <= radius:
         raise SearchParameterError(
-            f"metric type ({metric}), range_filter({inner:g}) must be greater than radius({radius:g})"
+            f"metric type ({metric}), range_filter({range_filter:g}) must be greater than radius({radius:g})"
         )
-    if not metric.larger_is_better and inner >= radius:
+    if not metric.larger_is_better and range_filter >= radius:
         raise SearchParameterError(
-            f"metric type ({metric}), range_filter({inner:g}) must be less than radius({radius:g})"
+            f"metric type ({metric}), range_filter({range_filter:g}) must be less than radius({radius:g})"
         )

@@ -3,6 +3,10 @@
 Rescoring each segment's candidates would read from disk in proportion to the number of segments. Instead, each segment
 only estimates scores from its codes (`Estimator`), and one collector reads the candidates that can be in the overall
 top k. How far an estimate may be off is measured on the rows read so far, so poor codes cost reads instead of recall.
+
+For each query, the collector first reads the candidates with the best estimates. It then reads every candidate whose
+estimate, plus the largest error seen, reaches the k-th best exact score, and repeats until none is left. If a segment's
+last candidate comes close to that score, the segment is asked for more candidates.
 """
 
 from __future__ import annotations
@@ -23,23 +27,47 @@ from elanus.index.vectors import BLOCK_FLOATS, Vectors
 from elanus.model.types import Metric
 
 READ_ROW_US: Final = 20.0
-"""The cost of reading one vector from a solid-state disk, among many concurrent reads."""
+"""The cost of reading one vector from a solid-state disk, among many concurrent reads, in microseconds."""
 FIRST_ROWS_PER_HIT: Final = 2
+"""The number of candidates per requested hit that the first round of rescoring reads."""
 FIRST_ROWS_MIN: Final = 32
-"""Enough rows that their largest error is rarely exceeded."""
+"""The fewest candidates that the first round of rescoring reads.
+
+It is enough that later rows rarely have a larger estimation error than the largest one seen.
+"""
 DEEPENING_ERROR_SHARE: Final = 0.5
-"""A column is asked for more candidates if its last one is within this share of the largest error of the k-th best."""
-NEAR_COPY_ERROR_SHARE, NEAR_COPY_BIAS_SHARE = 1 / 16, 1 / 2
-"""Rows are near-copies if their scores differ by less than these shares of the largest error, or of the mean one."""
+"""How near a segment's last candidate must be to the k-th best score for the segment to be searched deeper.
+
+The unit is the largest estimation error seen.
+"""
+NEAR_COPY_ERROR_SHARE: Final = 1 / 16
+"""The spread of exact scores below which rows count as near-duplicates, as a share of the largest estimation error."""
+NEAR_COPY_BIAS_SHARE: Final = 1 / 2
+"""The spread of exact scores below which rows count as near-duplicates, as a share of the mean estimation error."""
 NEAR_COPY_ERROR_FACTOR: Final = 3
-"""Their estimates differ only by their errors, so the unread ones are off by more than any that was measured."""
+"""The factor on the largest estimation error seen, when the candidates are near-duplicates.
+
+The estimates of such rows differ only by their errors, so the unread rows are off by more than any row read.
+"""
 DEPTH_GROWTH: Final = 3
-DEPTH_FACTOR_MAX, DEPTH_MAX = 27, 50_000
-"""The codes have failed a query that needs more than this multiple of k, or than this many rows."""
+"""The factor by which the k requested from a segment grows each time that rescoring needs more candidates."""
+DEPTH_FACTOR_MAX: Final = 27
+"""The largest k that rescoring requests from a segment by quantized scores, as a multiple of the search's k.
+
+A query that needs more shows that the scores are too inaccurate, and the segment finds its top k without them.
+"""
+DEPTH_MAX: Final = 50_000
+"""The largest k that rescoring requests from a segment by quantized scores, in rows.
+
+A query that needs more shows that the scores are too inaccurate, and the segment finds its top k without them.
+"""
 
 
 class EstimatedRows(NamedTuple):
-    """A column's candidates for each query's top `depth`, and its `Estimator.search_deeper` if it has more rows."""
+    """One segment's candidates for each query's top `depth`, with estimated scores, and the column that rescores them.
+
+    `search_deeper` fetches more candidates. It is None if all passing rows are candidates already.
+    """
 
     column: Vectors
     best: BestRows
@@ -48,7 +76,7 @@ class EstimatedRows(NamedTuple):
 
     @classmethod
     def of(cls, estimator: Estimator, best: BestRows, request: VectorSearch, mask: RowMask | None) -> EstimatedRows:
-        """Wrap the result of an estimator's plan for this search."""
+        """Wrap `best`, the candidates that `estimator` found for `request` among the rows in `mask`."""
         passing = len(estimator.stored) if mask is None else mask.count
         if best.rows.shape[1] >= passing:
             return cls(estimator.stored, best)
@@ -60,7 +88,7 @@ class EstimatedRows(NamedTuple):
 
 
 class RescoredRows(NamedTuple):
-    """Rows of several columns with their exact scores, in no order. `owners` has the position of each row's column."""
+    """Rows of several columns with exact scores, in no order. `owners` gives the index of each row's column."""
 
     owners: Rows
     rows: Rows
@@ -68,14 +96,14 @@ class RescoredRows(NamedTuple):
 
 
 def plan_rescored(estimator: Estimator, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
-    """Plan a top-k search of one column alone: its estimates, and then their rescoring."""
+    """Plan a top-k search of a single column that finds candidates by quantized scores and then rescores them."""
     estimate = estimator.plan(request, mask)
 
     def run(search: VectorSearch) -> BestRows:
         estimated = EstimatedRows.of(estimator, estimate.run(search), search, mask)
         rescored = rescore_queries([estimated], search.queries, search.k, search.metric)
-        lines = [best_of(line.scores, line.rows, search.k, search.metric) for line in rescored]
-        return BestRows(*map(np.concatenate, zip(*lines, strict=True)))
+        results = [best_of(query_rows.scores, query_rows.rows, search.k, search.metric) for query_rows in rescored]
+        return BestRows(*map(np.concatenate, zip(*results, strict=True)))
 
     return VectorSearchPlan(estimate.cost_us + READ_ROW_US * _count_first_rows(request.k) * len(request.queries), run)
 
@@ -92,17 +120,25 @@ def _count_first_rows(k: int) -> int:
 
 
 def _measure_spread(ascending: Floats, k: int) -> float:
-    """Return the range of the scores that follow the best ones; infinite if they are too few to tell."""
+    """Return the range of the exact scores from the k-th best down to the last of the first round's rows.
+
+    `ascending` has the best score last. A k below 10 counts as 10. The result is infinite if there are too few scores.
+    """
     best_count = max(k, RANKS[0])
     following = ascending[-_count_first_rows(k) : 1 - best_count]
-    return float(following[-1] - following[0]) if 2 * len(following) > best_count else math.inf
+    if 2 * len(following) > best_count:
+        return float(following[-1] - following[0])
+    return math.inf
 
 
 class _QueryRescorer:
-    """The candidates of one query. All scores are multiplied by `_sign`, so that larger is better."""
+    """Rescores one query's candidates from all columns. Scores are multiplied by `_sign`, so that larger is better."""
 
     def __init__(self, estimates: Sequence[EstimatedRows], line: int, query: Floats, k: int, metric: Metric) -> None:
-        self._estimates, self._query, self._k, self._metric = estimates, query, k, metric
+        self._estimates = estimates
+        self._query = query
+        self._k = k
+        self._metric = metric
         self._sign = np.float32(1 if metric.larger_is_better else -1)
         widths = np.array([estimated.best.rows.shape[1] for estimated in estimates])
         ends = widths.cumsum()
@@ -113,24 +149,29 @@ class _QueryRescorer:
         self._guesses[~self._is_unread] = -np.inf
         self._firsts = ends - widths
         self._frontiers = self._guesses[ends - 1]
-        """By column, the best estimate that a row which is no candidate may have."""
+        """For each column, the best estimated score that a row outside its candidates can have."""
         self._depths = [estimated.depth for estimated in estimates]
 
     def run(self) -> RescoredRows:
-        k, first_count = self._k, _count_first_rows(self._k)
+        k = self._k
+        first_count = _count_first_rows(self._k)
         self._deepen(np.sort(self._guesses)[-k:][0])
         # Each column's best candidate is read too, in case its codes are worse than the others'.
         is_due = np.zeros(len(self._rows), np.bool_)
         is_due[np.argsort(-self._guesses)[:first_count]] = is_due[self._firsts] = True
-        read, exact, cutoff = np.empty(0, np.int64), np.empty(0, np.float32), np.float32(0)
+        read = np.empty(0, np.int64)
+        exact = np.empty(0, np.float32)
+        cutoff = np.float32(0)
         while len(due := np.flatnonzero(is_due & self._is_unread)):
             due = due[self._owners[due].argsort(kind="stable")]
-            read, exact = np.concatenate((read, due)), np.concatenate((exact, self._read(due)))
+            read = np.concatenate((read, due))
+            exact = np.concatenate((exact, self._read(due)))
             ascending = np.sort(exact)
             cutoff = ascending[-k:][0]
             with np.errstate(invalid="ignore"):  # Scores that overflowed rule nothing out.
                 errors = exact - self._guesses[read]
-                error, bias = np.abs(errors).max(), max(errors.sum() / len(errors), 0)
+                error = np.abs(errors).max()
+                bias = max(errors.sum() / len(errors), 0)
                 if _measure_spread(ascending, k) < max(NEAR_COPY_ERROR_SHARE * error, NEAR_COPY_BIAS_SHARE * bias):
                     error *= NEAR_COPY_ERROR_FACTOR
                 has_copies = bool(np.count_nonzero(exact == cutoff) > FIRST_ROWS_MIN)
@@ -140,20 +181,22 @@ class _QueryRescorer:
         return RescoredRows(self._owners[read[is_best]], self._rows[read[is_best]], self._sign * exact[is_best])
 
     def _read(self, due: Rows) -> Floats:
-        """Return the exact scores of these candidates, which are in the order of their columns."""
+        """Return the exact scores of the candidates at the positions `due`, which must be sorted by column."""
         self._is_unread[due] = False
         columns = [estimated.column for estimated in self._estimates]
         bounds = self._owners[due].searchsorted(np.arange(len(columns) + 1))
         return self._sign * _score(columns, self._rows[due], bounds, self._query, self._metric)
 
     def _deepen(self, threshold: np.float32, *, has_copies: bool = False) -> None:
-        """Add candidates of the columns whose other rows may have an estimate of at least `threshold`.
+        """Fetch more candidates from each column whose remaining rows may have an estimate of at least `threshold`.
 
-        If many copies tie with the k-th best row, they and not the codes have filled the candidates.
+        `has_copies` says that many rows tie with the k-th best. Duplicates, not inaccurate codes, have then filled the
+        candidates, so a column that reaches the depth limit is not searched again.
         """
         k = self._k
         for owner in np.flatnonzero(self._frontiers >= threshold).tolist():
-            search_deeper, depth = self._estimates[owner].search_deeper, self._depths[owner]
+            search_deeper = self._estimates[owner].search_deeper
+            depth = self._depths[owner]
             depth = self._depths[owner] = k if depth < k else DEPTH_GROWTH * max(depth, RANKS[0])
             have_codes_failed = depth > min(DEPTH_FACTOR_MAX * max(k, RANKS[0]), DEPTH_MAX)
             self._frontiers[owner] = np.nan
@@ -175,13 +218,17 @@ class _QueryRescorer:
 
 
 def _score(columns: Sequence[Vectors], rows: Rows, bounds: Rows, query: Floats, metric: Metric) -> Floats:
-    """Return the exact scores of rows, of which column i has `bounds[i]:bounds[i + 1]`. The reads overlap."""
-    parts, step = [], max(1, 4 * BLOCK_FLOATS // len(query))
+    """Return the exact scores of `rows`, where `rows[bounds[i]:bounds[i + 1]]` belong to `columns[i]`.
+
+    The rows are prefetched together, so that their disk reads run concurrently.
+    """
+    parts = []
+    step = max(1, 4 * BLOCK_FLOATS // len(query))
     for first in range(0, len(rows), step):
         spans = zip(columns, pairwise(bounds.clip(first, first + step).tolist()), strict=True)
         reads = [(column, rows[start:stop]) for column, (start, stop) in spans if start < stop]
         map_gathering_misses(lambda read: read[0].prefetch(read[1]), reads)
-        vectors = Vectors(np.concatenate([column.take(some) for column, some in reads]))
+        vectors = Vectors(np.concatenate([column.take(column_rows) for column, column_rows in reads]))
         parts.append(score_all(vectors, query, metric, np.arange(len(vectors))))
     worst = -np.inf if metric.larger_is_better else np.inf
     return np.nan_to_num(np.concatenate(parts), nan=worst, posinf=np.inf, neginf=-np.inf)

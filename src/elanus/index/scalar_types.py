@@ -1,8 +1,8 @@
 """The scalar index types, with Milvus's rules on which field types each accepts.
 
 The names map to only a few structures; most use sorted distinct values with the rows of each (`scalars.inverted`). A
-scan of the column returns the same rows, so an index affects only speed. The one exception applies to all rows, indexed
-or not: with a cast function, numeric strings are compared as numbers (`model.index.CastPath`).
+scan of the column returns the same rows, so an index affects only speed. The one exception is an index with a cast
+function: it makes numeric strings compare as numbers, in indexed and unindexed rows alike (`model.index.CastPath`).
 """
 
 from __future__ import annotations
@@ -33,8 +33,9 @@ from elanus.model.types import DataType
 
 CAST_TYPES: Final = frozenset({"BOOL", "DOUBLE", "VARCHAR", "ARRAY_BOOL", "ARRAY_DOUBLE", "ARRAY_VARCHAR", "JSON"})
 WHOLE: Final = "JSON"
-"""The cast type that indexes everything below a path."""
+"""The `json_cast_type` that indexes every value below a JSON path."""
 CAST_FUNCTIONS: Final = {"STRING_TO_DOUBLE": "DOUBLE"}
+"""The `json_cast_type` that each `json_cast_function` requires."""
 INTEGERS: Final = frozenset({DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64})
 NUMBERS: Final = INTEGERS | {DataType.FLOAT, DataType.DOUBLE}
 
@@ -55,10 +56,10 @@ class ScalarType(Declaration):
 
 
 class PagedType(ScalarType):
-    """The base class of the types whose keys are stored in pages."""
+    """The base class of scalar index types that store their keys in pages, so that a lookup fetches only its pages."""
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> ScalarIndex:
-        """Implement `contract.BlockIndexType`."""
+        """Open a file of which only the trailer is verified. Lookups fetch and verify the pages that they read."""
         return open_key_pages(data, blocks)
 
 
@@ -80,7 +81,7 @@ class Inverted(PagedType):
             )
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-        """Build a flattened document index for the JSON cast, otherwise an inverted index."""
+        """Build an index of whole documents if `json_cast_type` is JSON, and otherwise an inverted index of values."""
         if is_default_index(definition.index_id):
             return build_default_index(field, column)
         if field.data_type is DataType.JSON and _cast_name(definition) == WHOLE:
@@ -229,17 +230,19 @@ class TextMatchIndexType(ScalarType):
         return TextPostings(data) if is_compressed(data) else TextMatchIndex(data)
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> ScalarIndex:
-        """Implement `contract.BlockIndexType`, for compressed postings."""
+        """Open a file of compressed postings of which only the trailer is verified. Lookups verify what they read."""
         return TextPostings(data, blocks)
 
 
 SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), FmIndex(), RTree(), TextMatchIndexType())
-_BY_NAME: Final = {one.name: one for one in SCALAR_TYPES}
+_BY_NAME: Final = {kind.name: kind for kind in SCALAR_TYPES}
 
 
 def open_key_pages(data: memoryview, verifier: FileBlocks) -> ScalarIndex:
     """Open a file of which only the trailer is verified. Its lookups verify, and so fetch, only what they read."""
-    return DocumentIndex(data, verifier) if is_of_documents(data) else KeyedIndex(data, verifier)
+    if is_of_documents(data):
+        return DocumentIndex(data, verifier)
+    return KeyedIndex(data, verifier)
 
 
 def auto_scalar(field: FieldSchema) -> ScalarType:
@@ -275,7 +278,9 @@ def _cast_name(definition: IndexDefinition) -> str:
 
 
 def _value_type(field: FieldSchema) -> DataType:
-    return field.element_type if field.data_type is DataType.ARRAY else field.data_type
+    if field.data_type is DataType.ARRAY:
+        return field.element_type
+    return field.data_type
 
 
 def _is_cast_path(params: Mapping[str, str], field: FieldSchema) -> bool:

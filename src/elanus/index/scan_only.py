@@ -18,8 +18,9 @@ from elanus.index.scan.brute_force import empty_best_rows
 from elanus.model.types import Metric
 
 SCAN_ONLY: Final = "scan_only"
+"""The trailer parameter that marks an index file without a search structure."""
 SQUARE_MAX: Final = float(np.finfo(np.float32).max) / 4
-"""The squared distance between two vectors with at most this squared norm is finite."""
+"""The largest squared norm at which the squared distance between two vectors is sure to fit into float32."""
 
 
 def overflows(resolved: ResolvedIndex, vectors: Any) -> bool:
@@ -32,13 +33,13 @@ def overflows(resolved: ResolvedIndex, vectors: Any) -> bool:
 
 
 def build_scan_only(resolved: ResolvedIndex, row_count: int, dimension: int) -> Sequence[memoryview]:
-    """Return the parts of the file, which is only a trailer."""
+    """Return an index file that consists only of a trailer, and makes every search scan the segment."""
     metric = resolved.metric or Metric.L2
     return write_parts((), Trailer(resolved.index_type, metric, row_count, dimension, {SCAN_ONLY: 1}))
 
 
 class ScanOnlyIndex:
-    """Implements `contract.VectorIndex` for such a file."""
+    """A vector index without a search structure. Its cost is infinite, so the planner always scans instead."""
 
     scores_exactly = True
 

@@ -1,4 +1,9 @@
-"""Builds a vector index as a segment stores it. Data nodes, `elanus tune` and the benchmarks share this."""
+"""Builds a vector index file in the form that a segment stores.
+
+Unlike `registry.build`, it relies on the segment's column: a graph may leave its vectors there, and gets quantized
+codes that serve searches until the file is cached. Data nodes, `elanus tune` and the benchmarks all build through this
+module, so they produce the same files.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,12 @@ from elanus.model.types import DataType
 
 
 class BuiltIndex(NamedTuple):
-    """An index file as consecutive buffers, and what its `IndexFile` records of it."""
+    """An index file as consecutive buffers, with the format version and section sizes that the manifest records.
+
+    `code_bytes` is the size of the codes that serve searches until a graph's file is cached. `two_bit_bytes` is the
+    size of the codes that are walked only when the files exceed memory, and `walked_bytes` the size of all links and
+    codes that such a walk reads.
+    """
 
     parts: list[memoryview]
     version: int
@@ -32,7 +42,7 @@ class BuiltIndex(NamedTuple):
 
     @property
     def searched_bytes(self) -> int:
-        """The size of what searches in memory read of the file."""
+        """The bytes of the index file that searches read when everything fits in memory."""
         return sum(part.nbytes for part in self.parts) - self.code_bytes - self.two_bit_bytes
 
 
@@ -45,7 +55,11 @@ def build_for_segment(
     data_type: DataType = DataType.FLOAT_VECTOR,
     allows_column_graph: bool = True,
 ) -> BuiltIndex:
-    """Like `registry.build`, for searches that have the column, whose stored type is `data_type`."""
+    """Build a segment's vector index file on up to `threads` cores, over the rows in `non_null` (None: all).
+
+    Searches will also have the segment's column, whose stored type is `data_type`. With `allows_column_graph`, a graph
+    may therefore omit the vectors from its file.
+    """
     threads = LONG_WORK.limit_threads(threads)
     is_column_graph = allows_column_graph and gets_column_graph(resolved, vectors, non_null)
     cold_codes = build_cold_codes(replace(resolved, index_type=Hnsw.name) if is_column_graph else resolved, vectors)
@@ -66,7 +80,7 @@ def build_for_segment(
 
 
 def _measure_walk(file: Sequence[memoryview]) -> tuple[int, int]:
-    """Return the size of a graph's two-bit codes, and that of all that a walk beyond memory reads."""
+    """Return two sizes in bytes: a graph file's two-bit codes, and all sections that a walk from disk reads."""
     trailer = read_trailer(file[-1])
     codes = trailer.sections.get(WALK_CODES)
     ranges = find_walked_ranges(trailer, sum(part.nbytes for part in file))

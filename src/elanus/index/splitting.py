@@ -1,7 +1,8 @@
 """Splits a planned search into parts for several threads, by its queries or, for a scan, by its rows.
 
-Each part must be worth a hand-off, and all together may cost little more than the whole. A part of the queries repeats
-a scan's pass over the rows, and a part of the rows repeats the exact scores of a top k. The parts keep the plan.
+Each part must be large enough to pay for handing it to a thread, and the parts together may cost little more than the
+unsplit search. Splitting repeats work: by queries, each part makes its own pass over the rows; by rows, each part
+scores its own top k exactly. All parts run the original plan, so splitting never switches between index and scan.
 """
 
 from __future__ import annotations
@@ -18,22 +19,24 @@ from elanus.index.plans import Scan, VectorSearch, VectorSearchPlan
 from elanus.index.scan.brute_force import RowPart, merge_best_rows
 
 REPEATED_SHARE_MAX: Final = 0.15
-"""The work that the further parts repeat, over that of the whole."""
+"""The most work that splitting a search may add, as a share of the unsplit search's cost."""
 
 
 class SplitSearch(NamedTuple):
-    """The calls that search the parts on any threads, and the function that joins their results."""
+    """A search in parts: `calls` may run on any threads, and `join` combines their results."""
 
     calls: list[Callable[[], BestRows]]
     join: Callable[[Sequence[BestRows]], BestRows]
 
 
 def split_search(plan: VectorSearchPlan, request: VectorSearch, threads: int, idle_threads: int) -> SplitSearch | None:
-    """Split a search into as many parts as pay, or return None if that is one.
+    """Split a search into up to `threads` parts, or return None if splitting does not pay.
 
-    Only a scan's parts follow `idle_threads`: an index's hits may depend on the batch, and must not depend on the load.
+    Only a scan is also limited by `idle_threads`. An index's hits may depend on how queries are batched, and must not
+    vary with the server's load.
     """
-    scan, query_count = plan.run, len(request.queries)
+    scan = plan.run
+    query_count = len(request.queries)
     count_max = min(threads, count_hand_offs(plan.cost_us))
     if not isinstance(scan, Scan):
         return _split_queries(plan, request, min(count_max, query_count))

@@ -1,4 +1,4 @@
-"""Chooses the planner for the state of a segment's vector field. This is the only place where state decides a way.
+"""Chooses the planner for the state of a segment's vector field. No other module chooses a way by state.
 
 A planner then compares costs, and may rely on its state: the planners of the graph kernel, for example, assume that the
 kernel is compiled. When each index chose its planner and each planner checked readiness, nobody could tell which search
@@ -24,7 +24,7 @@ _INTERIM_WAYS: Final = KernelWays(Way.INTERIM_WALK, Way.INTERIM_SQ8_SCAN)
 
 
 def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> SegmentState:
-    """Return the state of a field that has these vectors and this index, which may be an interim one."""
+    """Return the state of a segment's vector field, from its column and its index: built, interim or None."""
     if index is None:
         return SegmentState.UNINDEXED
     if index.index_type == UNVERIFIED_INDEX:
@@ -44,7 +44,10 @@ def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> S
 
 
 def choose_planner(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> IndexPlanner:
-    """Return the planner for the field's state. If it `is_provisional`, choose again for the next search."""
+    """Return the planner for the current state of a segment's vector field.
+
+    If the planner `is_provisional`, the caller must choose again for the next search.
+    """
     if not isinstance(index, KernelSearchable):
         return as_planning(index).planner(vectors)
     graph = cast("KernelIndex", index)

@@ -1,8 +1,8 @@
 """Compares index types on a sample of a collection, and chooses one for a recall, latency or memory target.
 
 Each candidate is built and searched with the server's own code. Its figures are then scaled from the sample to a full
-segment: memory with the rows, and latency with their logarithm for a graph, their square root for IVF, and their number
-for a scan. The whole collection costs that for each of its segments.
+segment: memory grows with the row count n, and latency with log(n) for a graph, sqrt(n) for IVF, and n for a scan. The
+collection's figures are a segment's times the number of segments.
 """
 
 from __future__ import annotations
@@ -30,31 +30,34 @@ from elanus.model.types import Metric
 
 FLAT: Final = "FLAT"
 CANDIDATES: Final = ("HNSW", "HNSW_SQ", "IVF_FLAT", "IVF_SQ8", "SCANN", "IVF_RABITQ", FLAT)
+"""The index types that tuning compares."""
 EFFORTS: Final = tuple(2 ** (step / 2) for step in range(-6, 9))
 """The multiples of the calibrated search parameters that are measured."""
 RECALL_MAX: Final = 0.998
-"""Higher efforts are not measured once this is reached."""
+"""The recall at which tuning stops trying wider searches of an index."""
 TIE_TOLERANCE: Final = 1e-6
+"""The relative difference below which a hit's score counts as tied with the k-th true score."""
 SEGMENT_BYTES: Final = GIB
-"""The default size of a full segment. Each has an index of its own."""
+"""The default size of a full segment, in bytes. Each segment has an index of its own."""
 WARM_UP_QUERIES: Final = 8
+"""The number of untimed queries before each latency measurement."""
 _GRAPH_PARAMS: Final = {"M": 16, "efConstruction": 200}
 _FURTHER_PARAMS: Final[dict[str, dict[str, int | bool]]] = {"HNSW_SQ": {"refine": True}, "IVF_RABITQ": {"refine": True}}
 
 
 class Point(msgspec.Struct, frozen=True, kw_only=True):
-    """The mean recall on the sample at one search effort, and the estimated latency of one query on all rows."""
+    """One measurement of an index: its mean recall on the sample, and a query's estimated latency on all rows."""
 
     recall: float
     latency_ms: float
 
 
 class Trial(msgspec.Struct, frozen=True, kw_only=True):
-    """A candidate's build parameters and estimated memory for all rows, and its points by rising effort.
+    """The result of trying one index type: its build parameters, its memory, and its recall and latency `points`.
 
-    `memory_bytes` is what searches read of the index, and `vector_bytes` the size of the vectors that rescore its
-    candidates. Those may stay on disk, and then a graph needs only `walked_bytes`. `build_s` is the CPU time of the
-    build on the sample.
+    Sizes are estimates for the whole collection, and points ascend by recall. `memory_bytes` is the part of the index
+    that searches read. `vector_bytes` is the size of the vectors that rescore its candidates. If the vectors stay on
+    disk, a graph needs only `walked_bytes` of memory. `build_s` is the CPU time of the build on the sample.
     """
 
     index_type: str
@@ -67,11 +70,11 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def least_bytes(self) -> int:
-        """The memory with which searches read only their candidates' vectors from disk."""
+        """The fewest bytes of memory with which searches read nothing from disk but their candidates' vectors."""
         return min(self.walked_bytes or self.memory_bytes, self.memory_bytes)
 
     def at_recall(self, recall: float) -> Point | None:
-        """Return the fastest point that reaches the recall, interpolated from the point before it."""
+        """Return the lowest latency that reaches `recall`, interpolated between measured points; None if none does."""
         for before, point in zip((None, *self.points), self.points, strict=False):
             if point.recall < recall:
                 continue
@@ -83,21 +86,27 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Goal(msgspec.Struct, frozen=True, kw_only=True):
-    """The limits that a recommendation must keep. With a latency, `recall` may be None: then as high as possible."""
+    """The recall, latency and memory limits that a recommended index must meet.
+
+    If `latency_ms` is set, `recall` may be None, which asks for the highest recall within that latency.
+    """
 
     recall: float | None
     latency_ms: float | None = None
     memory_bytes: int | None = None
 
     def point_of(self, trial: Trial) -> Point | None:
-        """Return where the candidate meets the recall, or else its best point within the latency."""
+        """Return the trial's point at the goal's recall or, without a recall goal, its best within the latency."""
         if self.recall is not None:
             return trial.at_recall(self.recall)
         within = [point for point in trial.points if point.latency_ms <= (self.latency_ms or math.inf)]
         return max(within, key=lambda point: point.recall, default=None)
 
     def best(self, trials: Sequence[Trial]) -> tuple[Trial, Point] | None:
-        """Return the candidate within all limits that is best in what they leave open: recall, speed, or else size."""
+        """Return the best trial that meets all limits, with its point, or None if no trial does.
+
+        Without a recall limit the highest recall wins; without a latency limit the fastest; with both the smallest.
+        """
         fitting = [
             (trial, point)
             for trial in trials
@@ -117,7 +126,7 @@ class Goal(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True)
 class Sample:
-    """Vectors (n, dim) out of `row_count` rows of a field, and queries (q, dim) that are not among them."""
+    """The `vectors` (n, dim) sampled from a field of `row_count` rows, and `queries` (q, dim) not among them."""
 
     field: FieldSchema
     metric: Metric
@@ -133,7 +142,7 @@ class Sample:
 
 
 def build_params(index_type: str, row_count: int) -> dict[str, int | bool]:
-    """Return a candidate's build parameters for this many rows."""
+    """Return the build parameters with which tuning tries `index_type` on `row_count` rows."""
     if index_type == FLAT:
         return {}
     lists = {"nlist": min(65536, 1 << round(math.log2(2 * math.sqrt(row_count))))}
@@ -150,7 +159,10 @@ def _is_graph(index_type: str) -> bool:
 
 
 class Tuner:
-    """Measures candidates on one sample. `cpu_s` returns the CPU time of the process, `threads` build an index."""
+    """Builds and measures index types on one sample.
+
+    `cpu_s` returns the CPU time of the process, in seconds. Each build uses `threads` threads.
+    """
 
     def __init__(self, sample: Sample, cpu_s: Callable[[], float], threads: int) -> None:
         self._sample = sample
@@ -163,10 +175,11 @@ class Tuner:
 
     def trial(self, index_type: str) -> Trial:
         """Build and measure one of `CANDIDATES`. Raises IndexParameterError if it does not suit the field."""
-        sample, count = self._sample, len(self._sample.vectors)
+        sample = self._sample
+        count = len(self._sample.vectors)
         params = build_params(index_type, math.ceil(sample.row_count / self._segment_count))
         if index_type == FLAT:
-            point = self._point(lambda one: search_planned(None, self._column, one), self._growth)
+            point = self._point(lambda request: search_planned(None, self._column, request), self._growth)
             size_bytes = round(sample.vectors.nbytes * self._growth)
             return Trial(index_type=FLAT, params=params, memory_bytes=size_bytes, build_s=0.0, points=(point,))
         index_params = {"index_type": index_type, "metric_type": sample.metric, **build_params(index_type, count)}
@@ -174,13 +187,17 @@ class Tuner:
             {name: str(value) for name, value in index_params.items()}, sample.field
         )
         if _is_graph(index_type):
-            KERNEL.wait()  # A server's large builds do too.
+            KERNEL.wait()  # A server's large builds also wait for the compiled kernel.
         started_s = self._cpu_s()
         built = build_for_segment(registry.resolve(definition, sample.field), sample.vectors, self._threads)
         build_s = self._cpu_s() - started_s
         index = registry.load(memoryview(b"".join(built.parts)), in_memory=True)
-        growth, dimension = self._growth / self._segment_count, sample.field.dimension
-        slowdown = math.log(count * growth, count) if _is_graph(index_type) else math.sqrt(growth)
+        growth = self._growth / self._segment_count
+        dimension = sample.field.dimension
+        if _is_graph(index_type):
+            slowdown = math.log(count * growth, count)
+        else:
+            slowdown = math.sqrt(growth)
         rows_bytes = built.searched_bytes - _trained_bytes(index_type, build_params(index_type, count), dimension)
         segment_bytes = rows_bytes * growth + _trained_bytes(index_type, params, dimension)
         return Trial(
@@ -196,31 +213,40 @@ class Tuner:
     def _points(self, index: VectorIndex, slowdown: float) -> tuple[Point, ...]:
         k = self._sample.k
         points: list[Point] = []
-        before: SearchParams = {}
+        previous_params: SearchParams = {}
         for effort in EFFORTS:
             params = scaled_params(index, k, {EFFORT: effort})
-            if params != before:
+            if params != previous_params:
                 request = VectorSearch(self._sample.queries, k, self._sample.metric, params)
                 point = self._point(as_planning(index).planner(self._column).prepare_unfiltered(request), slowdown)
                 if not points or point.recall > points[-1].recall:
                     points.append(point)
                 if point.recall >= RECALL_MAX:
                     break
-            before = params
+            previous_params = params
         return tuple(points)
 
     def _point(self, search: Callable[..., BestRows], slowdown: float) -> Point:
-        """Search one query at a time on one core, as a server does."""
-        sample, truth = self._sample, self._truth
+        """Measure the recall and latency of `search`, one query at a time on one core, as a server runs it.
+
+        The latency is multiplied by `slowdown`, which scales it from the sample to the collection.
+        """
+        sample = self._sample
+        truth = self._truth
         requests = [VectorSearch(query[None], sample.k, sample.metric) for query in sample.queries]
         with threads_set(1):
             for request in requests[:WARM_UP_QUERIES]:
                 search(request)
             started_s = self._cpu_s()
-            found = [search(request) for request in requests]
+            results = [search(request) for request in requests]
             latency_ms = 1000 * (self._cpu_s() - started_s) / len(requests)
-        rows, scores = np.concatenate([one.rows for one in found]), np.concatenate([one.scores for one in found])
-        last = truth.scores[:, -1:]
-        ahead = scores - last if sample.metric.larger_is_better else last - scores
-        is_true = (rows[:, :, None] == truth.rows[:, None, :]).any(axis=2) | (ahead >= -TIE_TOLERANCE * np.abs(last))
+        rows, scores = (
+            np.concatenate([result.rows for result in results]),
+            np.concatenate([result.scores for result in results]),
+        )
+        last_scores = truth.scores[:, -1:]
+        lead = scores - last_scores if sample.metric.larger_is_better else last_scores - scores
+        is_true = (rows[:, :, None] == truth.rows[:, None, :]).any(axis=2) | (
+            lead >= -TIE_TOLERANCE * np.abs(last_scores)
+        )
         return Point(recall=float((is_true & (rows >= 0)).mean()), latency_ms=latency_ms * slowdown)

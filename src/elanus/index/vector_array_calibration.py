@@ -1,6 +1,7 @@
 """Measures how many candidates a MAX_SIM search must rescore for `calibrate.RECALL`.
 
-A sample query has vectors of several rows. One whose vectors came from a single row would find that row at once.
+Each sample query mixes vectors from several rows. A query made from a single row would be too easy: it would find that
+row at once.
 """
 
 from __future__ import annotations
@@ -23,19 +24,24 @@ from elanus.index.vector_array_index import CANDIDATES_MIN, QUERY_VECTORS
 from elanus.model.types import Metric
 
 QUERY_COUNT: Final = 48
+"""The number of sample queries in a calibration."""
 SAMPLE_VECTORS: Final = 16
-"""The vectors of a sample query."""
+"""The number of vectors in each sample query."""
 CANDIDATE_COUNTS: Final = tuple(CANDIDATES_MIN << doublings for doublings in range(8))
+"""The candidate counts that a calibration tries."""
 CANDIDATES_MARGIN: Final = 1.2
-"""Safety factor on the calibrated count, since real queries may be harder than the samples."""
+"""The safety factor on the calibrated candidate count, since real queries may be harder than the samples."""
 SCORED_FLOATS: Final = 1 << 20
-"""About so much of the column is scored at a time."""
+"""The approximate number of a column's values that are scored at a time to find the true neighbours."""
 
 
 def add_calibration(
     file: Sequence[memoryview], lists: MultiVectors, load: Callable[[memoryview], VectorIndex], threads: int
 ) -> Sequence[memoryview]:
-    """Return the file of `build_vector_array_index` with calibration points in its trailer."""
+    """Calibrate the index `file` over the vector arrays `lists`, and return it with the points in its trailer.
+
+    `load` opens an index file. A column with at most `CANDIDATES_MIN` non-empty rows needs no calibration.
+    """
     if np.count_nonzero(np.diff(lists.bounds)) <= CANDIDATES_MIN:
         return file
     with threads_set(threads):
@@ -44,7 +50,7 @@ def add_calibration(
 
 
 def _calibrate(index: VectorIndex, lists: MultiVectors) -> tuple[Effort, ...]:
-    """Return a point for each rank. It has more candidates than there are rows if only a scan pays."""
+    """Return the candidate count that each of `RANKS` needs; above the row count if a scan would be cheaper."""
     elements = np.random.default_rng(SAMPLE_SEED).integers(lists.bounds[-1], size=(QUERY_COUNT, SAMPLE_VECTORS))
     queries = lists.pack_queries(elements)
     scores = _score_rows(lists, queries, index.metric)
@@ -72,7 +78,7 @@ def _calibrate(index: VectorIndex, lists: MultiVectors) -> tuple[Effort, ...]:
 
 
 def _score_rows(lists: MultiVectors, queries: Floats, metric: Metric) -> Floats:
-    """Return the scores (q, rows), negated for a distance. A row without vectors has the worst."""
+    """Return the exact scores (q, rows), negated for a distance so that larger is better. Empty rows get -inf."""
     scores = np.full((len(queries), len(lists)), -np.inf, np.float32)
     sign = 1 if metric.larger_is_better else -1
     starts = lists.rows_of(np.arange(0, lists.bounds[-1], SCORED_FLOATS // lists.dimension))

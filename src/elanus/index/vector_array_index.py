@@ -1,9 +1,10 @@
 """Indexes over vector arrays: any dense index over all element vectors, plus the row of each.
 
 A row-level search (the MAX_SIM metrics) fetches the nearest elements for each query vector from the inner index. Their
-rows are the candidates. If a query vector did not retrieve a candidate, the worst similarity that it did retrieve is
-imputed (Lee and others 2023, "Rethinking the role of token retrieval in multi-vector retrieval"). The caller rescores
-the best candidates by that sum exactly. A plain metric needs none of this: each element is indexed as if it were a row.
+rows are the candidates. A candidate's estimate sums one similarity for each query vector. If a query vector retrieved
+none of the candidate's elements, the worst similarity that it did retrieve is imputed (Lee and others 2023, "Rethinking
+the role of token retrieval in multi-vector retrieval"). The caller rescores the best candidates by that sum exactly. A
+plain metric needs none of this: each element is indexed as if it were a row.
 
 The file is the inner index's file followed by `bounds`, int64 (rows + 1): row r owns vectors bounds[r] to bounds[r +
 1].
@@ -52,10 +53,14 @@ RETRIEVAL_RATIO: Final = 3
 """The fewest candidates per requested row, unless a search sets `RETRIEVAL_ANN_RATIO`."""
 RETRIEVAL_ANN_RATIO: Final = NumberParameter("retrieval_ann_ratio", 0.0, FLOAT32_MAX)
 CANDIDATES_MIN: Final = 128
-"""Enough for the top 10 of real texts. Files of 0.5.0 and earlier have no calibration that could ask for more."""
+"""The fewest rows that a MAX_SIM search rescores by default. It is enough for the top 10 of real texts.
+
+Index files of release 0.5.0 and earlier have no calibration that could ask for more.
+"""
 _ROW_PARAMETERS: Final = (CANDIDATES, "reorder_k", RETRIEVAL_ANN_RATIO.name)
+"""The search parameters that count rows, and so are not passed to the inner index of elements."""
 VECTORS_PER_CANDIDATE: Final = 2
-"""Elements retrieved per candidate, since several may belong to the same row."""
+"""The number of elements retrieved for each candidate row, since several may belong to the same row."""
 QUERY_VECTORS: Final = 8
 """The number of vectors per query that cost estimates assume."""
 
@@ -72,12 +77,12 @@ def build_vector_array_index(
 
 
 def is_vector_array_index(trailer: Trailer) -> bool:
-    """Return whether the file was made by `build_vector_array_index`."""
+    """Return whether the trailer belongs to an index for row-level (MAX_SIM) searches of vector arrays."""
     return trailer.metric in LIST_METRICS
 
 
 class _VectorArrayPlanner(PostFilter):
-    """Scales the index's cost to queries of more than `QUERY_VECTORS` vectors, as a scan's is."""
+    """A post-filtering planner whose cost grows with the number of vectors in a query, as a scan's cost does."""
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         plan = super().plan(request, mask)
@@ -85,7 +90,9 @@ class _VectorArrayPlanner(PostFilter):
         if plan is None or factor <= 1:
             return plan
         cost_us = factor * plan.cost_us
-        return VectorSearchPlan(cost_us, plan.run) if cost_us < self.scan_us(request, mask) else None
+        if cost_us < self.scan_us(request, mask):
+            return VectorSearchPlan(cost_us, plan.run)
+        return None
 
 
 class VectorArrayIndex(PlanningIndex):
@@ -131,24 +138,26 @@ class VectorArrayIndex(PlanningIndex):
         """Return the rows with a retrieved element, and each row's sum of similarities."""
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
         params = self._inner_params(width, params)
-        found = self._inner.search(
+        elements = self._inner.search(
             packed_bits(query) if self.metric in BINARY_LIST_METRICS else query, width, None, params
         )
         sign = np.float32(1 if self._inner.metric.larger_is_better else -1)
-        met = found.rows >= 0
-        worst = np.where(met, sign * found.scores, np.inf).min(axis=1)
-        positions, at = np.nonzero(met)
-        rows = np.searchsorted(self._bounds, found.rows[positions, at], side="right") - 1
+        is_retrieved = elements.rows >= 0
+        worst = np.where(is_retrieved, sign * elements.scores, np.inf).min(axis=1)
+        positions, ranks = np.nonzero(is_retrieved)
+        rows = np.searchsorted(self._bounds, elements.rows[positions, ranks], side="right") - 1
         # A query vector's first hit in a row is its best.
         _, first = np.unique(positions * self.row_count + rows, return_index=True)
-        gains = (sign * found.scores[positions, at] - worst[positions])[first]
-        chosen, owner = np.unique(rows[first], return_inverse=True)
+        gains = (sign * elements.scores[positions, ranks] - worst[positions])[first]
+        candidate_rows, owner = np.unique(rows[first], return_inverse=True)
         total = np.bincount(owner, gains) + worst[np.isfinite(worst)].sum()
-        return chosen.astype(np.int64), total.astype(np.float32)
+        return candidate_rows.astype(np.int64), total.astype(np.float32)
 
     def _inner_params(self, width: int, params: SearchParams) -> SearchParams:
         inner_params = {name: value for name, value in params.items() if name not in _ROW_PARAMETERS}
-        return choose_params(self._inner, width, inner_params) if width else inner_params
+        if width:
+            return choose_params(self._inner, width, inner_params)
+        return inner_params
 
     def candidates(self, k: int, params: SearchParams) -> int:
         if isinstance(planned := params.get(CANDIDATES), int):
@@ -159,7 +168,10 @@ class VectorArrayIndex(PlanningIndex):
         return max(CANDIDATES_MIN, RETRIEVAL_RATIO * k, calibrated)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Report the rank of a filter as unreachable, so that filtered searches use brute force."""
+        """Return parameters with a candidate count.
+
+        A `rank` above k is reported as unreachable, so filters use a scan.
+        """
         return {**params, CANDIDATES: self.row_count + 1 if rank > k else self.candidates(k, params)}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
@@ -167,6 +179,6 @@ class VectorArrayIndex(PlanningIndex):
         if k > self.row_count:
             return math.inf
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
-        inner = self._inner.cost_us(width, self._inner_params(width, params))
-        scored = k * math.ceil(self._inner.row_count / max(self.row_count, 1))
-        return QUERY_VECTORS * (inner + scored * self.dimension * PRODUCT_NS / 1000)
+        inner_us = self._inner.cost_us(width, self._inner_params(width, params))
+        rescored_elements = k * math.ceil(self._inner.row_count / max(self.row_count, 1))
+        return QUERY_VECTORS * (inner_us + rescored_elements * self.dimension * PRODUCT_NS / 1000)

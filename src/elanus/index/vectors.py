@@ -26,25 +26,32 @@ from elanus.index.contract import Floats, Rows
 from elanus.model.types import Metric
 
 SAFE_SQUARE_MIN: Final = 1e-30
+"""The smallest squared norm that is computed in float32 without risk of underflow."""
 SAFE_SQUARE_MAX: Final = 1e30
+"""The largest squared norm that is computed in float32 without risk of overflow."""
 FETCHED_BYTE_US: Final = 0.003
-"""The cost of one byte from the object store, among concurrent requests."""
+"""The cost of fetching one byte from the object store, among concurrent requests, in microseconds."""
 BLOCK_FLOATS: Final = 1 << 18
-"""Floats widened at a time: one megabyte, which stays in the CPU cache."""
+"""The number of vector values that are processed at a time: one megabyte of float32, which stays in the CPU cache."""
 WIDENING_NS: Final = {"f": {4: 0.0, 2: 0.7}, "u": {2: 0.4}, "i": {1: 0.2}}
-"""Measured cost of widening one value, by dtype kind and size: float32, float16, bfloat16 (as uint16), int8."""
+"""The measured cost of converting one value to float32, in nanoseconds, by NumPy dtype kind and item size.
+
+The entries are float32, float16, bfloat16 (stored as uint16) and int8.
+"""
 _HALF_BIAS: Final = np.float32(2.0**112)
+"""The factor that corrects float16's exponent bias once its bits are in float32's positions."""
 _HALF_BITS: Final = np.int32(-0x70002000)
+"""The mask of the sign, exponent and mantissa bits of a float16 that was shifted to float32's positions."""
 
 SCATTERED_SHARE_MAX: Final = 1 / 8
-"""A disk delivers a larger share of a column's rows faster in one pass over all."""
+"""The largest share of a column's rows that is read from disk row by row. For more, one sequential pass is faster."""
 
 T = TypeVar("T")
 Stored = npt.NDArray[Any]
 
 
 class Residency(StrEnum):
-    """Where a read of a mapped file finds its pages."""
+    """Whether a mapped file's pages are expected to be in memory or on disk when a search reads them."""
 
     MEMORY = "memory"
     UNCERTAIN = "uncertain"
@@ -83,7 +90,9 @@ def normalize(vectors: Floats, out: Floats | None = None) -> Floats:
 
 def prepare(vectors: Floats, metric: Metric) -> Floats:
     """Return contiguous float32 vectors, normalized for COSINE so that their inner products are the scores."""
-    return normalize(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
+    if metric is Metric.COSINE:
+        return normalize(vectors)
+    return np.ascontiguousarray(vectors, np.float32)
 
 
 def as_float32(values: Stored) -> Floats:
@@ -101,10 +110,10 @@ def as_float32(values: Stored) -> Floats:
 
 
 def _widen(values: Stored, wide: Floats) -> None:
-    """Write `values` to `wide`.
+    """Convert the float16, bfloat16 or int8 `values` to float32, into the array `wide`.
 
-    NumPy converts float16 one value at a time, so this uses vectorized passes: shifted to the float32 positions, a
-    float16's bits give the same number except for the exponent bias.
+    NumPy converts float16 one value at a time, so vectorized passes are used instead: shifted to the float32 positions,
+    a float16's bits give the same number except for the exponent bias.
     """
     if values.dtype == np.float16:
         bits = wide.view(np.int32)
@@ -123,13 +132,13 @@ def _block_rows(values: Stored) -> int:
 
 def _lengths(squares: Floats, dimension: int, take: Callable[[Rows], Floats]) -> Floats:
     """Compute norms from squared norms, recomputing from `take(rows)` where the squares exceed float32's range."""
-    out = np.sqrt(squares)
+    lengths = np.sqrt(squares)
     unsafe = np.flatnonzero(~((squares > SAFE_SQUARE_MIN) & (squares < SAFE_SQUARE_MAX)))
     step = max(1, BLOCK_FLOATS // max(1, dimension))
     for start in range(0, len(unsafe), step):
         rows = unsafe[start : start + step]
-        out[rows] = np.linalg.norm(take(rows).astype(np.float64), axis=1)
-    return out
+        lengths[rows] = np.linalg.norm(take(rows).astype(np.float64), axis=1)
+    return lengths
 
 
 def _memoize(cache: Floats, rows: Rows, dimension: int, compute: Callable[[Rows], Floats]) -> Floats:
@@ -137,14 +146,15 @@ def _memoize(cache: Floats, rows: Rows, dimension: int, compute: Callable[[Rows]
     values = cache[rows]
     if np.count_nonzero(values) == len(values):
         return values
-    missing, step = rows[values == 0], max(1, BLOCK_FLOATS // max(1, dimension))
+    missing = rows[values == 0]
+    step = max(1, BLOCK_FLOATS // max(1, dimension))
     for start in range(0, len(missing), step):
         cache[missing[start : start + step]] = compute(missing[start : start + step])
     return cache[rows]
 
 
 def cache_once(compute: Callable[[Any], T]) -> cached_property[T]:
-    """Like `cached_property`, but threads that ask at once, as the parts of a scan do, wait for one computation."""
+    """Return a cached property that is computed only once, even if several threads read it at the same time."""
     name = compute.__name__
 
     @wraps(compute)
@@ -173,8 +183,8 @@ class Vectors:
 
     def __post_init__(self) -> None:
         # The kernels read raw memory: a wrong layout would not fail, but silently give wrong results.
-        known = self.values.dtype.itemsize in WIDENING_NS.get(self.values.dtype.kind, {})
-        is_valid = self.values.ndim == 2 and known and self.values.flags.c_contiguous
+        is_supported_type = self.values.dtype.itemsize in WIDENING_NS.get(self.values.dtype.kind, {})
+        is_valid = self.values.ndim == 2 and is_supported_type and self.values.flags.c_contiguous
         if not is_valid:  # Formatting a dtype takes ten times as long as the test.
             raise InvariantError(
                 f"vectors are {self.values.dtype} {self.values.shape}, not contiguous numbers (n, dim)"
@@ -189,7 +199,7 @@ class Vectors:
 
     @property
     def is_growing(self) -> bool:
-        """Whether these are the first rows of a growing segment's column."""
+        """Whether the column is a view of a growing segment's rows so far."""
         return self.known_squares is not None
 
     @property
@@ -204,55 +214,69 @@ class Vectors:
 
     @property
     def is_local(self) -> bool:
-        """Whether `take` needs nothing from the object store."""
+        """Whether all rows are on this node, so that no read waits for the object store."""
         return True
 
     @property
     def is_verified(self) -> bool:
-        """Whether a kernel may read any row of `values`, without a fetch or a verification of all."""
+        """Whether all rows are local and their checksums verified, so that a kernel may read `values` directly."""
         return self.is_local
 
     @property
     def unverified(self) -> Vectors:
-        """The same column without its checks, for a reader that has its own. It must be `is_local`."""
+        """A view of the column that skips checksums, for a reader that verifies rows itself. Requires `is_local`."""
         return self
 
     def verify_all(self) -> None:
-        """Make `is_verified` true. Raises CacheMissError and CorruptedError."""
+        """Verify the checksums of all rows. Raises CacheMissError if some are not local, and CorruptedError."""
 
     def note_residency(self, residency: Residency) -> None:
-        """Tell later reads where they will find the rows. It changes no value."""
+        """Record whether the rows are expected in memory or on disk. It affects how they are read, not their values."""
         self.__dict__["residency"] = residency
 
     @property
     def scattered_values(self) -> Stored:
-        """`values` for a kernel that reads single rows. Unless they are in memory, a page fault reads only its page."""
-        return self.values if self.residency is Residency.MEMORY else self._values_without_read_ahead
+        """The stored array, for a kernel that reads single rows.
+
+        Unless it is in memory, it is mapped without read-ahead.
+        """
+        if self.residency is Residency.MEMORY:
+            return self.values
+        return self._values_without_read_ahead
 
     @cached_property
     def _values_without_read_ahead(self) -> Stored:
         values = self.values
         view = None if values.flags.writeable else SYSTEM.map_again_for_random_reads(values.ctypes.data, values.nbytes)
-        return values if view is None else np.frombuffer(view, values.dtype).reshape(values.shape)
+        if view is None:
+            return values
+        return np.frombuffer(view, values.dtype).reshape(values.shape)
 
     def fetch_us(self, row_count: float) -> float:
-        """Estimate the wait for the object store if this many scattered rows are read."""
+        """Estimate the microseconds that reading `row_count` scattered rows waits for the object store."""
         return 0.0
 
     def require(self, rows: Rows) -> None:
-        """Raise one CacheMissError for all of these rows that are absent, and start reading those on disk."""
+        """Prepare to read `rows`: prefetch them from disk, or raise one CacheMissError if any is not local."""
         if self.residency is Residency.DISK and len(rows) <= SCATTERED_SHARE_MAX * len(self):
             self.prefetch(rows)
 
     def view_for(self, rows: Rows) -> Floats | None:
-        """Return the column for a kernel that reads only these rows, or None if it must `take` them."""
+        """Return the whole float32 column, in which `rows` are ready to be read in place.
+
+        Return None if the caller must copy the rows with `take` instead, as for a narrower type.
+        """
         if self.residency is Residency.DISK:
             self.require(rows)
         return self.values if self.values.dtype == np.float32 else None
 
     def prefetch(self, rows: Rows) -> None:
-        """Start reading these rows from disk, all at once and without those around them. `take` reads one by one."""
-        address, row_bytes = self.values.ctypes.data, self.values.strides[0]
+        """Start concurrent disk reads of `rows`, without read-ahead.
+
+        Otherwise `take` would fault them in one by one.
+        """
+        address = self.values.ctypes.data
+        row_bytes = self.values.strides[0]
         if len(rows) > FEW_RANGES:
             starts = rows.astype(np.int64) * row_bytes
             rows = rows[self._pages.select_uncached(starts, starts + row_bytes)]
@@ -268,7 +292,7 @@ class Vectors:
         return as_float32(self.values[start:stop])
 
     def take(self, rows: Rows) -> Floats:
-        """Return these rows as float32."""
+        """Return a copy of `rows` as float32."""
         return as_float32(self.values[rows])
 
     def blocks(self, start: int = 0, stop: int | None = None) -> Iterator[Floats]:
@@ -291,16 +315,15 @@ class Vectors:
         return inverse(_lengths(self.squares, self.dimension, self.take))
 
     def squares_of(self, rows: Rows) -> Floats:
-        """Return `squares` for these rows, without reading the others."""
+        """Return the squared norms of `rows`, without reading other rows."""
         if self.known_squares is not None or "squares" in vars(self):
             return self.squares[rows]
-        return _memoize(self._some_squares, rows, self.dimension, lambda some: squared_norms(self.take(some)))
+        return _memoize(self._some_squares, rows, self.dimension, lambda missing: squared_norms(self.take(missing)))
 
     def inverse_norms_of(self, rows: Rows) -> Floats:
-        """Return `inverse_norms` for these rows, without reading the others.
+        """Return 1 / norm for each of `rows`, or 0 for a zero vector, without reading other rows.
 
-        With `known_squares` nothing is cached: such a column is growing and is searched only a few times at each
-        length.
+        A growing column caches nothing, because it is searched only a few times at each length.
         """
         if self.known_squares is not None and "inverse_norms" not in vars(self):
             return self._invert(self.known_squares[rows], rows)
@@ -310,7 +333,7 @@ class Vectors:
             self._some_inverse_norms,
             rows,
             self.dimension,
-            lambda some: self._invert(squared_norms(self.take(some)), some),
+            lambda missing: self._invert(squared_norms(self.take(missing)), missing),
         )
 
     def _invert(self, squares: Floats, rows: Rows) -> Floats:
@@ -320,7 +343,7 @@ class Vectors:
             and np.maximum.reduce(squares) < SAFE_SQUARE_MAX
         ):
             return np.asarray(np.reciprocal(np.sqrt(squares)))
-        return inverse(_lengths(squares, self.dimension, lambda some: self.take(rows[some])))
+        return inverse(_lengths(squares, self.dimension, lambda positions: self.take(rows[positions])))
 
     @cached_property
     def _some_squares(self) -> Floats:

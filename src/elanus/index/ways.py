@@ -1,7 +1,7 @@
 """The states that a segment's vector field can be in, and the ways in which it is searched.
 
-`states.choose_planner` maps a state to its planner, which chooses among that state's ways by cost. Brute force is open
-to every state. A way has this one name in the code, in EXPLAIN's `way` and in the table of `internals/indexes.md`.
+`states.choose_planner` maps a state to its planner, which chooses among that state's ways by cost. Every state allows
+brute force. Each way has the same name in the code, in EXPLAIN's `way` and in the table of `internals/indexes.md`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ class SegmentState(StrEnum):
     UNINDEXED = auto()
     """The field has no index, and no interim index either."""
     GROWING = auto()
-    """An interim index serves, because the rows are growing or their index is not built yet."""
+    """Searches use an interim index, because the segment is growing or its index is not built yet."""
     UNVERIFIED = auto()
     """The graph is built, but its file is not yet verified or fetched."""
     KERNEL_NOT_READY = auto()
@@ -26,7 +26,7 @@ class SegmentState(StrEnum):
     BEYOND_MEMORY = auto()
     """The graph's links and codes are in memory, and reading a vector may read the disk."""
     OTHER_INDEX = auto()
-    """The index is not for the graph kernel, and has one planner of its own."""
+    """The index is not a graph that the graph kernel can search, and supplies its own planner."""
 
 
 class Way(StrEnum):
@@ -50,7 +50,7 @@ class Way(StrEnum):
 
 
 class KernelWays(NamedTuple):
-    """The names of the graph kernel's walk and scan in one state."""
+    """The ways that EXPLAIN reports for the graph kernel's walk and for its scan, in one segment state."""
 
     walk: Way
     scan: Way

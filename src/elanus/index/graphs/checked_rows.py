@@ -1,7 +1,10 @@
-"""Verifies single vectors by checksums in their graph's file, which spares a search the rest of their blocks.
+"""Verifies single vectors against the per-row checksums in a graph's file.
 
-A block is ten times as large as a typical vector, and after a restart nearly every candidate lies in one that is not
-verified yet. A vector whose checksum differs is read through its block, which decides whether the file is damaged.
+Verifying whole blocks of the column would be simpler. But a block is ten times as large as a typical vector, and after
+a restart nearly every candidate lies in an unverified block.
+
+Invariant: no vector is returned unchecked. If a row's checksum differs, the row is read again through its block, whose
+checksum decides whether the file is damaged.
 """
 
 from __future__ import annotations
@@ -15,12 +18,15 @@ from elanus.index.vectors import Vectors
 
 
 def checksum_rows(vectors: Floats) -> npt.NDArray[np.uint32]:
-    """Return a checksum (n,) of each vector. It is the upper half of the hash, which depends on all bits."""
+    """Return a checksum (n,) of each vector: the upper 32 bits of its hash, which depend on all of its bits."""
     return (hash_rows(vectors) >> np.uint64(32)).astype(np.uint32)
 
 
 class CheckedRows(Vectors):
-    """A column on this machine, for `rescoring`, which only prefetches and takes rows."""
+    """A local vector column that verifies each row it returns by a checksum.
+
+    It supports only `prefetch` and `take`, which are all that rescoring needs.
+    """
 
     _stored: Vectors
     _unverified: Vectors

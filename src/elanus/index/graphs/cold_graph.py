@@ -1,8 +1,8 @@
-"""The cold form of HNSW: two-bit codes in the graph's file, which are scanned until the rest is verified.
+"""The cold form of HNSW: two-bit codes in the graph's file, which searches scan until the whole file is verified.
 
-A walk may read any part of the graph, and would need a round trip to the object store for each hop. The codes come in
-one, and take a sixteenth of the bytes of float32 vectors. They are further sections of the file, which a reader of the
-graph ignores.
+Walking the graph at once would need a round trip to the object store for each hop, since a walk may read any part of
+the graph. The codes arrive in one request, and take a sixteenth of the bytes of float32 vectors. They are extra
+sections at the end of the file, which a reader of the graph ignores.
 """
 
 from __future__ import annotations
@@ -26,13 +26,16 @@ from elanus.index.scan.two_bit import StoredCodes, TwoBitCodes
 from elanus.index.vectors import Vectors
 
 VECTOR_BYTES_MIN: Final = 8 * MIB
-"""The graph of fewer vectors arrives in one request, like its codes."""
+"""The fewest bytes of vectors for which cold codes are stored. A smaller graph arrives in one request anyway."""
 _INDEX_TYPE: Final = "HNSW"
 _CALIBRATION: Final = "two_bit_calibration"
 
 
 def build_cold_codes(resolved: ResolvedIndex, vectors: Any) -> TwoBitCodes | None:
-    """Return the codes to store with this index, if any. Call it first, since a build may overwrite the vectors."""
+    """Return the two-bit codes to store in an HNSW index's file, or None if the index gets none.
+
+    Call this function before building the index, since the build may overwrite the vectors.
+    """
     if resolved.index_type != _INDEX_TYPE or resolved.metric is None or not isinstance(vectors, np.ndarray):
         return None
     if vectors.dtype != np.float32 or vectors.nbytes < VECTOR_BYTES_MIN:
@@ -48,13 +51,16 @@ def append_codes(file: Sequence[memoryview], codes: TwoBitCodes) -> Sequence[mem
 
 
 def stored_code_bytes(index_type: str, file: Sequence[memoryview]) -> int:
-    """Return the size of the codes that `append_codes` has added to an index file of any type, or 0."""
+    """Return the bytes of the two-bit codes that an index file stores for cold searches, or 0 if it has none."""
     section = read_trailer(file[-1]).sections.get(COLD_CODES) if index_type == _INDEX_TYPE else None
     return 0 if section is None else section.shape[0]
 
 
 def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:
-    """Return the index under the name by which a profile shows that it stands in for a graph that is built."""
+    """Return a copy of an interim index that profiles report as the stand-in for a built but unverified graph.
+
+    Any other index, and None, is returned unchanged.
+    """
     if not isinstance(interim, InterimIndex):
         return interim
     renamed = copy(interim)
@@ -63,13 +69,17 @@ def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:
 
 
 class ColdGraph:
-    """Implements `contract.ColdForm` for a file from `append_codes`. `load` opens it once it is verified."""
+    """An HNSW file with two-bit codes, which can be searched before it is verified. Implements `contract.ColdForm`.
+
+    `load` opens the graph from the file's `data`, and is called only after verification.
+    """
 
     def __init__(self, data: memoryview, blocks: FileBlocks, load: Callable[[memoryview], VectorIndex]) -> None:
         library()  # The caller is on a thread, whereas `graph` may be used on the event loop.
         trailer = read_trailer(data)
         blocks.verify(trailer.sections[_CALIBRATION].offset, len(data))
-        codes, calibration = read_array(data, trailer, COLD_CODES), read_array(data, trailer, _CALIBRATION)
+        codes = read_array(data, trailer, COLD_CODES)
+        calibration = read_array(data, trailer, _CALIBRATION)
         self.codes = StoredCodes(trailer.metric, trailer.row_count, codes, calibration, blocks)
         self._data = data
         self._blocks = blocks
@@ -78,14 +88,17 @@ class ColdGraph:
 
     @property
     def graph(self) -> VectorIndex | None:
-        """The graph, once all of it is verified, or after `open_for_walks`."""
+        """The opened graph, or None until the whole file is verified or `open_for_walks` has been called."""
         if self._graph is None and self._blocks.is_verified(0, len(self._data)):
             self._graph = self._load(self._data)
             self.codes.forget_decoded()
         return self._graph
 
     def open_for_walks(self) -> None:
-        """Verify only what searches beyond memory read, and open the graph. Raises CorruptedError."""
+        """Verify only the parts of the file that a search from disk reads, and open the graph.
+
+        Raises CorruptedError if one of the parts is damaged.
+        """
         trailer = read_trailer(self._data)
         if WALK_CODES not in trailer.sections:
             self._blocks.verify(0, len(self._data))
@@ -102,7 +115,7 @@ class ColdGraph:
         return self.codes.detach()
 
     def index_of_codes(self, vectors: Vectors) -> VectorIndex:
-        """Return the index that serves until then."""
+        """Return an index that scans the two-bit codes, for use until the graph is open."""
         index = InterimIndex(self.codes, vectors)
         index.index_type = UNVERIFIED_INDEX
         return index

@@ -2,8 +2,10 @@
 
     faiss's links | faiss's SQ8 codes | copies | row checksums | two-bit basis and codes | trailer
 
-It is the same for float32, float16, bfloat16 and int8, and for HNSW and HNSW_SQ with SQ8. If the SQ8 codes misrank, the
-kernel walks the column instead. A null keeps its row number, but no link leads to it.
+The layout is the same for float32, float16, bfloat16 and int8, and for HNSW and HNSW_SQ with SQ8. If the SQ8 codes rank
+neighbours badly, the kernel walks on the column's vectors instead.
+
+Invariant: the graph's row numbers are the column's. A null row keeps its number, but no link leads to it.
 """
 
 from __future__ import annotations
@@ -49,14 +51,20 @@ from elanus.index.scan_only import overflows
 from elanus.index.vectors import Vectors
 
 COLUMN_GRAPH_VERSION: Final = 3
-"""The `IndexFile.version` of such a file."""
+"""The file format version (`IndexFile.version`) of a graph that takes its scores from the column."""
 COLUMN_GRAPH_TYPES: Final = (Hnsw.name, HnswSq.name)
 NON_NULL_SHARE_MIN: Final = 0.25
-"""With fewer vectors, a `nullable` index that holds a copy of them is the smaller file."""
+"""The smallest share of non-null rows for which a column graph is built.
+
+Below this share, a `nullable` index with its own copy of the vectors is the smaller file.
+"""
 
 
 def gets_column_graph(resolved: ResolvedIndex, vectors: Any, non_null: Bools | None) -> bool:
-    """Return whether `build_column_graph` can build this index, for this process's kernel to search."""
+    """Return whether an index can be built as a column graph, whose scores come from the segment's vector column.
+
+    The graph kernel must be able to run in this process. For a suitable index, the call starts loading the kernel.
+    """
     is_graph = resolved.index_type in COLUMN_GRAPH_TYPES and resolved.params.get("sq_type", "SQ8") == "SQ8"
     if not is_graph or resolved.metric not in FLOAT_METRICS or not isinstance(vectors, np.ndarray):
         return False
@@ -76,7 +84,9 @@ def build_column_graph(
         vectors = take_non_null(vectors, np.flatnonzero(non_null))
     params = {name: value for name, value in resolved.params.items() if name != "code"}
     linked = Hnsw().link(replace(resolved, params=params), vectors, threads)
-    graph, trailer, copies = linked.graph, linked.trailer, linked.copies
+    graph = linked.graph
+    trailer = linked.trailer
+    copies = linked.copies
     with threads_set(threads):
         codes, trailer = _encode_two_bits(linked)
         if TRAVERSAL_CODES not in trailer.params:  # faiss reads no graph without codes.
@@ -101,28 +111,33 @@ def build_column_graph(
 
 
 def _encode_two_bits(linked: LinkedGraph) -> tuple[WalkCodes | None, Trailer]:
-    """Return two-bit codes if they reach the recall, and the trailer with their calibration."""
-    graph, trailer = linked.graph, linked.trailer
+    """Return a graph's two-bit codes and its trailer with their calibration.
+
+    The codes are None if their recall is too low.
+    """
+    graph = linked.graph
+    trailer = linked.trailer
     if not trailer.slacks or trailer.dimension < DIMENSION_MIN:
         return None, trailer
-    described = KernelGraph.of(graph, graph.storage, trailer.metric, graph)
-    assert described is not None
+    kernel_graph = KernelGraph.of(graph, graph.storage, trailer.metric, graph)
+    assert kernel_graph is not None
     codes = encode_rows(linked.values)
-    scored = described.scored_by(Vectors(linked.values)).skipping(linked.copies)
-    efforts = calibrate_codes(scored, codes, linked.sample, trailer.slacks)
+    exact_graph = kernel_graph.scored_by(Vectors(linked.values)).skipping(linked.copies)
+    efforts = calibrate_codes(exact_graph, codes, linked.sample, trailer.slacks)
     return codes if efforts else None, replace(trailer, two_bit_efforts=efforts)
 
 
 def _spread_rows(values: np.ndarray, non_null: Bools, filler: int = 0) -> np.ndarray:
-    """Return the values of the non-null rows at those rows' numbers."""
+    """Expand `values`, which has an entry per non-null row, to an entry per row. Null rows get `filler`."""
     spread = np.full((len(non_null), *values.shape[1:]), filler, values.dtype)
     spread[non_null] = values
     return spread
 
 
 def _insert_null_rows(graph: FaissGraph, non_null: Bools) -> None:
-    """Give each row of a faiss graph over the non-null rows its number in the column."""
-    faiss, links = library(), graph.hnsw
+    """Renumber a faiss graph over the non-null rows in place, so that its row numbers are the column's."""
+    faiss = library()
+    links = graph.hnsw
     numbers: Rows = np.append(np.flatnonzero(non_null), -1).astype(np.int32)  # The padding -1 stays.
     levels = _spread_rows(faiss.vector_to_array(links.levels), non_null, 1)
     slot_counts = faiss.vector_to_array(links.cum_nneighbor_per_level)[levels]

@@ -1,6 +1,9 @@
-"""Plans a graph's searches when its vectors are on disk: the kernel only estimates, and `rescoring` reads a few rows.
+"""Plans the searches of a graph whose vectors are on disk.
 
-The walk reads two-bit codes if the file has them (`walk_codes`), and otherwise the SQ8 codes.
+The kernel only estimates scores, and `rescoring` then reads the vectors of a few candidates. The walk reads two-bit
+codes if the file has them (`walk_codes`), and otherwise the SQ8 codes.
+
+Invariant: a search that may read any part of the graph's file verifies the whole file first.
 """
 
 from __future__ import annotations
@@ -44,7 +47,11 @@ class _GraphEstimatePlanner(KernelPlanner):
 
 
 class GraphEstimator:
-    """Implements `Estimator`. `count_candidates(k)` of the best rows by the `graph`'s codes include the best k."""
+    """Finds candidates by the scores that a graph's codes estimate. Implements `Estimator`.
+
+    `count_candidates(k)` returns how many of the best rows by estimate are needed to include the true best k.
+    Candidates are rescored from the vectors in `stored`.
+    """
 
     def __init__(
         self,
@@ -67,7 +74,8 @@ class GraphEstimator:
         if depth is not None:
             deeper = request.for_queries(request.queries, depth)
             return self.plan(deeper, mask).run(deeper)
-        index, vectors = self._planner.index, self._planner.vectors
+        index = self._planner.index
+        vectors = self._planner.vectors
         index.verify_all()
         vectors.verify_all()
         planner = KernelPlanner(index, vectors)
@@ -82,7 +90,10 @@ class GraphEstimator:
 
 
 class DiskPlanner(KernelPlanner):
-    """Searches by an estimator. It reads the whole file only for an exact search, or if the codes fail."""
+    """Plans searches that estimate scores from codes, and then rescore a few rows from disk.
+
+    The whole index file is read only for an exact search, or if the codes cannot rank a query's neighbours.
+    """
 
     def __init__(self, index: KernelIndex, vectors: Vectors, estimator: Estimator) -> None:
         super().__init__(index, vectors)

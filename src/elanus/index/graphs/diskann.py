@@ -60,25 +60,37 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
 
 PART_FLOATS_MIN: Final = 4
-"""More than one PQ code per four dimensions does not improve recall."""
+"""The fewest dimensions per PQ subvector of a long vector. Shorter subvectors do not improve recall."""
 PARTS_MIN: Final = 32
+"""The number of PQ subvectors that is useful even for a short vector, if it has as many dimensions."""
 CACHE_BYTES_MAX: Final = 32 * MIB
+"""The largest size of an index's cache of the nodes near its entry point, in bytes."""
 SEARCH_LIST_MIN: Final = 16
+"""The fewest candidates in the search list of a search that does not set `search_list`."""
 SEARCH_LIST_PER_RANK_FALLBACK: Final = 3.0
+"""The search list's candidates per requested row, for an index without a calibration."""
 SEARCH_LIST_MARGIN: Final = 1.1
 """Safety factor on the calibrated list size, since real queries may be harder than the samples."""
 LIST_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
+"""The search list sizes that a calibration tries, as multiples of the number of requested rows."""
 BEAM_DEFAULT: Final = 4
+"""The default number of nodes that one step of a search reads from disk."""
 QUERY_BLOCK: Final = 16
+"""The most queries that are searched as one batch, which shares the interpreter's work in each step."""
 MET_BYTES_MAX: Final = 4 * MIB
-"""Limits on the queries searched as one batch, which share each interpreter step, and on their visited sets."""
+"""The most bytes that the visited sets of one batch of queries may take."""
 
 CALL_US: Final = 150.0
+"""The fixed cost of one query, in microseconds."""
 READ_US: Final = 20.0
+"""The cost of reading one node with the compiled kernel, in microseconds."""
 PLAIN_READ_US: Final = 45.0
-"""Cost per query, and per node read with and without the compiled kernel."""
+"""The cost of reading one node without the compiled kernel, in microseconds."""
 COMPILED_BYTES_MIN: Final = 32 * MIB
-"""A smaller file does not justify numba's 100 MB of memory. Without numba a query uses three times the CPU."""
+"""The size of the smallest index file for which the compiled kernel is loaded, in bytes.
+
+A smaller file does not justify numba's 100 MB of memory. Without numba a query uses three times the CPU.
+"""
 
 _LENIENT: Final = (
     IntegerParameter("max_degree", 1, 512, 56),
@@ -96,7 +108,7 @@ class DiskAnnIndex:
     scores_exactly = True
 
     def __init__(self, data: memoryview, file: ReadFile | None = None, in_memory: bool = False) -> None:
-        """With `in_memory`, everything except the nodes is copied to the heap, so searches touch no mapping."""
+        """Open an index file. With `in_memory`, all but the nodes is copied, so searches touch no memory mapping."""
         trailer = read_trailer(data)
         self.metric = trailer.metric
         self.row_count = trailer.row_count
@@ -122,7 +134,8 @@ class DiskAnnIndex:
         result = empty_best_rows(len(queries), k, self.metric)
         if self.row_count:
             prepared = prepare(queries, self.metric)
-            list_size, is_distance = self._list_size(k, params), self.metric is Metric.L2
+            list_size = self._list_size(k, params)
+            is_distance = self.metric is Metric.L2
             step_size = max(1, min(QUERY_BLOCK, MET_BYTES_MAX // self.row_count))
             for start in range(0, len(prepared), step_size):
                 block = prepared[start : start + step_size]
@@ -134,25 +147,34 @@ class DiskAnnIndex:
         return result
 
     def _take_best(self, walk: BeamState, position: int, mask: RowMask | None, scores: Floats, rows: Rows) -> None:
-        """Write one query's best rows over the padding, expanding each node to all rows with that vector."""
+        """Write the best rows of the query at `position` into `scores` and `rows`.
+
+        Each node that the walk has expanded stands for all rows with the node's vector.
+        """
         count = walk.found_counts[position]
-        nodes, own = walk.found[position, :count], walk.scores[position, :count]
+        nodes = walk.found[position, :count]
+        node_scores = walk.scores[position, :count]
         sizes = self._starts[nodes + 1] - self._starts[nodes]
         offsets = np.arange(sizes.sum()) - np.repeat(np.cumsum(sizes) - sizes, sizes)
-        met = self._rows[np.repeat(self._starts[nodes], sizes) + offsets].astype(np.int64)
-        badness = np.repeat(own, sizes)
+        visited_rows = self._rows[np.repeat(self._starts[nodes], sizes) + offsets].astype(np.int64)
+        badness = np.repeat(node_scores, sizes)
         if mask is not None:
-            passing = mask.contains(met)
-            met, badness = met[passing], badness[passing]
-        order = np.lexsort((met, badness))[: len(rows)]
-        rows[: len(order)] = met[order]
+            passing = mask.contains(visited_rows)
+            visited_rows = visited_rows[passing]
+            badness = badness[passing]
+        order = np.lexsort((visited_rows, badness))[: len(rows)]
+        rows[: len(order)] = visited_rows[order]
         scores[: len(order)] = _as_scores(badness[order], self.metric)
 
     def candidates(self, k: int, params: SearchParams) -> int:
         return k
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Choose `search_list` from the calibration. A larger given value is scaled up for `rank`."""
+        """Return `params` with the calibrated `search_list` that finds the `rank` nearest rows.
+
+        If the caller's `search_list` for a top k is larger than the calibration needs, it is scaled up from k to
+        `rank`.
+        """
         needed = self._needed(rank)
         scaled = _requested_list_size(params) * max(1.0, needed / self._needed(k))
         return {**params, "search_list": max(rank, math.ceil(max(needed, scaled)))}
@@ -161,7 +183,11 @@ class DiskAnnIndex:
         return effort_for(self._efforts, rank, SEARCH_LIST_PER_RANK_FALLBACK) * SEARCH_LIST_MARGIN
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Infinite for a list of all rows, which the calibration asks for if no walk finds enough: scan instead."""
+        """Estimate the microseconds of one query.
+
+        The cost is infinite if the search list would hold all rows, so that the planner scans instead. The calibration
+        asks for such a list if no walk reaches the recall.
+        """
         if (list_size := self._list_size(k, params)) >= self.row_count:
             return math.inf
         return CALL_US + list_size * (READ_US if step.is_ready else PLAIN_READ_US)
@@ -172,9 +198,10 @@ class DiskAnnIndex:
 
 
 def _request_kernel() -> None:
-    """Start loading the search kernel. A walk of one node shows it the types of its arguments."""
+    """Start loading the search kernel, by a walk over one node that gives numba the types of the arguments."""
     layout = Layout(1, 1)
-    books, nodes = np.zeros((1, 256, 1), np.float32), MappedGroups(np.zeros((1, layout.group_words), np.uint32))
+    books = np.zeros((1, 256, 1), np.float32)
+    nodes = MappedGroups(np.zeros((1, layout.group_words), np.uint32))
     graph = DiskGraph(layout, books, np.zeros((1, 1), np.uint8), nodes, 1)
     graph.walk(np.zeros((1, 1), np.float32), 1, 1, True, step.soon)
 
@@ -212,11 +239,11 @@ class DiskAnn(Declaration):
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
         """Resolve the parameters, replacing missing or invalid values with defaults."""
-        built: dict[str, Setting] = {}
-        for one in _LENIENT:
-            built[one.name] = _parse(one, params.get(one.name))
-        built["dim"] = field.dimension
-        return ResolvedIndex(self.name, Metric(params["metric_type"]), built, needs_file=True)
+        settings: dict[str, Setting] = {}
+        for parameter in _LENIENT:
+            settings[parameter.name] = _parse(parameter, params.get(parameter.name))
+        settings["dim"] = field.dimension
+        return ResolvedIndex(self.name, Metric(params["metric_type"]), settings, needs_file=True)
 
     def check_search(self, params: SearchParams, k: int) -> None:
         """Require a search list of at least k entries."""
@@ -225,17 +252,18 @@ class DiskAnn(Declaration):
             raise SearchParameterError(f"search_list_size({requested}) should be larger than k({k})")
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
-        """Count the PQ codes, the node cache and the node-to-row mapping."""
+        """Estimate the bytes that an open index keeps in memory: PQ codes, node cache and node-to-row mapping."""
         layout = Layout(int(params["dim"]), int(params["max_degree"]))
         share = float(params["pq_code_budget_gb_ratio"])
         node_bytes = layout.group_words * WORD_BYTES / layout.group_nodes + part_count(layout.dimension, share) + 12
-        nodes = file_bytes / node_bytes
-        cached = node_cache_bytes(int(nodes), layout.dimension, float(params["search_cache_budget_gb_ratio"]))
-        return int(nodes * (part_count(layout.dimension, share) + 12)) + cached
+        node_count = file_bytes / node_bytes
+        cache_bytes = node_cache_bytes(int(node_count), layout.dimension, float(params["search_cache_budget_gb_ratio"]))
+        return int(node_count * (part_count(layout.dimension, share) + 12)) + cache_bytes
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Build and calibrate the graph, PQ codes and node records. Holds the file in memory next to the vectors."""
-        metric, params = resolved.metric or Metric.COSINE, dict(resolved.params)
+        metric = resolved.metric or Metric.COSINE
+        params = dict(resolved.params)
         unique = distinct(prepare(vectors, metric))
         dimension = unique.vectors.shape[1]
         layout = Layout(dimension, int(params["max_degree"]))
@@ -248,8 +276,8 @@ class DiskAnn(Declaration):
         parts = part_count(dimension, float(params["pq_code_budget_gb_ratio"]))
         codes = encode(unique.vectors, parts, threads)
         nodes = pack(layout, unique.vectors, graph)
-        cached = node_cache_bytes(len(order), dimension, float(params["search_cache_budget_gb_ratio"]))
-        cached_groups = min(len(nodes), cached // (layout.group_words * WORD_BYTES))
+        cache_bytes = node_cache_bytes(len(order), dimension, float(params["search_cache_budget_gb_ratio"]))
+        cached_groups = min(len(nodes), cache_bytes // (layout.group_words * WORD_BYTES))
         sections: dict[str, np.ndarray] = {
             "codebooks": codes.codebooks,
             "codes": codes.codes,
@@ -267,7 +295,7 @@ class DiskAnn(Declaration):
         return DiskAnnIndex(data)
 
     def load_with(self, data: memoryview, file: ReadFile, in_memory: bool) -> VectorIndex:
-        """Open an index that reads nodes from `file`, of which `data` is the mapping."""
+        """Open an index that reads its nodes from `file`. `data` is the memory mapping of that file."""
         return DiskAnnIndex(data, file, in_memory)
 
 
@@ -278,7 +306,7 @@ def part_count(dimension: int, share: float) -> int:
 
 
 def node_cache_bytes(node_count: int, dimension: int, share: float) -> int:
-    """Return the size of the cache of nodes near the entry point."""
+    """Return the bytes of the cache of nodes near the entry point, which may take `share` of the vectors' size."""
     return min(CACHE_BYTES_MAX, int(share * node_count * dimension * WORD_BYTES))
 
 
@@ -296,7 +324,7 @@ def _reordered(unique: DistinctVectors, graph: Adjacency, order: Rows) -> tuple[
 
 def _calibrate(graph: DiskGraph, vectors: Floats, metric: Metric, threads: int) -> tuple[Effort, ...]:
     # COSINE vectors are already normalized, so inner product gives the same order.
-    plain = Metric.IP if metric is Metric.COSINE else metric
+    ranking_metric = Metric.IP if metric is Metric.COSINE else metric
 
     def search(queries: Floats, k: int, list_size: int) -> BestRows:
         walk = graph.walk(queries, max(k, list_size), BEAM_DEFAULT, metric is Metric.L2, step)
@@ -308,7 +336,9 @@ def _calibrate(graph: DiskGraph, vectors: Floats, metric: Metric, threads: int) 
     def ladder(rank: int) -> Sequence[int]:
         return [math.ceil(rank * ratio) for ratio in LIST_RATIOS]
 
-    return calibrate(in_threads(search, threads), sample_dense(vectors, plain), ladder, scan_effort=len(vectors))
+    return calibrate(
+        in_threads(search, threads), sample_dense(vectors, ranking_metric), ladder, scan_effort=len(vectors)
+    )
 
 
 def _stored(params: dict[str, Setting], cached_groups: int) -> dict[str, Setting]:

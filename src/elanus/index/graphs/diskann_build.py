@@ -28,16 +28,24 @@ from elanus.index.scan.faiss_kernels import FaissGraph, fill_graph, library, thr
 from elanus.model.types import Metric
 
 SLACK: Final = 1.3
-"""The factor by which a neighbour list may exceed its final degree before it is pruned."""
+"""The factor by which a node's neighbour list may exceed its final degree before it is pruned.
+
+It is unrelated to the slack of a walk.
+"""
 SEED: Final = 20_190_908
 HASHED_ROWS: Final = 8192
+"""The most rows that are encoded, or compared with the mean, at a time."""
 
 CODE_VALUES: Final = 256
+"""The number of centroids in each PQ codebook."""
 TRAINED_ROWS_MAX: Final = 64 * CODE_VALUES
+"""The most rows on which the PQ codebooks are trained."""
 TRAINING_ROUNDS: Final = 12
+"""The number of k-means iterations that train a PQ codebook."""
 FAST_KMEANS_FLOATS: Final = 128_000
+"""The number of sample floats per codebook from which faiss's k-means takes a tenth of the time per float."""
 SAMPLE_COPIES_MAX: Final = 8
-"""From so many floats on, faiss's k-means takes a tenth of the time for each. So a smaller sample is repeated."""
+"""The most copies of a small training sample that are made to reach the size at which faiss's k-means is fast."""
 
 
 class DistinctVectors(NamedTuple):
@@ -81,8 +89,8 @@ def encode(vectors: Floats, part_count: int, threads: int) -> Codes:
         columns = slice(begin * width, end * width)
         with threads_set(1):
             quantizer = _train(sample[:, columns], end - begin)
-            found = library().vector_to_array(quantizer.centroids)
-            books[begin:end] = found.reshape(end - begin, CODE_VALUES, width)
+            centroids = library().vector_to_array(quantizer.centroids)
+            books[begin:end] = centroids.reshape(end - begin, CODE_VALUES, width)
             for start in range(0, len(vectors), HASHED_ROWS):
                 block = _pad(vectors[start : start + HASHED_ROWS], width * part_count)[:, columns]
                 codes[start : start + HASHED_ROWS, begin:end] = quantizer.compute_codes(np.ascontiguousarray(block))
@@ -118,8 +126,8 @@ def augment_for_inner_product(vectors: Floats) -> Floats:
     Queries get 0 in that dimension (Bachrach et al. 2014, "Speeding up the Xbox recommender system").
     """
     squares = np.einsum("ij,ij->i", vectors, vectors, dtype=np.float64)
-    rest = np.sqrt(np.maximum(squares.max(initial=0.0) - squares, 0))
-    return np.ascontiguousarray(np.column_stack((vectors, rest)), np.float32)
+    extra_dimension = np.sqrt(np.maximum(squares.max(initial=0.0) - squares, 0))
+    return np.ascontiguousarray(np.column_stack((vectors, extra_dimension)), np.float32)
 
 
 def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Adjacency:
@@ -144,7 +152,7 @@ def _do_codes_rank_well(points: Floats) -> bool:
 
 
 def _link_by_faiss(index: FaissGraph, points: Floats, degree: int) -> Ints32:
-    """Return the links (n, degree) of an HNSW graph with one level, which is Vamana's with an alpha of 1."""
+    """Build a one-level HNSW graph with faiss, and return its links (n, degree). It is a Vamana graph with alpha 1."""
     faiss = library()
     faiss.copy_array_to_vector(np.ones(1), index.hnsw.assign_probas)
     fill_graph(index, points)
@@ -153,7 +161,7 @@ def _link_by_faiss(index: FaissGraph, points: Floats, degree: int) -> Ints32:
 
 
 def entry_of(points: Floats) -> int:
-    """Return the point nearest the mean."""
+    """Return the number of the point nearest the mean, which becomes the graph's entry point."""
     mean = points.mean(axis=0, dtype=np.float64).astype(np.float32)
     distances = np.concatenate(
         [
@@ -171,13 +179,13 @@ def _spans(bounds: Any) -> list[tuple[int, int]]:
 def breadth_first(graph: Adjacency, entry: int) -> Rows:
     """Return all nodes (n,) in breadth-first order from the entry point, followed by any unreachable ones."""
     count = len(graph.degrees)
-    met = np.zeros(count, np.bool_)
-    met[entry] = True
+    is_visited = np.zeros(count, np.bool_)
+    is_visited[entry] = True
     layers = [np.array([entry], np.int64)]
     while len(layers[-1]):
-        around = graph.neighbours[layers[-1]]
-        around = around[np.arange(around.shape[1]) < graph.degrees[layers[-1]][:, None]]
-        fresh, first = np.unique(around[~met[around]], return_index=True)
-        met[fresh] = True
-        layers.append(fresh[np.argsort(first)].astype(np.int64))
-    return np.concatenate([*layers, np.flatnonzero(~met)])
+        neighbours = graph.neighbours[layers[-1]]
+        neighbours = neighbours[np.arange(neighbours.shape[1]) < graph.degrees[layers[-1]][:, None]]
+        new_nodes, first_positions = np.unique(neighbours[~is_visited[neighbours]], return_index=True)
+        is_visited[new_nodes] = True
+        layers.append(new_nodes[np.argsort(first_positions)].astype(np.int64))
+    return np.concatenate([*layers, np.flatnonzero(~is_visited)])

@@ -24,20 +24,27 @@ from elanus.index.file import ALIGNMENT
 SECTOR_BYTES: Final = ALIGNMENT
 WORD_BYTES: Final = 4
 MEASURED_NODES_MIN: Final = 64
+"""The fewest nodes whose norms are compared to decide whether all rows have one length."""
 MEASURED_NODES_MAX: Final = 2048
-"""How many of the first nodes show whether all rows have one length. Shorter rows lie near the entry point."""
+"""The most nodes whose norms are compared to decide whether all rows have one length.
+
+The file's first nodes are used, since shorter rows lie near the entry point.
+"""
 EQUAL_SQUARE_RATIO: Final = 1.02
-"""Rows have one length if their squared norms are within this ratio, which covers the rounding of bfloat16."""
+"""The largest ratio of squared norms at which rows count as equally long. It covers the rounding of bfloat16."""
 SHORT_QUERY_SHARE: Final = 0.95
-"""A query is short if its length is below this share of the rows' length."""
+"""The share of the rows' common length below which an L2 query is scaled up to that length."""
 OFFSET_SHARE_MAX: Final = 0.95
-"""If the rows' mean has this share of their length, as with coordinates, they only seem to have one length."""
+"""The largest norm of the rows' mean, as a share of the rows' length, at which short queries are scaled up.
+
+Rows with a larger mean, such as coordinates, lie far from the origin and only seem to have one length.
+"""
 
 Advance: TypeAlias = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]
 
 
 class NodeGroups(Protocol):
-    """A source of node groups."""
+    """A source of node groups, which are runs of disk sectors that hold whole DISKANN node records."""
 
     def first(self, count: int) -> np.ndarray:
         """Return at least the first `count` groups, with shape (groups, words), for caching in memory."""
@@ -49,7 +56,7 @@ class NodeGroups(Protocol):
 
 
 class MappedGroups:
-    """Groups held in memory, used during a build and when there is no local file."""
+    """Node groups that are all in memory, used during a build and when there is no local file."""
 
     def __init__(self, nodes: np.ndarray) -> None:
         self._nodes = nodes
@@ -62,7 +69,7 @@ class MappedGroups:
 
 
 class FileGroups:
-    """Groups read from a file, starting at an offset."""
+    """Node groups of `group_bytes` each, read on demand from a file in which they start at `offset`."""
 
     def __init__(self, file: ReadFile, offset: int, group_bytes: int) -> None:
         self._file = file
@@ -80,7 +87,7 @@ class FileGroups:
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """The sizes of node records and groups."""
+    """The sizes of a DISKANN file's node records, and of the groups of sectors that hold them. A word is 4 bytes."""
 
     dimension: int
     degree: int
@@ -102,7 +109,7 @@ class Layout(msgspec.Struct, frozen=True):
 
     @property
     def placing(self) -> NodeLayout:
-        """This layout in the form that the kernel takes."""
+        """The record and group sizes as a `NodeLayout`, which the search kernel takes."""
         return NodeLayout(self.group_nodes, self.group_words, self.record_words, self.degree)
 
 
@@ -114,7 +121,7 @@ class Adjacency(NamedTuple):
 
 
 def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
-    """Pack the vectors and graph into the `nodes` section."""
+    """Pack vectors and links into node records, and return the file's `nodes` section, uint32 (groups, words)."""
     count = len(vectors)
     groups = -(-count // layout.group_nodes)
     words = np.zeros((groups, layout.group_words), np.uint32)
@@ -150,35 +157,37 @@ class DiskGraph:
         a million vectors.
         """
         queries = queries.copy()  # numba would compile again for a read-only array.
-        guides = self._lengthen(queries) if is_distance else queries
-        batch = BeamQueries(queries, self._tables(guides, is_distance), is_distance)
+        table_queries = self._lengthen(queries) if is_distance else queries
+        batch = BeamQueries(queries, self._tables(table_queries, is_distance), is_distance)
         walk = start_beam_search(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
         walk.distances[:, 0] = batch.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)
         cached = self._cached_words()
-        retained_count = min(cached.size // self._placing.group_words * self._placing.group_nodes, len(self._codes))
-        all_pass = retained_count == len(self._codes)
-        words = np.empty((0 if all_pass else walk.frontier.size, self._placing.group_words), np.uint32)
+        cached_count = min(cached.size // self._placing.group_words * self._placing.group_nodes, len(self._codes))
+        is_all_cached = cached_count == len(self._codes)
+        words = np.empty((0 if is_all_cached else walk.frontier.size, self._placing.group_words), np.uint32)
         buffers = [memoryview(row.view(np.uint8).data) for row in words]
-        flat, starts = words.reshape(-1), np.zeros(walk.frontier.shape, np.int64)
+        flat_words = words.reshape(-1)
+        starts = np.zeros(walk.frontier.shape, np.int64)
         records = Records(
-            floats=flat.view(np.float32),
-            integers=flat.view(np.int32),
+            floats=flat_words.view(np.float32),
+            integers=flat_words.view(np.int32),
             starts=starts,
             cached_floats=cached.view(np.float32),
             cached_integers=cached.view(np.int32),
-            cached_count=retained_count,
+            cached_count=cached_count,
             placing=self._placing,
         )
         remaining = len(queries)
         while remaining:
-            if not all_pass:
+            if not is_all_cached:
                 self._fetch(walk, records, buffers)
             remaining = advance(self._codes, batch, records, walk)
         return walk
 
     def _fetch(self, walk: BeamState, records: Records, buffers: Sequence[memoryview]) -> None:
         """Read the frontier's uncached groups, each once, and store the record offsets in `records.starts`."""
-        placing, frontier = self._placing, walk.frontier
+        placing = self._placing
+        frontier = walk.frontier
         pending = np.arange(frontier.shape[1]) < walk.frontier_counts[:, None]
         uncached = np.nonzero(pending & (frontier >= records.cached_count))
         nodes = frontier[uncached].astype(np.int64)
@@ -197,7 +206,7 @@ class DiskGraph:
 
     @cached_property
     def _row_length(self) -> float:
-        """The length that all rows other than zero have; 0 if their lengths differ."""
+        """The norm that all non-zero rows share, judged by the first nodes; 0 if they have no common norm."""
         layout = self._layout
         groups = self._cached_words().reshape(-1, layout.group_words)
         needed_groups = -(-min(MEASURED_NODES_MIN, len(self._codes)) // layout.group_nodes)
@@ -214,10 +223,11 @@ class DiskGraph:
         return 0.0 if np.linalg.norm(mean) > OFFSET_SHARE_MAX * length else length
 
     def _lengthen(self, queries: Floats) -> Floats:
-        """Scale the queries that are shorter than the rows to the rows' length, if all rows have the same.
+        """Scale short queries up to the rows' length, if all rows are equally long.
 
-        That changes no true L2 order. But a table ranks by |c|² - 2 q·c for the PQ code c, whose first term is then
-        pure error, and outweighs the second for a short query, such as a mean of embeddings.
+        Scaling does not change the true L2 order of such rows. But a PQ table ranks by |c|² - 2 q·c, where c is a row's
+        PQ approximation. Differences in the first term are then pure quantization error, which outweighs the second
+        term for a short query, such as a mean of embeddings.
         """
         if not self._row_length:
             return queries

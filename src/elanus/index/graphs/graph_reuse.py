@@ -1,4 +1,4 @@
-"""Decides whether the HNSW graph of a rewritten segment starts from that of an input, as Lucene's and Qdrant's do.
+"""Decides whether the HNSW graph of a rewritten segment reuses an input's links, as Lucene and Qdrant do.
 
 Links depend only on the vectors, so rows are matched by a hash of their vector. That needs no record of the merge, and
 also keeps the links of a row that was upserted with the same vector. A collision could only cost one row good links.
@@ -31,17 +31,23 @@ from elanus.index.vectors import BLOCK_FLOATS, as_float32, prepare
 from elanus.model.types import Metric
 
 REMOVED_SHARE_MAX: Final = 0.5
+"""The share of rows removed since a graph's last full build at which it is built in full again."""
 EFFORT_RATIO_MAX: Final = 1.3
-"""How much more `ef` than after its last full build a graph may need. Two full builds differ by up to a quarter."""
+"""The largest ratio of a reused graph's calibrated `ef` to a full build's. Two full builds differ by up to 25 %."""
 EFFORT_MIN: Final = 24
-"""A smaller `ef` counts as this: there, one or two hard sample queries can double it."""
+"""The floor on `ef` when two calibrations are compared. Below it, one or two hard sample queries can double `ef`."""
 EASY_SLACK_FACTOR_MAX: Final = 2.0
+"""The largest calibrated slack, as a multiple of the least slack, at which a graph counts as easy to search."""
 EFFORT_GROWTH: Final = 0.25
-"""The `ef` of a given recall rises with about this power of the row count."""
+"""The approximate exponent with which the `ef` for a given recall grows with the row count."""
 
 
 class ReusedGraph(NamedTuple):
-    """The links to start from, and the new graph's trailer with the history of those links. `alive` owns the former."""
+    """An older graph from which a build starts.
+
+    `base` has the old links, and `alive` owns their memory. `trailer` is the new graph's, and records the share of rows
+    that were removed since the last full build.
+    """
 
     base: BaseGraph
     trailer: Trailer
@@ -49,43 +55,50 @@ class ReusedGraph(NamedTuple):
 
 
 def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer) -> ReusedGraph | None:
-    """Return what a graph over `values`, which are normalized for COSINE, takes from `base`; None for a full build."""
+    """Return the links that a new graph over `values` can reuse from the index `base`, or None for a full build.
+
+    For COSINE, `values` must be normalized. `trailer` describes the new graph.
+    """
     if base is None:
         return None
-    data, old = base.data, read_trailer(base.data)
-    if INNER_BYTES in old.params:
-        data = split_nested(data, old)[0]
-        old = read_trailer(data)
-    if SCAN_ONLY in old.params or not old.efforts or _shape(old) != _shape(trailer):
+    data = base.data
+    old_trailer = read_trailer(base.data)
+    if INNER_BYTES in old_trailer.params:
+        data = split_nested(data, old_trailer)[0]
+        old_trailer = read_trailer(data)
+    if SCAN_ONLY in old_trailer.params or not old_trailer.efforts or _shape(old_trailer) != _shape(trailer):
         return None
     old_hashes = _hash_indexed_rows(base, trailer.metric)
-    numbers = np.arange(old.row_count)
-    if base.non_null is not None and len(base.non_null) == old.row_count:  # Its nulls have kept their row numbers.
+    numbers = np.arange(old_trailer.row_count)
+    if (
+        base.non_null is not None and len(base.non_null) == old_trailer.row_count
+    ):  # Its nulls have kept their row numbers.
         numbers = numbers[base.non_null]
     if len(old_hashes) != len(numbers):
         return None
-    # These are the first rows with each vector, which alone are linked.
+    # intersect1d returns the first row with each vector, which is the only one that is linked.
     _, old_rows, rows = np.intersect1d(old_hashes, hash_rows(values), return_indices=True)
-    removed_share = old.removed_share + 1 - len(rows) / len(np.unique(old_hashes))
+    removed_share = old_trailer.removed_share + 1 - len(rows) / len(np.unique(old_hashes))
     if removed_share >= REMOVED_SHARE_MAX:
         return None
     trailer = msgspec.structs.replace(trailer, reused_rows=len(rows))
-    new_rows = np.full(old.row_count, -1, np.int64)
+    new_rows = np.full(old_trailer.row_count, -1, np.int64)
     new_rows[numbers[old_rows]] = rows
     growth = (trailer.row_count / len(numbers)) ** EFFORT_GROWTH
-    expected = tuple(
+    expected_efforts = tuple(
         msgspec.structs.replace(point, value=round(growth * point.value))
-        for point in old.full_build_efforts or old.efforts
+        for point in old_trailer.full_build_efforts or old_trailer.efforts
     )
     graph, alive = map_faiss(data)
-    trailer = msgspec.structs.replace(trailer, removed_share=removed_share, full_build_efforts=expected)
+    trailer = msgspec.structs.replace(trailer, removed_share=removed_share, full_build_efforts=expected_efforts)
     return ReusedGraph(BaseGraph(graph, new_rows), trailer, alive)
 
 
 def has_lost_recall(trailer: Trailer) -> bool:
-    """Return whether a graph that was started from another needs much more `ef` than a full build would.
+    """Return whether a graph that reuses older links needs a much larger `ef` than a full build would.
 
-    A very wide `ef` beside a small slack says nothing about the links: a few hard samples have set it.
+    A rank with a very large `ef` but a small slack is ignored. A few hard sample queries have set such an `ef`, so it
+    says nothing about the links.
     """
     expected = {point.rank: max(point.value, EFFORT_MIN) for point in trailer.full_build_efforts}
     easy_ranks = {point.rank for point in trailer.slacks if point.factor <= EASY_SLACK_FACTOR_MAX}
@@ -101,7 +114,7 @@ def _shape(trailer: Trailer) -> tuple[object, ...]:
 
 
 def _hash_indexed_rows(base: BaseIndex, metric: Metric) -> npt.NDArray[np.uint64]:
-    """Hash the vectors as the base's build saw them, a block at a time."""
+    """Return a hash of each non-null vector of `base`, after the conversion and normalization that a build applies."""
     step = math.ceil(BLOCK_FLOATS / base.vectors.shape[1])
     blocks = (as_float32(base.vectors[start : start + step]) for start in range(0, len(base.vectors), step))
     hashes = np.concatenate([hash_rows(prepare(block, metric)) for block in blocks])

@@ -5,13 +5,15 @@ World graphs". The quantized variants share this graph: it is built on the vecto
 
 Builds and searches read vectors at random, so they are bound by memory bandwidth. If 8-bit scalar quantization (SQ8)
 separates neighbours well enough, the graph is built and traversed on SQ8 codes, and the few remaining candidates are
-reranked by the raw vectors. Otherwise it is traversed on the raw vectors. A segment's graph leaves those to the column
-(`column_graph`). The files of this module hold a copy of them, in their stored precision, unless they have SQ8 codes
-and either a narrow type or `ResolvedIndex.has_column`.
+reranked by the raw vectors. Otherwise the graph is traversed on the raw vectors.
+
+A segment's graph reads the raw vectors from the segment's column (`column_graph`). A file that this module writes holds
+a copy of the vectors in their stored precision. It omits the copy if it has SQ8 codes, and either the vector type is
+narrower than float32 or `ResolvedIndex.has_column` is set.
 
 faiss serves binary graphs and those below `KERNEL_ROWS_MIN`, searches the quantized variants, and stands in until the
-kernel is compiled. It walks with the calibrated `ef`. The kernel ends each walk by distance (`slack`), unless the
-search sets `ef`. A graph without a calibrated slack gets the least one, on top of its calibrated `ef`.
+kernel is compiled. faiss walks with the calibrated `ef`. The kernel ends each walk by distance (`slack`), unless the
+search sets `ef`. A graph without a calibrated slack gets the least slack, on top of its calibrated `ef`.
 
 COSINE is inner product over normalized vectors. Search parameters are faiss objects, created once per `ef` and shared,
 since faiss only reads them.
@@ -106,43 +108,58 @@ EF_CONSTRUCTION: Final = IntegerParameter("efConstruction", 1, INT32_MAX, 360)
 EF: Final = IntegerParameter("ef", 1, INT32_MAX)
 
 EF_MIN_DEFAULT: Final = 48
+"""The smallest `ef` of a fixed-width search that does not set `ef`."""
 EF_CACHE_MAX: Final = 256
+"""The most entries in each of an index's caches of calibrated `ef` values, slacks and faiss parameters."""
 EF_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
+"""The values of `ef` that a calibration tries, as multiples of the number of requested rows."""
 EF_WIDE_RATIOS: Final = (128, 256, 512)
+"""The extra-wide values of `ef` that a calibration tries for float vectors, as multiples of the requested rows."""
 EF_WIDE_MAX: Final = 5120
-"""Further ratios are tried up to this ef. If that is not enough either, searches scan."""
+"""The largest `ef` that a calibration tries from `EF_WIDE_RATIOS`. If no `ef` reaches the recall, searches scan."""
 EF_MARGIN: Final = 1.1
 """Safety factor on the calibrated ef, since real queries may be harder than the samples."""
 EF_PER_RANK_FALLBACK: Final = 3.0
+"""The `ef` per requested row, for an index without a calibration."""
 
 BYTES: Final = "BYTE"
+"""The name of the uniform SQ8 quantizer, which stores one byte per dimension."""
 TRAVERSAL_CODES: Final = "walked"
-"""The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
+"""The trailer parameter that names the quantizer of the codes that walks read, if raw vectors rerank their hits."""
 NORM_MAX: Final = "norm_max"
 """The trailer parameter of an IP graph that holds the largest norm of its vectors. Older files lack it."""
-NULL_COUNT, WALKS_COLUMN = "null_count", "walks_column"
-"""The trailer parameters for those attributes of `KernelSearchable`."""
+NULL_COUNT: Final = "null_count"
+"""The trailer parameter that holds the number of null rows, to which no link leads."""
+WALKS_COLUMN: Final = "walks_column"
+"""The trailer parameter that is present if the SQ8 codes rank badly, so that walks must read the column's vectors."""
 SQ8_CANDIDATES_PER_HIT: Final = 1.5
-"""What `sq8_fitness` has found to be enough."""
+"""The candidates to rescore per requested hit, if SQ8 codes rank them. A build checks that this is enough."""
 COPIES: Final = "copies"
-"""The section that marks the rows which repeat a vector (`native.structs.Graph.copies`), if the kernel skips any."""
+"""The name of the file section with the bitmap of rows that repeat an earlier vector, which the kernel's walks skip."""
 TRAVERSAL_CODES_FACTOR: Final = 0.7
 """The cost of visiting an SQ8 node, relative to float32."""
 
 SEARCH_US: Final = 40.0
+"""The fixed cost of one query, in microseconds."""
 EF_US: Final = 0.3
+"""The cost of each unit of `ef` that does not depend on the dimension, in microseconds."""
 EF_DIMENSION_US: Final = 0.005
-"""Cost of one query: SEARCH_US + ef (EF_US + EF_DIMENSION_US dim M / 16). Measured at 60k x 384, M=16."""
+"""The cost of each unit of `ef` per dimension at M = 16, in microseconds.
+
+One query costs SEARCH_US + ef (EF_US + EF_DIMENSION_US dim M / 16). Measured at 60k x 384, M=16.
+"""
 
 
 class FloatGraph:
     """A memory-mapped graph over float vectors or their quantized codes."""
 
     def __init__(self, data: memoryview, trailer: Trailer) -> None:
-        self._index, self._alive = (
-            map_with_refine_vectors(data) if TRAVERSAL_CODES in trailer.params else map_faiss(data)
-        )
-        self._metric, self._is_refined = trailer.metric, TRAVERSAL_CODES in trailer.params
+        if TRAVERSAL_CODES in trailer.params:
+            self._index, self._alive = map_with_refine_vectors(data)
+        else:
+            self._index, self._alive = map_faiss(data)
+        self._metric = trailer.metric
+        self._is_refined = TRAVERSAL_CODES in trailer.params
 
     def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
         """Return faiss's approximate k nearest rows."""
@@ -154,7 +171,7 @@ class FloatGraph:
         return BestRows(scores, rows)
 
     def for_kernel(self, norm_max: float = math.inf) -> KernelGraph | None:
-        """Describe the graph to the kernel, or return None if that cannot read its vectors."""
+        """Return the graph as the kernel sees it, or None if the kernel cannot read the encoding of its vectors."""
         if not self._is_refined:
             return KernelGraph.of(self._index, self._index.storage, self._metric, self, norm_max)
         graph = library().downcast_index(self._index.base_index)
@@ -170,7 +187,10 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         self._graph = BitGraph(data) if self._is_binary else FloatGraph(data, trailer)
         self._trailer = trailer
         self._uses_traversal_codes = TRAVERSAL_CODES in trailer.params
-        self._factor = TRAVERSAL_CODES_FACTOR if self._uses_traversal_codes else kind.cost_factor(trailer.params)
+        if self._uses_traversal_codes:
+            self._factor = TRAVERSAL_CODES_FACTOR
+        else:
+            self._factor = kind.cost_factor(trailer.params)
         self.index_type = trailer.index_type
         self.scores_exactly = trailer.metric is not Metric.JACCARD and not kind.is_coded(trailer.params)
         self._parameters: dict[tuple[int, int], Any] = {}
@@ -184,12 +204,12 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         self.walks_column = WALKS_COLUMN in trailer.params
         self._data = data
         self.blocks: FileBlocks | None = None
-        """Set by a loader that has verified only the `walked_parts`."""
+        """The file's checksummed blocks, if the loader has verified only the parts that a search from disk reads."""
         is_for_kernel = isinstance(kind, Hnsw) or SQ8_CODES in trailer.sections
         if is_for_kernel and isinstance(self._graph, FloatGraph) and self.row_count >= KERNEL_ROWS_MIN:
-            described = self._graph.for_kernel(float(trailer.params.get(NORM_MAX, math.inf)))
+            kernel_graph = self._graph.for_kernel(float(trailer.params.get(NORM_MAX, math.inf)))
             copies = read_array(data, trailer, COPIES) if COPIES in trailer.sections else None
-            self.kernel_graph = described and described.skipping(copies)
+            self.kernel_graph = kernel_graph and kernel_graph.skipping(copies)
             self.reads_whole_column = self.kernel_graph is not None and not self.scores_exactly
             ranges = find_walked_ranges(trailer, len(data))
             self.walked_parts = [np.frombuffer(data[start:stop], np.uint8) for start, stop in ranges]
@@ -205,26 +225,32 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return can_estimate and (vectors.residency is Residency.DISK or not is_verified)
 
     def build_estimator(self, vectors: Vectors) -> Estimator:
-        """Return what searches the graph by its two-bit codes, or by its SQ8 codes if the file has no others."""
+        """Return an estimator that searches the graph by its two-bit codes, or by its SQ8 codes if it has none."""
         graph = self.kernel_graph
         assert graph is not None
-        read, sections = partial(read_array, self._data, self._trailer), self._trailer.sections
+        read = partial(read_array, self._data, self._trailer)
+        sections = self._trailer.sections
         stored = vectors
         if ROW_CHECKSUMS in sections and vectors.is_local and not vectors.is_verified:
             stored = CheckedRows(vectors, read(ROW_CHECKSUMS))
-        graph = graph.on_two_bits(read(WALK_CODES), read(WALK_BASIS)) if WALK_CODES in sections else graph.estimating()
+        if WALK_CODES in sections:
+            graph = graph.on_two_bits(read(WALK_CODES), read(WALK_BASIS))
+        else:
+            graph = graph.estimating()
         return GraphEstimator(
             cast("KernelIndex", self), vectors, stored=stored, graph=graph, count_candidates=self._count_estimates
         )
 
     def _count_estimates(self, k: int) -> int:
-        """Return how many of the best rows by their estimates include the best k."""
+        """Return how many of the best rows by estimated score are needed to include the true best k."""
         count = math.ceil(SQ8_CANDIDATES_PER_HIT * max(k, RANKS[0]))
         efforts = self._trailer.two_bit_efforts
-        return max(count, candidates_for(efforts, k, self.row_count)) if efforts else count
+        if efforts:
+            return max(count, candidates_for(efforts, k, self.row_count))
+        return count
 
     def verify_all(self) -> None:
-        """Verify the rest of the file. Raises CorruptedError."""
+        """Verify the parts of the index file that are not verified yet. Raises CorruptedError if one is damaged."""
         if self.blocks is not None:
             self.blocks.verify(0, self.size_bytes)
 
@@ -236,27 +262,32 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         if self.kernel_graph is not None and KERNEL.entries:
             return self._walk(self.kernel_graph, queries, k, mask, params)
         ef = self._ef(k, params)
-        search_params = (
-            self._shared_parameters(ef, k) if mask is None else self._faiss_parameters(ef, k, selector(mask))
-        )
+        if mask is None:
+            search_params = self._shared_parameters(ef, k)
+        else:
+            search_params = self._faiss_parameters(ef, k, selector(mask))
         return self._graph.search(queries, k, search_params)
 
     def _walk(
         self, graph: KernelGraph, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams
     ) -> BestRows:
-        """Search with the kernel. A walk by slack that would cost more than a scan of the index's rows becomes one."""
-        ef, slack = self._choose_first_ef(k, None, params), self.slack_for(k, None, params)
+        """Search with the kernel. A query whose slack would widen its walk beyond the cost of a scan is scanned."""
+        ef = self._choose_first_ef(k, None, params)
+        slack = self.slack_for(k, None, params)
         if not slack.value:
             return graph.walk(k, mask, Widths.fixed(ef)).run(queries)[0]
         ef_max = max(2 * ef, min(SLACK_EF_MAX, graph.ef_within(graph.rows_us(self.row_count))))
-        nearest, short = graph.walk(k, mask, Widths.with_slack(ef, slack.value, ef_max)).run(queries)
-        if short:
+        nearest, short_count = graph.walk(k, mask, Widths.with_slack(ef, slack.value, ef_max)).run(queries)
+        if short_count:
             positions = np.flatnonzero(nearest.rows[:, -1] < 0)
             nearest.scores[positions], nearest.rows[positions] = graph.scan(k, mask).run(queries[positions])[0]
         return nearest
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """Return the candidate count. JACCARD uses the calibrated count, or the given ef if that is larger."""
+        """Return how many candidates must be rescored to find the best k.
+
+        JACCARD uses the calibrated count, or the caller's `ef` if that is larger.
+        """
         if self.scores_exactly:
             return k
         if self._is_binary and CANDIDATES not in params:
@@ -266,7 +297,10 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return max(count, _rerank_count(k, self._ef(k, params))) if is_bytes else count
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """The pool holds the candidates that a `refine_k` asks for."""
+        """Return the first pool size of a top-k walk that must find the `rank` nearest rows.
+
+        If `rank` is None, `params` decide. The pool also has room for the candidates that `refine_k` asks for.
+        """
         refined_count = candidate_count(k, {"refine_k": params.get("refine_k")}, self._trailer.params)
         return max(self._choose_first_ef(k, rank, params), min(refined_count, self.row_count))
 
@@ -292,7 +326,7 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return Slack(effort * slack.value, math.ceil(effort * slack.typical_ef))
 
     def _walk_effort(self, params: SearchParams) -> float:
-        """Return the multiple of the calibration that a walk by slack uses, or 0 if walks have no slack."""
+        """Return the factor on a walk's calibrated slack and pool size, or 0 if the walk has a fixed `ef`."""
         if self.kernel_graph is None:
             return 0.0
         effort = params.get(WALK_EFFORT, 0.0 if self._requested_ef(params) else 1.0)
@@ -300,21 +334,30 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return effort
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return the calibrated parameters. Those for a filter (`rank` above k) are no narrower than the default."""
+        """Return `params` with the calibrated values that find the `rank` nearest rows.
+
+        A filtered search has a `rank` above k. Unless the caller sets `ef`, it gets at least `EF_MIN_DEFAULT`.
+        """
         calibrated = self._calibrate_params(k, rank, params)
         if rank > k and not self._requested_ef(params):
             return {**calibrated, "ef": max(EF_MIN_DEFAULT, self._requested_ef(calibrated))}
         return calibrated
 
     def complete_params(self, k: int, params: SearchParams) -> SearchParams:
-        """The candidates come from the walk's pool, so an `ef` limits them."""
+        """Add the calibrated candidate count to the parameters of a quantized graph, unless they set one.
+
+        The count is at most `ef`, since the candidates come from the walk's pool.
+        """
         if self.scores_exactly or self._is_binary or sets_candidates(params, self._trailer.params):
             return params
         count = candidates_for(self._trailer.efforts, k, self.row_count)
         return {**params, CANDIDATES: min(count, self._ef(k, params))}
 
     def _calibrate_params(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Choose ef and the candidate count from the calibration. A larger given ef is scaled up for `rank`."""
+        """Return `params` with the calibrated `ef` and candidate count that find the `rank` nearest rows.
+
+        If the caller's `ef` for a top k is larger than the calibration needs, it is scaled up from k to `rank`.
+        """
         needed = self._needed_ef(rank)
         requested = self._requested_ef(params)
         if effort := self._walk_effort(params):
@@ -345,24 +388,24 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return max(k, min(needed, self.row_count))  # faiss allocates memory in proportion to ef
 
     def _needed_ef(self, rank: int) -> int:
-        found = self._needed.get(rank)
-        if found is None:
-            found = math.ceil(effort_for(self._trailer.efforts, rank, EF_PER_RANK_FALLBACK) * EF_MARGIN)
+        ef = self._needed.get(rank)
+        if ef is None:
+            ef = math.ceil(effort_for(self._trailer.efforts, rank, EF_PER_RANK_FALLBACK) * EF_MARGIN)
             if len(self._needed) < EF_CACHE_MAX:
-                self._needed[rank] = found
-        return found
+                self._needed[rank] = ef
+        return ef
 
     def _requested_ef(self, params: SearchParams) -> int:
         value = params.get("ef", 0)
         return value if isinstance(value, int) else 0
 
     def _shared_parameters(self, ef: int, k: int) -> Any:
-        found = self._parameters.get((ef, k))
-        if found is None:
-            found = self._faiss_parameters(ef, k, None)
+        search_params = self._parameters.get((ef, k))
+        if search_params is None:
+            search_params = self._faiss_parameters(ef, k, None)
             if len(self._parameters) < EF_CACHE_MAX:
-                self._parameters[ef, k] = found
-        return found
+                self._parameters[ef, k] = search_params
+        return search_params
 
     def _faiss_parameters(self, ef: int, k: int, chosen: Any) -> Any:
         search_params = hnsw_search_parameters(ef, chosen)
@@ -374,7 +417,11 @@ class HnswIndex(KernelSearchable, PlanningIndex):
 
 
 class LinkedGraph(NamedTuple):
-    """A faiss `graph`, the `codes` that are its storage if it is quantized, and the bitmap of its `copies`."""
+    """A built and calibrated faiss `graph` that is not serialized yet.
+
+    `codes` is the graph's storage if the index is quantized, else None. `copies` is the bitmap of the rows that repeat
+    an earlier vector, or None. `sample` has the calibration's queries.
+    """
 
     graph: FaissGraph
     codes: Any
@@ -431,10 +478,12 @@ class HnswType(Declaration):
         else:
             write_graph = write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors
             file = write_graph(graph, values, trailer)
-        return file if copies is None or not isinstance(self, Hnsw) else append_array(file, COPIES, copies, trailer)
+        if copies is None or not isinstance(self, Hnsw):
+            return file
+        return append_array(file, COPIES, copies, trailer)
 
     def link(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> LinkedGraph:
-        """Build and calibrate the graph. It starts from the links of `resolved.base` if those serve."""
+        """Build and calibrate the graph, starting from the links of `resolved.base` if they can be reused."""
         metric = resolved.metric or Metric.COSINE
         values = np.ascontiguousarray(vectors, np.float32)
         if metric is Metric.COSINE:
@@ -468,7 +517,8 @@ class HnswType(Declaration):
         uses_kernel: bool,
     ) -> LinkedGraph:
         """Link, encode and calibrate a graph, with this thread's faiss thread count."""
-        metric, params = trailer.metric, trailer.params
+        metric = trailer.metric
+        params = trailer.params
         graph = create_empty_graph(values, faiss_metric(metric), params, build_quantizer)
         copies = None
         if reused is not None:
@@ -493,8 +543,9 @@ class HnswType(Declaration):
         self, graph: FaissGraph, values: Floats, trailer: Trailer, sample: Sample, copies: np.ndarray | None
     ) -> Trailer:
         """Return the trailer with the graph's calibration."""
-        plain = _plain(trailer.metric)
-        is_coded, uses_traversal_codes = self.is_coded(trailer.params), TRAVERSAL_CODES in trailer.params
+        ranking_metric = _plain(trailer.metric)
+        is_coded = self.is_coded(trailer.params)
+        uses_traversal_codes = TRAVERSAL_CODES in trailer.params
         column = Vectors(values)
 
         def search(queries: np.ndarray, k: int, ef: int) -> BestRows:
@@ -502,23 +553,23 @@ class HnswType(Declaration):
                 return BestRows(*graph.search(queries, k, params=hnsw_search_parameters(ef)))
             # The graph still uses its build-time codes: it finds the same neighbourhood, then floats rerank it.
             count = _rerank_count(k, ef) if uses_traversal_codes else max(k, ef)
-            met = graph.search(queries, count, params=hnsw_search_parameters(ef))[1]
-            return best_among(column, queries, k, plain, met)
+            candidates = graph.search(queries, count, params=hnsw_search_parameters(ef))[1]
+            return best_among(column, queries, k, ranking_metric, candidates)
 
         is_for_kernel = isinstance(self, Hnsw) and len(values) >= KERNEL_ROWS_MIN and KERNEL.entries
-        described = KernelGraph.of(graph, graph.storage, plain, graph) if is_for_kernel else None
-        if described is None:
+        kernel_graph = KernelGraph.of(graph, graph.storage, ranking_metric, graph) if is_for_kernel else None
+        if kernel_graph is None:
             efforts = calibrate(search, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
             return msgspec.structs.replace(trailer, efforts=efforts)
-        walked = (described if is_coded else described.scored_by(column)).skipping(copies)
+        walked_graph = (kernel_graph if is_coded else kernel_graph.scored_by(column)).skipping(copies)
 
         def walk(queries: np.ndarray, k: int, ef: int) -> BestRows:
-            prepared = walked.walk(k, None, Widths.fixed(max(k, ef)))
-            return in_threads(lambda some, *_: prepared.run(some)[0], thread_limit())(queries, k, ef)
+            prepared = walked_graph.walk(k, None, Widths.fixed(max(k, ef)))
+            return in_threads(lambda batch, *_: prepared.run(batch)[0], thread_limit())(queries, k, ef)
 
         efforts = calibrate(walk, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
         fixed_efs = {point.rank: max(EF_MIN_DEFAULT, math.ceil(EF_MARGIN * point.value)) for point in efforts}
-        slacks = calibrate_slack(described.scored_by(column).skipping(copies), sample, len(values), fixed_efs)
+        slacks = calibrate_slack(kernel_graph.scored_by(column).skipping(copies), sample, len(values), fixed_efs)
         return msgspec.structs.replace(trailer, efforts=efforts, slacks=slacks)
 
 
@@ -538,20 +589,25 @@ class Hnsw(HnswType):
         return build_bits(trailer, vectors, threads, _ladder)
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve with the scalar quantizer that matches the field's storage type."""
+        """Resolve the parameters, and add the scalar quantizer that matches the field's vector type."""
         return with_native_quantizer(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Treat narrow types as quantized, since normalized vectors are only approximated in them."""
+        """Return whether the graph stores scalar codes, as it does for vector types narrower than float32.
+
+        Such types count as quantized, since they can only approximate a normalized vector.
+        """
         return "code" in params
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
-        """Store float32, or scalar codes of the field's storage type."""
-        return scalar_codes(values, metric, str(params["code"])) if "code" in params else None
+        """Return a faiss index with scalar codes of the field's vector type, or None to store float32."""
+        if "code" in params:
+            return scalar_codes(values, metric, str(params["code"]))
+        return None
 
 
 def leave_scores_to_column(trailer: Trailer) -> Trailer:
-    """Return the trailer for a file with SQ8 codes alone, given that of a graph with exact scores."""
+    """Convert the trailer of a graph with raw vectors into the trailer of a file that stores only SQ8 codes."""
     # The calibration includes reranking, so it needs no candidates beyond `_rerank_count`.
     efforts = tuple(msgspec.structs.replace(point, candidates=point.rank) for point in trailer.efforts)
     params = {name: value for name, value in trailer.params.items() if name != TRAVERSAL_CODES}
@@ -564,14 +620,19 @@ def _ladder(rank: int) -> Sequence[int]:
 
 
 def _wide_ladder(rank: int) -> Sequence[int]:
-    """Extend `_ladder` for float vectors. Binary ones tie so often that no ef may reach the measured recall."""
+    """Return the values of `ef` to try when calibrating a graph of float vectors for the `rank` nearest rows.
+
+    Binary vectors do not get the widest values: they tie so often that no `ef` may reach the measured recall.
+    """
     return [*_ladder(rank), *(rank * ratio for ratio in EF_WIDE_RATIOS if rank * ratio <= EF_WIDE_MAX)]
 
 
 def with_storage(graph: FaissGraph, codes: Any, trailer: Trailer) -> Any:
-    """Return the same graph with `codes` as its storage. `codes` must outlive it."""
+    """Return a faiss HNSW index with the links of `graph` and the storage `codes`, which must outlive the result."""
     index = library().IndexHNSWFlat()
-    index.d, index.ntotal, index.metric_type = trailer.dimension, trailer.row_count, graph.metric_type
+    index.d = trailer.dimension
+    index.ntotal = trailer.row_count
+    index.metric_type = graph.metric_type
     index.is_trained = True
     index.hnsw = graph.hnsw
     index.storage, index.own_fields = codes, False
@@ -579,17 +640,20 @@ def with_storage(graph: FaissGraph, codes: Any, trailer: Trailer) -> Any:
 
 
 def _rerank_count(k: int, ef: int) -> int:
-    """Return how many SQ8 candidates to rerank so that they contain the k nearest; at most ef if that suffices."""
+    """Return how many SQ8 candidates to rerank to find the k nearest rows: `ef`, clamped between 1.25 k and 2 k."""
     return min(2 * k, max(ef, k + k // 4))
 
 
 def _plain(metric: Metric) -> Metric:
-    """Return the metric that ranks a build's vectors alike. Those of COSINE are already normalized."""
+    """Return the metric by which a build ranks its vectors: IP for COSINE, whose vectors are already normalized."""
     return Metric.IP if metric is Metric.COSINE else metric
 
 
 def _is_kernel_ready_for(values: Floats) -> bool:
-    """Return whether the kernel builds this graph. A long build saves time by waiting for the compiler."""
+    """Return whether the kernel can build a graph over `values` now.
+
+    For a large build it waits until the kernel is compiled, which saves time overall.
+    """
     if len(values) < KERNEL_ROWS_MIN:
         return False
     return KERNEL.wait() if values.nbytes >= LONG_BYTES else KERNEL.request()

@@ -26,8 +26,9 @@ from elanus.model.types import Metric
 
 GRAPH_METRICS: Final = frozenset({Metric.HAMMING, Metric.JACCARD})
 VISIT_US: Final = 0.8
+"""The fixed cost of each unit of `ef`, in microseconds. Measured on 20k rows of 128 to 3072 bits."""
 VISIT_BIT_US: Final = 0.0005
-"""Cost per entry of the candidate list, and per bit of it. Measured on 20k rows of 128 to 3072 bits."""
+"""The cost of each unit of `ef` per bit of a vector, in microseconds. Measured on 20k rows of 128 to 3072 bits."""
 _ROW_BITS: Final = 32
 _NOTHING: Final = np.iinfo(np.int64).max
 
@@ -44,7 +45,7 @@ class BitGraph:
 
 
 def nearest_bits(index: FaissIndex, queries: Bytes, k: int, parameters: Any) -> BestRows:
-    """Search a faiss binary graph as `BitGraph.search` does."""
+    """Return the approximate k nearest rows of a faiss binary graph by Hamming distance, with ties broken by row."""
     distances, rows = index.search(queries, max(k, parameters.efSearch), params=parameters)
     keys = np.where(rows < 0, _NOTHING, (distances.astype(np.int64) << _ROW_BITS) | rows)
     keys = np.sort(keys, axis=1)[:, :k]
@@ -52,15 +53,18 @@ def nearest_bits(index: FaissIndex, queries: Bytes, k: int, parameters: Any) -> 
 
 
 def _unpack(keys: npt.NDArray[np.int64]) -> BestRows:
-    is_there = keys != _NOTHING
-    scores = np.where(is_there, keys >> _ROW_BITS, np.inf).astype(np.float32)
-    return BestRows(scores, np.where(is_there, keys & ((1 << _ROW_BITS) - 1), -1))
+    is_hit = keys != _NOTHING
+    scores = np.where(is_hit, keys >> _ROW_BITS, np.inf).astype(np.float32)
+    return BestRows(scores, np.where(is_hit, keys & ((1 << _ROW_BITS) - 1), -1))
 
 
 def build_bits(
     trailer: Trailer, values: Bytes, threads: int, ladder: Callable[[int], Sequence[int]]
 ) -> Sequence[memoryview]:
-    """Build a graph over `values` (n, dim / 8), calibrate it with the efforts of `ladder`, and return its file."""
+    """Build and calibrate a graph over binary vectors (n, dim / 8), and return its file.
+
+    `ladder(rank)` returns the values of `ef` that the calibration tries for the `rank` nearest rows.
+    """
     values = np.ascontiguousarray(values, np.uint8)
     with threads_set(threads):
         index = _graph(values, trailer.params)

@@ -36,6 +36,7 @@ from elanus.index.scan.refine import (
 from elanus.model.schema import FieldSchema
 
 COST_FACTORS: Final = {"SQ4U": 0.7, "SQ6": 1.0, "SQ8": 0.7, "BF16": 0.8, "FP16": 0.8}
+"""The cost of visiting a node, relative to float32, for each `sq_type`."""
 
 
 class HnswSq(HnswType):
@@ -46,7 +47,7 @@ class HnswSq(HnswType):
     search_parameters = (EF, REFINE_K)
 
     def cost_factor(self, params: Mapping[str, Setting]) -> float:
-        """Return the relative cost of a visit, which reads fewer bytes than with float32."""
+        """Return the cost of visiting a node, relative to float32. Codes take fewer bytes to read."""
         return COST_FACTORS[str(params["sq_type"])]
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
@@ -71,12 +72,13 @@ class HnswPq(HnswType):
         check_product_code(self.built(params), field)
 
     def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
-        """Reduce `nbits` if there are few rows."""
+        """Reduce `nbits` if `row_count` rows are too few to train 2^nbits centroids."""
         return params | {"nbits": code_bits(params["nbits"], row_count)}
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
         """Train and fill a product quantizer."""
-        parts, bits = int(params["m"]), int(params["nbits"])
+        parts = int(params["m"])
+        bits = int(params["nbits"])
         index = library().IndexPQ(values.shape[1], parts, bits, metric)
         index.do_polysemous_training = False
         quiet_clustering(index.pq.cp)
@@ -100,7 +102,8 @@ class HnswPrq(HnswPq):
         Encoding is greedy: wider beams take minutes and gain about one percent.
         """
         faiss = library()
-        parts, bits = int(params["m"]), int(params["nbits"])
+        parts = int(params["m"])
+        bits = int(params["nbits"])
         index = faiss.IndexProductResidualQuantizer(
             values.shape[1], parts, int(params["nrq"]), bits, metric, faiss.AdditiveQuantizer.ST_norm_float
         )

@@ -14,7 +14,7 @@ import numpy as np
 from elanus.index.scan.faiss_kernels import library
 
 WIDE_EF: Final = 1000
-"""The ef from which a heap is faster."""
+"""The smallest `ef` at which faiss walks faster with a heap of candidates than with a list."""
 
 
 def hnsw_search_parameters(ef: int, chosen: Any = None) -> Any:

@@ -33,28 +33,43 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 UNLINKED_SHARE_MAX: Final = 0.4
-"""With a larger share of unlinked rows, a scan of all rows' two-bit codes is about as cheap as a walk."""
+"""The largest share of unlinked rows at which a graph is walked.
+
+With a larger share, a scan of all rows' two-bit codes is about as cheap as a walk.
+"""
 MOVED_SHARE_MIN: Final = 0.5
-"""A flushed column takes links over only if it has more than this share of the linked rows."""
+"""The share of a growing column's linked rows that a flushed column must exceed to reuse their links."""
 INSERTED_SHARE_MAX: Final = 0.25
-"""The largest share of a flushed column's rows that is inserted into such links, while its load waits."""
+"""The largest share of a flushed column's rows that may be missing from reused links.
+
+The segment's load waits while the missing rows are inserted.
+"""
 GOAL: Final = SlackGoal(recall=0.975, spare_rows=54)
-"""Stricter than a stored graph's, since this one goes on growing. A top 10 of real embeddings has a recall of 0.99."""
+"""The recall goal of an interim graph's calibration. It is stricter than a stored graph's, since rows keep arriving.
+
+With this goal, a top 10 of real embeddings has a recall of 0.99.
+"""
 SLACK_MARGIN: Final = 1.2
-"""The factor on the calibrated slack, for the rows that are linked until the next calibration."""
+"""The safety factor on the calibrated slack, which allows for the rows linked before the next calibration."""
 CALIBRATION_GROWTH: Final = 1.25
-"""The factor by which the linked rows may grow until the graph is calibrated again."""
+"""The factor by which the number of linked rows may grow before the graph is calibrated again."""
 CODE_STEP_GROWTH_MAX: Final = 2
-"""The factor by which the step between the codes may grow after a calibration. Beyond it, the graph is given up."""
+"""The largest factor by which the SQ8 quantization step may grow after a calibration before the graph is dropped."""
 CALIBRATION_QUERIES: Final = 48
-"""Sample queries of each kind. A stored graph has more, since its walks start narrower."""
+"""The number of sample queries of each kind in a calibration. A stored graph has more, as its walks start narrower."""
 TYPICAL_EF_MAX: Final = 256
-"""The widest pool of a typical top 10 with which a graph is kept. Beyond it, linking costs more than walks save."""
+"""The largest pool size of a typical top-10 walk at which a graph is kept.
+
+With wider walks, linking the rows costs more than the walks save.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Calibration:
-    """The slack by rank, measured on `row_count` linked rows whose codes had this `code_step`."""
+    """An interim graph's calibrated slack for each rank.
+
+    It was measured on `row_count` linked rows, whose SQ8 codes had the quantization step `code_step`.
+    """
 
     slacks: tuple[SlackPoint, ...]
     row_count: int
@@ -63,7 +78,7 @@ class Calibration:
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class InterimGraph:
-    """One version of a column's interim graph."""
+    """An immutable version of the in-memory HNSW graph of a column that has no index yet."""
 
     codes: GrowingCodes
     links: InterimLinks
@@ -74,15 +89,18 @@ class InterimGraph:
         return self.codes.size_bytes + self.links.size_bytes
 
     def is_worth_walking(self, row_count: int) -> bool:
-        """Return whether a read of the column's first `row_count` rows has all linked rows, and not many others."""
+        """Return whether a read of the column's first `row_count` rows should walk this graph.
+
+        The read must see all linked rows, and at most `UNLINKED_SHARE_MAX` of its rows may be unlinked.
+        """
         return 0 <= row_count - len(self.links) <= UNLINKED_SHARE_MAX * row_count
 
     def may_move_to(self, row_count: int) -> bool:
-        """Return whether `move_graph` can succeed for a flushed column of this many rows."""
+        """Return whether a flushed column of `row_count` rows is close enough in size to reuse this graph's links."""
         return (1 - INSERTED_SHARE_MAX) * row_count <= len(self.links) < row_count / MOVED_SHARE_MIN
 
     def encode(self, vectors: Vectors) -> InterimGraph | None:
-        """Return this graph with codes for all `vectors`, or None if an outlier makes those too coarse."""
+        """Return this graph with SQ8 codes for all `vectors`, or None if an outlier makes the codes too coarse."""
         codes = self.codes.extended(vectors) or GrowingCodes.of(vectors, self.codes.metric)
         return self._with_codes(codes)
 
@@ -93,16 +111,17 @@ class InterimGraph:
 
 
 def estimate_graph_bytes(row_count: int, dimension: int) -> int:
-    """Estimate the memory of an interim graph, including the copy of its links that a step makes."""
+    """Estimate the bytes of an interim graph, including the copy of its links that is made while rows are linked."""
     return row_count * (dimension + 2 * ROW_BYTES)
 
 
 def link_rows(
     before: InterimGraph | None, vectors: Vectors, non_null: Bools | None, metric: Metric, stop: int
 ) -> InterimGraph | None:
-    """Encode all rows of a growing column, and link those before `stop`. Return None if walks would not pay.
+    """Encode all rows of a growing column, link the rows before `stop`, and return the new version of its graph.
 
-    It waits for the graph kernel to be compiled, and uses one core.
+    `before` is the previous version, if any. Returns None if no graph can be built, or if walks would not beat scans.
+    The call waits for the graph kernel to be compiled, and uses one core.
     """
     codes = None if before is None else before.codes.extended(vectors)
     codes = codes or GrowingCodes.of(vectors, metric)
@@ -118,14 +137,19 @@ def link_rows(
     if before is not None and stop < CALIBRATION_GROWTH * before.calibration.row_count:
         return replace(before, codes=codes, links=links)
     calibration = _calibrate(codes, links, vectors, 0 if before is None else before.calibration.row_count)
-    return None if calibration is None else InterimGraph(codes=codes, links=links, calibration=calibration)
+    if calibration is None:
+        return None
+    return InterimGraph(codes=codes, links=links, calibration=calibration)
 
 
 def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: Bools | None) -> InterimGraph | None:
-    """Return a graph of a flushed column, from the links of a growing one that had the same rows; None if none had.
+    """Return a graph for a flushed column that reuses the links of one of the growing columns' `candidates`.
 
-    The `candidates` have one metric. Rows are matched by their vectors, since a flush sorts them and drops some, and
-    may have run in another process. Raises CacheMissError and CorruptedError.
+    Returns None if no candidate has mostly the same rows, or if the codes would be too coarse. All candidates must have
+    the same metric. Rows are matched by their vectors, since a flush sorts them and drops some, and may have run in
+    another process.
+
+    Raises CacheMissError if the column's file is not resident, and CorruptedError if it is damaged.
     """
     vectors.verify_all()
     metric = candidates[0].codes.metric
@@ -146,7 +170,7 @@ def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: B
 def _calibrate(codes: GrowingCodes, links: InterimLinks, vectors: Vectors, new_start: int) -> Calibration | None:
     """Measure the slack that the linked `vectors` need. Return None if no slack is enough, or walks are too wide.
 
-    The rows from `new_start` on have come since the last calibration.
+    The rows from `new_start` on were linked after the last calibration.
     """
     graph = CodeScan(codes, vectors).kernel_graph.with_links(*links.describe_walk(len(vectors)))
     non_null = RowMask.of(links.identities.non_null)
@@ -172,7 +196,11 @@ class InterimGraphIndex(CodeScan):
         self._slacks = graph.calibration.slacks
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """The pool starts at the typical width, since more slack alone gains little for unnormalized rows."""
+        """Return the first pool size of a top-k walk that must find the `rank` nearest rows (None: k).
+
+        The pool starts at the typical width of the calibration, since more slack alone gains little for unnormalized
+        rows.
+        """
         rank = rank or k
         requested = [value for name in ("ef", "search_list") if isinstance(value := params.get(name), int)]
         width = max(slack_for(self._slacks, rank).typical_ef, max(requested, default=0) + rank - k)

@@ -1,7 +1,7 @@
 """The HNSW links of an interim graph, over the SQ8 codes of a column's first rows.
 
-Searches read a version of the links without a lock, so no version ever changes: a step copies the last one, and
-inserts further rows into the copy with the graph kernel.
+Searches read a version of the links without a lock, so no version ever changes. To link more rows, the graph kernel
+inserts them into a copy of the last version.
 
 As in a stored graph, only the *originals* are linked: the first row with each vector. Without that rule, a column of
 many copies lost 7 % of its hits. The other rows are chained to their original. No link leads to a null.
@@ -31,13 +31,19 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 DEGREE: Final = 18
-"""HNSW's M: the links of a row on an upper level. It has twice as many on level 0."""
+"""HNSW's M: the number of a row's link slots on each upper level. Level 0 has twice as many."""
 EF_CONSTRUCTION: Final = 128
-"""The pool of an insertion. On 80,000 embeddings, 64 gave a recall@10 of 0.975, 128 of 0.988, and 240 of 0.995."""
+"""The pool size of the walk that inserts a row.
+
+On 80,000 embeddings, 64 gave a recall@10 of 0.975, 128 of 0.988, and 240 of 0.995.
+"""
 LEVELS_MAX: Final = 6
-"""The levels of the entry point, which therefore never changes. They suffice for tens of millions of rows."""
+"""The most levels that a row may have, which suffice for tens of millions of rows.
+
+The entry point gets all of them from the start, so it never has to change.
+"""
 ROW_BYTES: Final = 8 * DEGREE + 40
-"""The approximate memory of one row's links, offset, level count, term and hash."""
+"""The approximate bytes per linked row: its links, offset, level count, distance term and hash."""
 
 Hashes = npt.NDArray[np.uint64]
 Levels = npt.NDArray[np.int32]
@@ -51,13 +57,13 @@ class RowIdentities(NamedTuple):
 
     @classmethod
     def of(cls, vectors: Vectors, non_null: Bools | None, metric: Metric, known: Hashes | None = None) -> RowIdentities:
-        """Hash the rows of a column, except for the first ones, whose hashes are `known`."""
+        """Hash the rows of a column. `known` has the hashes of its first rows, which are not computed again."""
         parts = [] if known is None else [known]
         parts += map(hash_rows, prepare_blocks(vectors, metric, 0 if known is None else len(known)))
         return cls(np.concatenate(parts), np.ones(len(vectors), np.bool_) if non_null is None else non_null.copy())
 
     def find_originals(self) -> Rows:
-        """Return, for each row, the first non-null row with its vector. A null is its own original."""
+        """Return, for each row, the first non-null row with the same vector. A null maps to itself."""
         originals = np.arange(len(self.hashes))
         rows = np.flatnonzero(self.non_null)
         ascending = np.sort(self.hashes[rows])
@@ -71,7 +77,10 @@ class RowIdentities(NamedTuple):
         return len(distinct(self.hashes[self.non_null]))
 
     def match(self, other: RowIdentities) -> Rows:
-        """Return, for each original, the original of `other` that has its vector; -1 for all other rows."""
+        """Map each row that is the first with its vector to the first row of `other` with the same vector.
+
+        Returns (n,), with -1 for nulls, for repeated vectors, and for vectors that `other` lacks.
+        """
         rows, other_rows = np.flatnonzero(self.non_null), np.flatnonzero(other.non_null)
         _, positions, other_positions = np.intersect1d(self.hashes[rows], other.hashes[other_rows], return_indices=True)
         matches = np.full(len(self.hashes), -1, np.int64)
@@ -83,8 +92,9 @@ class RowIdentities(NamedTuple):
 class InterimLinks:
     """The links among a column's first `len(levels)` rows, in the layout of `structs.Graph`.
 
-    `slots` link the originals alone. `walked_slots` also have the chains of copies, which an insertion would break, and
-    `skipped` is the bitmap of the copies and nulls, or None if there are none.
+    `slots` link only the first row with each vector. `walked_slots`, which searches read, also chain each such row to
+    its copies; an insertion would break those chains. `skipped` is the bitmap of the copies and nulls, or None if there
+    are none.
     """
 
     identities: RowIdentities
@@ -95,10 +105,11 @@ class InterimLinks:
     walked_slots: npt.NDArray[np.int32]
     skipped: np.ndarray | None = None
     origin: Floats
-    """The centre (dim,) around which rows are linked by inner product; see `builder.build_graph`."""
+    """The vector (dim,) that is subtracted from rows when they are linked by inner product, to remove an offset."""
     terms: Floats
-    """`Graph.terms`, for codes that have this `grid` of middle and step."""
+    """The part (n,) of each row's distances that depends on that row alone (`structs.Graph.terms`)."""
     grid: tuple[float, float]
+    """The (middle, step) of the SQ8 codes for which `terms` were computed."""
 
     def __len__(self) -> int:
         return len(self.levels)
@@ -109,7 +120,7 @@ class InterimLinks:
         return ROW_BYTES * len(self) + chained_bytes
 
     def describe_walk(self, row_count: int) -> tuple[dict[str, float], object]:
-        """Return the kernel's fields for a column of `row_count` rows, and the owner of the memory they point to."""
+        """Return the `structs.Graph` fields for a walk over `row_count` rows, and the owner of their memory."""
         fields = self._describe() | {"links": address_of(self.walked_slots), "row_count": row_count}
         fields["unlinked_count"] = row_count - len(self)
         if self.skipped is None:
@@ -132,7 +143,10 @@ class InterimLinks:
 def extend_links(
     before: InterimLinks | None, codes: GrowingCodes, vectors: Vectors, non_null: Bools | None
 ) -> InterimLinks | None:
-    """Return links among all `vectors`, which must have `codes`; None if all are null. The kernel must be ready."""
+    """Return a copy of the links `before` (None: no links) that covers all `vectors`, or None if all rows are null.
+
+    `codes` must cover the vectors, and the graph kernel must be ready.
+    """
     start = 0 if before is None else len(before)
     identities = RowIdentities.of(vectors, non_null, codes.metric, None if before is None else before.identities.hashes)
     originals = identities.find_originals()
@@ -156,10 +170,10 @@ def extend_links(
 def move_links(
     before: InterimLinks, new_rows: Rows, codes: GrowingCodes, vectors: Vectors, identities: RowIdentities
 ) -> InterimLinks:
-    """Return links among all `vectors`, starting from those of another column. The kernel must be ready.
+    """Return links among all `vectors`, starting from the links `before` of another column with mostly the same rows.
 
-    `new_rows` is `before.identities.match(identities)`, and has at least one match. Links to the rows that are gone are
-    replaced, and the rows that are new are inserted.
+    `new_rows` maps each old row to its new number or to -1 (`RowIdentities.match`), and has at least one match. Links
+    to removed rows are replaced, and new rows are inserted. The graph kernel must be ready.
     """
     originals = identities.find_originals()
     is_linked = identities.non_null & (originals == np.arange(len(originals)))
@@ -180,13 +194,13 @@ def move_links(
 
 
 def _draw_levels(random: np.random.Generator, is_linked: Bools) -> Levels:
-    """Return the number of each row's levels. A row that is not linked has one, for the chain of copies."""
+    """Draw a random number of HNSW levels for each row. An unlinked row gets one level, for the chain of copies."""
     levels = np.minimum(1 - np.log1p(-random.random(len(is_linked))) / math.log(DEGREE), LEVELS_MAX)
     return np.where(is_linked, levels, 1).astype(np.int32)
 
 
 def _order_for_insertion(random: np.random.Generator, rows: Rows, levels: Levels) -> Rows:
-    """Shuffle the rows, but put those with the most `levels` first."""
+    """Return the rows sorted by descending number of `levels`, and otherwise in random order."""
     order = random.permutation(len(rows))
     return rows[order[np.argsort(-levels[order], kind="stable")]]
 
@@ -205,7 +219,10 @@ def _lay_out(
     origin: Floats,
     before: InterimLinks | None = None,
 ) -> InterimLinks:
-    """Return empty links for rows with these `levels`. The terms of the first rows come from `before` if they hold."""
+    """Allocate empty links for rows with the given numbers of `levels`, and compute each row's distance term.
+
+    The terms of the first rows are copied from `before` if its codes had the same middle and step.
+    """
     levels[entry] = LEVELS_MAX
     offsets = np.concatenate(([0], np.cumsum((levels + 1) * DEGREE, dtype=np.int64)))
     slots = np.full(int(offsets[-1]), -1, np.int32)
@@ -216,8 +233,8 @@ def _lay_out(
         start = len(before)
         terms[:start] = before.terms
     new_terms = terms[start:]
-    described = Graph.packed(**_describe_codes(codes, start), row_count=len(new_terms), terms=address_of(new_terms))
-    KERNEL.entries["fill_terms"](described, origin)
+    packed_graph = Graph.packed(**_describe_codes(codes, start), row_count=len(new_terms), terms=address_of(new_terms))
+    KERNEL.entries["fill_terms"](packed_graph, origin)
     return InterimLinks(
         identities=identities,
         levels=levels,
@@ -232,7 +249,7 @@ def _lay_out(
 
 
 def _describe_codes(codes: GrowingCodes, start: int = 0) -> dict[str, float]:
-    """Return the kernel's fields for the codes of the rows from `start` on."""
+    """Return the `structs.Graph` fields that describe the SQ8 codes of the rows from `start` on."""
     dimension = codes.buffer.shape[1]
     return {
         "rows": address_of(codes.buffer) + start * dimension,
@@ -248,7 +265,10 @@ def _describe_codes(codes: GrowingCodes, start: int = 0) -> dict[str, float]:
 def _run_kernel(
     links: InterimLinks, codes: GrowingCodes, vectors: Vectors, arrays: dict[str, np.ndarray], ef: int = 0
 ) -> None:
-    """Run an `Insertion` that has these `arrays` on one thread, so that the links are reproducible."""
+    """Insert or copy rows into `links` with the graph kernel, on one thread so that the result is reproducible.
+
+    `arrays` maps fields of `structs.Insertion` to the arrays that they point to.
+    """
     graph = Graph.packed(**links._describe(), **_describe_codes(codes), terms=address_of(links.terms))
     arrays = {"graph": graph, "levels": links.levels, "locks": np.zeros(len(links), np.uint8)} | arrays
     addresses = {name: address_of(array) for name, array in arrays.items()}
@@ -257,7 +277,7 @@ def _run_kernel(
 
 
 def _chain(links: InterimLinks, originals: Rows, is_linked: Bools) -> InterimLinks:
-    """Return the links with their chains of copies, and the bitmap of the rows that a walk skips."""
+    """Return the links with each repeated vector chained to its first row, and a bitmap of the rows that walks skip."""
     if is_linked.all():
         return links
     walked_slots = links.slots

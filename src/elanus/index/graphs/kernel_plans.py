@@ -1,7 +1,9 @@
 """Plans the searches of the graph kernel (`index.native`), which has both a filtered walk and a scan.
 
-The walk widens itself until it is as wide as the rank of its k-th passing row and its slack require, and the scan reads
-the index's codes. A walk that would cost more than the scan gives up, and its query is scanned.
+A walk widens its pool as far as its slack and the rank of its k-th passing row require. A scan reads the index's codes
+of all passing rows. The planner estimates the cost of both and of brute force, and chooses the cheapest.
+
+A wrong estimate costs time, but no hits: a walk that would cost more than a scan gives up, and its query is scanned.
 """
 
 from __future__ import annotations
@@ -33,17 +35,17 @@ from elanus.index.vectors import Vectors
 from elanus.index.ways import KernelWays, Way
 
 KERNEL_WIDENING_MAX: Final = 32
-"""The most by which the graph kernel widens a walk beyond what the mask's selectivity suggests."""
+"""The largest factor by which a walk's pool may exceed its expected size. A walk with slack may go further."""
 NUMPY_SETUP_US: Final = 50.0
-"""What a brute-force search of a few rows costs beyond its estimate, unlike a scan by the kernel."""
+"""The fixed cost of a brute-force search that its estimate omits, in microseconds. A kernel scan has no such cost."""
 USUAL_RANK_FACTOR: Final = 1.5
-"""`Widths.usual_rank` over the expected rank of the k-th passing row."""
+"""The multiple of the k-th passing row's expected rank beyond which a filtered walk's pool grows twice as fast."""
 FIRST_WIDTH_SHARE: Final = 0.75
-"""A filtered walk starts with this share of the widening that the mask's selectivity suggests."""
+"""The share of the extra pool size that a filter is expected to need with which a filtered walk starts."""
 
 
 class KernelIndex(VectorIndex, Protocol):
-    """An index that is `KernelSearchable`, and has a graph for the kernel."""
+    """An index with a graph or codes that the graph kernel can search. See `KernelSearchable` for the members."""
 
     kernel_graph: KernelGraph
     null_count: int
@@ -58,7 +60,7 @@ class KernelIndex(VectorIndex, Protocol):
 
 
 class _WalkSize(NamedTuple):
-    """The fields of `Widths` that do not depend on the cost of a scan, and the width at which a walk should end."""
+    """A walk's pool sizes and slack as in `Widths`, without the upper limit. `expected_ef` is the likely final size."""
 
     ef: int
     ef_per_rank: float
@@ -71,7 +73,8 @@ class _WalkSize(NamedTuple):
 class KernelPlanner(IndexPlanner):
     """Chooses the cheapest of a graph's walk, the scan of its codes, and brute force.
 
-    The kernel must be compiled, and may read any vector. `ways` name the first two, by default as for a stored graph.
+    The kernel must be compiled, and must be allowed to read any of the `vectors`. `ways` has the names under which
+    EXPLAIN reports the walk and the scan of the codes; None selects the names of a stored graph.
     """
 
     vectors: Vectors
@@ -87,31 +90,34 @@ class KernelPlanner(IndexPlanner):
         self.is_cheaper_for_fewer = index.kernel_graph.has_links
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
-        passing = self._row_count if mask is None else mask.count
-        if passing <= request.k:
+        passing_count = self._row_count if mask is None else mask.count
+        if passing_count <= request.k:
             return None
         graph = self._graph or self._describe_graph()
-        k, count = request.k, len(request.queries)
-        rank = k * self._row_count / passing
-        coded_us = graph.scan_us(k, passing)
+        k = request.k
+        query_count = len(request.queries)
+        rank = k * self._row_count / passing_count
+        code_scan_us = graph.scan_us(k, passing_count)
         narrowest_us = self.index.walk_cost_factor * graph.walk_us(k, int(rank))
-        if count * coded_us < min(NUMPY_SETUP_US, count * narrowest_us):  # Nothing can cost less.
+        if query_count * code_scan_us < min(NUMPY_SETUP_US, query_count * narrowest_us):  # Nothing can cost less.
             return self._plan_kernel_scan(graph, request, mask)
-        is_filtered = passing <= NEARLY_ALL * self._row_count
+        is_filtered = passing_count <= NEARLY_ALL * self._row_count
         if is_filtered:
-            exact_us = self._vector_scan_us(passing, 1)
+            exact_us = self._vector_scan_us(passing_count, 1)
         else:
             exact_us = self._all_rows_us = self._all_rows_us or self._vector_scan_us(self._row_count, 1)
-        alone_us = min(coded_us, exact_us)
-        if count > 1:
-            exact_us = self._vector_scan_us(passing, count)
-        if not request.is_exact and narrowest_us < alone_us:
+        one_scan_us = min(code_scan_us, exact_us)
+        if query_count > 1:
+            exact_us = self._vector_scan_us(passing_count, query_count)
+        if not request.is_exact and narrowest_us < one_scan_us:
             size = self._size_walk(k, rank, request.params, is_filtered=is_filtered)
             walk_us = self.index.walk_cost_factor * graph.walk_us(k, size.expected_ef)
-            is_alone = count == 1 or plans_each_query(request, mask)
-            if walk_us < alone_us and (is_alone or count * walk_us < exact_us):
-                return VectorSearchPlan(count * walk_us, self._prepare_walk(graph, request, mask, size, alone_us))
-        if exact_us + NUMPY_SETUP_US <= count * coded_us:
+            is_alone = query_count == 1 or plans_each_query(request, mask)
+            if walk_us < one_scan_us and (is_alone or query_count * walk_us < exact_us):
+                return VectorSearchPlan(
+                    query_count * walk_us, self._prepare_walk(graph, request, mask, size, one_scan_us)
+                )
+        if exact_us + NUMPY_SETUP_US <= query_count * code_scan_us:
             return None
         return self._plan_kernel_scan(graph, request, mask)
 
@@ -124,7 +130,7 @@ class KernelPlanner(IndexPlanner):
         return self._prepare_walk(graph, request, None, size, graph.rows_us(self._row_count))
 
     def _describe_graph(self) -> KernelGraph:
-        """Return the graph with exact scores."""
+        """Return the index's kernel graph, set up to return exact scores, and cache it."""
         index = self.index
         graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(self.vectors)
         self._graph = graph.on_vectors() if index.walks_column else graph
@@ -139,45 +145,49 @@ class KernelPlanner(IndexPlanner):
         return estimate_scan_us(self.vectors, passing, query_count)
 
     def _size_walk(self, k: int, rank: float, params: SearchParams, *, is_filtered: bool) -> _WalkSize:
-        """Size the walk for k rows, of which the last is expected at this rank among all."""
+        """Choose the pool sizes and slack of a top-k walk whose k-th passing row is expected at `rank` overall."""
         unfiltered_ef = self._ef_for(k, None, params)
-        ef, per_rank = unfiltered_ef, 1.0
-        if is_filtered:  # The calibration as a line through two ranks.
-            ef, far = self._ef_for(k, k, params), max(2 * k, math.ceil(rank))
-            per_rank = max(1.0, (self._ef_for(k, far, params) - ef) / (far - k))
-        widening = int(per_rank * (rank - k))
+        ef = unfiltered_ef
+        ef_per_rank = 1.0
+        if is_filtered:  # Approximate the calibrated ef by a line through two ranks.
+            ef = self._ef_for(k, k, params)
+            far_rank = max(2 * k, math.ceil(rank))
+            ef_per_rank = max(1.0, (self._ef_for(k, far_rank, params) - ef) / (far_rank - k))
+        widening = int(ef_per_rank * (rank - k))
         first_ef = max(unfiltered_ef, ef + int(FIRST_WIDTH_SHARE * widening))  # A filter never narrows the walk.
         slack = self.index.slack_for(k, math.ceil(rank) if is_filtered else None, params)
         expected_ef = max(unfiltered_ef, ef + widening, slack.typical_ef)
-        return _WalkSize(ef, per_rank, math.ceil(USUAL_RANK_FACTOR * rank), first_ef, slack.value, expected_ef)
+        return _WalkSize(ef, ef_per_rank, math.ceil(USUAL_RANK_FACTOR * rank), first_ef, slack.value, expected_ef)
 
     def _prepare_walk(
         self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None, size: _WalkSize, scan_us: float
     ) -> Callable[[VectorSearch], BestRows]:
-        """Return a walk that gives up at about the cost of one query's scan."""
-        shown = request.params
+        """Return a function that runs the walk. A query is scanned if its walk would take over about `scan_us`."""
+        reported_params = request.params
         if mask is None and not size.slack:
             widths = Widths.fixed(size.ef)
         else:
             widest = max(KERNEL_WIDENING_MAX * size.expected_ef, SLACK_EF_MAX if size.slack else 0)
             ef_max = max(2 * size.expected_ef, min(graph.ef_within(scan_us), widest))
             widths = Widths(size.ef, size.ef_per_rank, size.usual_rank, size.first_ef, ef_max, size.slack)
-            shown = {name: value for name, value in shown.items() if name != WALK_EFFORT} | {"ef": size.expected_ef}
+            reported_params = {name: value for name, value in reported_params.items() if name != WALK_EFFORT} | {
+                "ef": size.expected_ef
+            }
             if size.slack:
-                shown["slack"] = round(size.slack, 3)
-        return partial(self._run, graph, graph.walk(request.k, mask, widths), mask, shown)
+                reported_params["slack"] = round(size.slack, 3)
+        return partial(self._run, graph, graph.walk(request.k, mask, widths), mask, reported_params)
 
     def _ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
         return self._efs.peek((k, rank)) or self._efs.put((k, rank), self.index.ef_for(k, rank, params))
 
     def _plan_kernel_scan(self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan a scan of the passing rows' codes."""
-        coded_us = len(request.queries) * graph.scan_us(request.k, self._row_count if mask is None else mask.count)
+        scan_us = len(request.queries) * graph.scan_us(request.k, self._row_count if mask is None else mask.count)
         search = partial(self._run, graph, graph.scan(request.k, mask), mask, None)
-        if coded_us <= INLINE_US_MAX or not KERNEL.entries:
-            return VectorSearchPlan(coded_us, search)
+        if scan_us <= INLINE_US_MAX or not KERNEL.entries:
+            return VectorSearchPlan(scan_us, search)
         search_part = partial(self._scan_part, graph, mask)
-        return VectorSearchPlan(coded_us, Scan(search, search_part, 0.0, pairs_cost_us(self.vectors, 1)))
+        return VectorSearchPlan(scan_us, Scan(search, search_part, 0.0, pairs_cost_us(self.vectors, 1)))
 
     def _scan_part(self, graph: KernelGraph, mask: RowMask | None, request: VectorSearch, part: RowPart) -> BestRows:
         row_count = len(self.vectors)
@@ -197,17 +207,21 @@ class KernelPlanner(IndexPlanner):
         walked: SearchParams | None,
         request: VectorSearch,
     ) -> BestRows:
-        """Run a walk, which has the parameters `walked`, or a scan. Scan for the queries whose walk gives up."""
+        """Run a prepared walk or scan, and then scan for each query whose walk gave up.
+
+        `walked` has the parameters that a profile reports for a walk, and is None for a scan.
+        """
         if not KERNEL.entries:  # Only for a planner that a program has made itself, without `choose_planner`.
             return IndexPlanner(self.vectors).scan(mask, request)
         self._note_search(graph, mask, walked, request)
-        best, short = search.run(request.queries)
-        if short:
+        best, short_count = search.run(request.queries)
+        if short_count:
             positions = np.flatnonzero(best.rows[:, -1] < 0)
-            rest = request.for_queries(request.queries[positions], request.k)
-            by_codes, by_vectors = self._plan_kernel_scan(graph, rest, mask), self.plan_scan(rest, mask)
+            remaining = request.for_queries(request.queries[positions], request.k)
+            by_codes = self._plan_kernel_scan(graph, remaining, mask)
+            by_vectors = self.plan_scan(remaining, mask)
             scan = by_vectors if by_vectors.cost_us + NUMPY_SETUP_US <= by_codes.cost_us else by_codes
-            best.scores[positions], best.rows[positions] = scan.run(rest)
+            best.scores[positions], best.rows[positions] = scan.run(remaining)
         return best
 
     def _note_search(

@@ -1,9 +1,13 @@
 """Calibrates the slack with which the graph kernel ends a walk by distance (`native.search`).
 
-One `ef` for all queries of a segment is too wide for most, and too narrow for those that are unlike its rows. With a
-slack, each query widens a small pool as far as it needs, so one value suits nearly all data, and a build raises it only
-if its sample queries fall short. A few of those may lie where no walk finds their neighbours, such as between the rows
-of two models. They raise the slack only so far, and only while that helps them, since every other query pays for it.
+The slack is the share of a distance by which an unvisited row may be farther than a walk's last hit, and still be
+visited. The simpler design, one `ef` for all queries of a segment, is too wide for most queries, and too narrow for
+queries that are unlike the rows. With a slack, each query widens a small pool as far as it needs. So one value, the
+*least slack*, suits nearly all data, and a build raises it only if its sample queries fall short of the recall.
+
+A few sample queries may lie where no walk finds their neighbours, such as between the rows of two embedding models.
+Such queries may raise the slack only by a limited factor, and only while their recall gains, since every other query
+pays for the wider walks.
 """
 
 from __future__ import annotations
@@ -31,40 +35,51 @@ from elanus.index.native.graph import SLACK_EF_MAX, KernelGraph, Slack, Widths
 from elanus.index.scan.faiss_kernels import thread_limit
 
 SLACK_MIN: Final = 0.06
-"""The least slack of a top 10. It finds the neighbours of queries from another modality, which no sample foresees."""
+"""The least slack of a top-10 walk, as a share of the distance.
+
+It is enough to find the neighbours of queries from another modality, which no calibration sample resembles.
+"""
 SLACK_RANK_POWER: Final = -0.25
-"""More results need less slack for the same recall."""
+"""The exponent with which the least slack falls as more rows are requested, since they need less for equal recall."""
 SLACK_FACTORS: Final = tuple(2 ** (step / 2) for step in range(11))
-"""The multiples of the least slack that are tried."""
+"""The multiples of the least slack that a calibration tries."""
 SPARE_ROWS: Final = 10
-"""What a walk's first pool holds beyond the results."""
+"""The number of rows that a walk's first pool holds beyond the requested ones."""
 HARD_SHARE: Final = 0.1
+"""The share of the sample queries, those with the lowest recall, that count as the hardest."""
 HARD_FACTOR_MAX: Final = 4
-"""This share of the sample, the hardest, may raise the slack that the rest needs by this factor."""
+"""The largest factor by which the hardest sample queries may raise the slack that the other queries need."""
 HARD_GAIN_MIN: Final = 0.015
-"""They do not raise it for less recall than this."""
+"""The smallest gain in recall for which the hardest sample queries raise the slack."""
 SLACK_MARGIN: Final = 1.1
 """Safety factor on a slack that the sample has raised, since real queries may be harder."""
 FIXED_RECALL_LOSS_MAX: Final = 0.01
-"""How much less recall than a walk with a fixed `ef` the slack may have where both exceed `RECALL`."""
+"""The most recall that a walk with slack may lose against a walk with a fixed `ef`, if both reach the goal."""
 FIXED_EF_MAX: Final = 256
+"""The largest calibrated `ef` that is taken as representative. A larger one was set by a few hard sample queries."""
 STANDARD_ERRORS: Final = 3
-"""Where a query finds all or nothing, as among groups of near-copies, the sample overrates a narrow walk by so many."""
+"""The standard errors subtracted from the sample's recall when walks with slack and with fixed `ef` are compared.
+
+If each query finds all or nothing, as among groups of near-duplicates, the sample overrates a narrow walk.
+"""
 MEASURED_QUERY_STEP: Final = 8
-"""One sample query in this many gives the typical width."""
+"""The stride between the sample queries that are walked to measure the typical pool size."""
 TYPICAL_QUANTILE: Final = 0.75
-"""Half of the sample are stored rows, which are easier than real queries."""
+"""The quantile of the sample's final pool sizes that counts as typical.
+
+It lies above the median because half of the sample queries are stored rows, which are easier than real queries.
+"""
 _MILLI: Final = 1000
 
 
 class SlackGoal(NamedTuple):
-    """The `recall` that a calibration aims at, for walks whose first pool has `spare_rows` beyond the results."""
+    """The `recall` that a slack calibration aims at, for walks whose first pool holds `spare_rows` extra rows."""
 
     recall: float = RECALL
     spare_rows: int = SPARE_ROWS
 
     def first_ef(self, rank: int) -> int:
-        """Return the first pool of a walk for the `rank` nearest rows."""
+        """Return the first pool size of a walk for the `rank` nearest rows."""
         return max(rank, RANKS[0]) + self.spare_rows
 
 
@@ -72,17 +87,20 @@ STORED_GOAL: Final = SlackGoal()
 
 
 def first_ef(rank: int) -> int:
-    """Return the pool with which a walk for the `rank` nearest rows starts, if it has a calibrated slack."""
+    """Return the first pool size of a walk for the `rank` nearest rows, in a stored graph with a calibrated slack."""
     return STORED_GOAL.first_ef(rank)
 
 
 def least_slack(rank: int) -> float:
-    """Return the slack for the `rank` nearest rows if the sample needs no more."""
+    """Return the smallest slack of a walk for the `rank` nearest rows. A calibration can only raise it."""
     return SLACK_MIN * math.pow(max(rank, RANKS[0]) / RANKS[0], SLACK_RANK_POWER)
 
 
 def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:
-    """Interpolate the calibration for `rank`. Without points, the slack is the least, and its width is unknown."""
+    """Interpolate the slack and the typical pool size for the `rank` nearest rows from a calibration's `points`.
+
+    Without points, return the least slack and a pool size of 0, which means unknown.
+    """
     if not points:
         return Slack(least_slack(rank), 0)
     factor = np.interp(rank, [point.rank for point in points], [point.factor for point in points])
@@ -93,11 +111,13 @@ def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:
 def calibrate_slack(
     graph: KernelGraph, sample: Sample, row_count: int, fixed_efs: Mapping[int, int], goal: SlackGoal = STORED_GOAL
 ) -> tuple[SlackPoint, ...]:
-    """Measure one point per rank, or none if no slack is enough for some rank. The kernel must be ready.
+    """Measure the slack that reaches the `goal` at each rank of the sample. Return () if none does at some rank.
 
-    The slack also has about the recall of a walk without one, at the ranks that have a width in `fixed_efs`.
+    `fixed_efs` maps ranks to the `ef` of a walk without slack, whose recall the slack should nearly match as well. The
+    graph kernel must be ready.
     """
-    ef_max, points = min(SLACK_EF_MAX, int(SCAN_EFFORT_SHARE * row_count)), []
+    ef_max = min(SLACK_EF_MAX, int(SCAN_EFFORT_SHARE * row_count))
+    points = []
     for rank in sorted(sample.truths):
         factor = _lowest_factor(graph, sample, rank, ef_max, fixed_efs.get(rank), goal)
         if factor is None:
@@ -109,7 +129,7 @@ def calibrate_slack(
 
 
 def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths: Widths) -> Bools:
-    """Return which of each query's `rank` true rows are among the best `count` of a walk."""
+    """Walk for each sample query, and mark (q, rank) which of its true nearest rows are among the best `count`."""
     walk = graph.walk(count + 1, None, widths)
     rows = in_threads(lambda queries, *_: walk.run(queries)[0], thread_limit())(sample.queries, count + 1, 0).rows
     is_found: Bools = sample.locate_truth(without_own_row(rows, sample.own), rank) < count
@@ -120,7 +140,7 @@ def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths
 def _lowest_factor(
     graph: KernelGraph, sample: Sample, rank: int, ef_max: int, fixed_ef: int | None, goal: SlackGoal
 ) -> float | None:
-    """Return the multiple of the least slack that the sample needs, or None if none is enough."""
+    """Return the multiple of the least slack with which the sample reaches the goal at `rank`, or None if none does."""
 
     @cache
     def find_truth_at(milli_factor: int) -> Bools:
@@ -128,23 +148,25 @@ def _lowest_factor(
         return find_truth(graph, sample, rank, rank, widths)
 
     steps = [round(_MILLI * factor) for factor in SLACK_FACTORS]
-    for_most = lowest_sufficient_effort(
+    step_for_most = lowest_sufficient_effort(
         steps, lambda step: sample.bound_recall(find_truth_at(step), HARD_SHARE), goal.recall
     )
-    if for_most is None:
+    if step_for_most is None:
         return None
-    required, errors = goal.recall, 1
+    target = goal.recall
+    errors = 1
     if fixed_ef is not None and fixed_ef <= FIXED_EF_MAX:  # A wider one was set by a few hard samples.
         is_found = find_truth(graph, sample, rank, rank, Widths.fixed(max(fixed_ef, rank + 1)))
         fixed_recall = sample.bound_recall(is_found, errors=STANDARD_ERRORS)
-        required, errors = max(goal.recall, fixed_recall - FIXED_RECALL_LOSS_MAX), STANDARD_ERRORS
+        target = max(goal.recall, fixed_recall - FIXED_RECALL_LOSS_MAX)
+        errors = STANDARD_ERRORS
 
     def recall_at(milli_factor: int) -> float:
         return sample.bound_recall(find_truth_at(milli_factor), errors=errors)
 
-    if recall_at(steps[0]) >= required:
+    if recall_at(steps[0]) >= target:
         return 1.0
-    limit = HARD_FACTOR_MAX * for_most
-    allowed = [*(step for step in steps if step < limit), limit]
-    for_all = lowest_sufficient_effort(allowed, recall_at, min(required, recall_at(limit) - HARD_GAIN_MIN))
-    return SLACK_MARGIN * max(for_most, for_all or limit) / _MILLI
+    limit = HARD_FACTOR_MAX * step_for_most
+    allowed_steps = [*(step for step in steps if step < limit), limit]
+    step_for_all = lowest_sufficient_effort(allowed_steps, recall_at, min(target, recall_at(limit) - HARD_GAIN_MIN))
+    return SLACK_MARGIN * max(step_for_most, step_for_all or limit) / _MILLI

@@ -1,7 +1,8 @@
-"""The two-bit codes that a graph walks when its files exceed the memory: their sections, build and calibration.
+"""The two-bit codes on which a graph is walked when its files exceed memory: their sections, build and calibration.
 
-The links are the same for all codes. What two bits lack in precision, more candidates make up for, so a build measures
-how many it takes to find what a walk on the finer codes finds. If that is too many to read, the file gets no codes.
+A graph has one set of links for all of its codes. More candidates make up for the low precision of two bits, so a build
+measures how many are needed to match the recall of a walk on the finer codes (SQ8 or the vectors). If rescoring would
+have to read too many candidates, the file gets no two-bit codes.
 """
 
 from __future__ import annotations
@@ -22,33 +23,42 @@ from elanus.index.native.graph import KERNEL, SLACK_EF_MAX, KernelGraph, Widths
 from elanus.index.native.structs import PADDED_DIMENSIONS, ROTATION_ROUNDS, ROW_TERM_BYTES, Graph
 
 SQ8_CODES: Final = "sq8_codes"
-"""The section that ends faiss's part of the file. The links come before it."""
+"""The name of the section with the SQ8 codes, which follows the links and ends faiss's part of the file."""
 ROW_CHECKSUMS: Final = "row_checksums"
-"""The section with `checked_rows.checksum_rows` of the column."""
-WALK_BASIS, WALK_CODES = "walk_basis", "walk_codes"
+"""The name of the section with a checksum of each of the column's vectors (`checked_rows.checksum_rows`)."""
+WALK_BASIS: Final = "walk_basis"
+"""The name of the section with the centre and the rotation of the two-bit codes that walks read."""
+WALK_CODES: Final = "walk_codes"
+"""The name of the section with the two-bit codes that walks read."""
 COLD_CODES: Final = "two_bit_codes"
-"""The first section of `cold_graph`, which follows all others."""
+"""The name of the section with the codes that are scanned while a graph is unverified (`cold_graph`).
+
+It follows all sections that the graph itself reads.
+"""
 
 DIMENSION_MIN: Final = 64
-"""Below it, the links are far larger than any codes."""
+"""The smallest dimension that gets two-bit codes. Below it, the links are far larger than any codes."""
 ROTATION_SEED: Final = 2024
 CANDIDATE_FACTORS: Final = (1.5, 2, 3, 4, 6, 8)
-"""The candidates per hit that are tried."""
+"""The numbers of candidates per requested hit that a calibration tries."""
 SCAN_COUNT_STEP: Final = 300
-"""A calibration's scan returns a multiple of so many rows, so that one serves most of the counts that are tried."""
+"""The multiple to which a calibration rounds up the rows of a scan, so that one scan serves most candidate counts."""
 RECALL_LOSS_MAX: Final = 0.01
-"""How much less recall than the finer codes these may have, as long as they reach `RECALL`."""
+"""The most recall that two-bit codes may lose against the finer codes, provided that they still reach `RECALL`."""
 
 
 class WalkCodes(NamedTuple):
-    """The `rows` and the `basis` of a `native.structs.Graph` over two-bit codes."""
+    """A graph's two-bit codes: the encoded `rows`, and the `basis` (centre and rotation) in which they were encoded."""
 
     rows: Bytes
     basis: Floats
 
 
 def encode_rows(values: Floats) -> WalkCodes:
-    """Encode vectors (n, dim), which are normalized for COSINE. The kernel must be ready."""
+    """Encode vectors (n, dim) as two-bit codes.
+
+    COSINE vectors must be normalized, and the graph kernel must be ready.
+    """
     row_count, dimension = values.shape
     padded = dimension + -dimension % PADDED_DIMENSIONS
     basis = np.zeros((1 + ROTATION_ROUNDS, padded), np.float32)
@@ -62,7 +72,7 @@ def encode_rows(values: Floats) -> WalkCodes:
 
 
 def _find_centre(sample: Floats) -> Floats:
-    """Return the mean of all but the longest rows, one of which could move it far from the others."""
+    """Return the mean of the rows without the longest 1 %, since one outlier could move it far from all others."""
     squares = np.einsum("ij,ij->i", sample, sample)
     return np.asarray(sample[squares <= np.quantile(squares, 0.99)].mean(axis=0), np.float32)
 
@@ -70,7 +80,10 @@ def _find_centre(sample: Floats) -> Floats:
 def calibrate_codes(
     graph: KernelGraph, codes: WalkCodes, sample: Sample, slacks: Sequence[SlackPoint]
 ) -> tuple[Effort, ...]:
-    """Return the candidates for each rank, or nothing if one needs too many. `graph` has exact scores."""
+    """Measure, for each rank of the sample, how many candidates a search on the two-bit `codes` must rescore.
+
+    Returns () if some rank needs too many. `graph` must return exact scores, and gives the recall to match.
+    """
     coded = graph.on_two_bits(*codes)
 
     def walk(walked: KernelGraph, rank: int, count: int) -> Bools:
@@ -83,7 +96,10 @@ def calibrate_codes(
 
     @cache
     def search_codes(rank: int, count: int) -> Bools:
-        """Scan where a search would. On a small graph, the walks could cost as much as the rest of the build."""
+        """Return which true rows (q, rank) are among the best `count` by their two-bit codes.
+
+        It scans if a real search would. On a small graph, walks could cost as much as the rest of the build.
+        """
         if coded.walk_us(count, slack_for(slacks, count).typical_ef) < coded.scan_us(count, len(codes.rows)):
             return walk(coded, rank, count)
         candidates = scan_codes(SCAN_COUNT_STEP * math.ceil(count / SCAN_COUNT_STEP))
@@ -99,10 +115,13 @@ def calibrate_codes(
 
 
 def _count_candidates(sample: Sample, rank: int, is_found: Bools, search_codes: Callable[[int], Bools]) -> int | None:
-    """Return the candidates that all sample queries need, or else all but the hardest, or else None.
+    """Return the fewest candidates with which two-bit codes nearly match the recall of the finer codes, or None.
 
-    Those lie among near-copies. Their searches ask for more candidates by themselves (`rescoring`). `is_found` marks
-    the true rows that the finer codes find, and `search_codes(count)` those among so many candidates.
+    If no count suits all sample queries, the hardest are ignored. Such queries lie among near-duplicates, and their
+    searches ask for more candidates by themselves (`rescoring`).
+
+    `is_found` (q, rank) marks the true rows that the finer codes find. `search_codes(count)` marks the true rows among
+    the best `count` by two-bit codes.
     """
 
     def count_without(ignored_share: float) -> int | None:
@@ -117,7 +136,7 @@ def _count_candidates(sample: Sample, rank: int, is_found: Bools, search_codes: 
 
 
 def find_walked_ranges(trailer: Trailer, file_bytes: int) -> list[tuple[int, int]]:
-    """Return the (start, stop) of the parts of a graph's file that a search beyond memory reads."""
+    """Return the (start, stop) byte offsets of the parts of a graph's file that a search from disk reads."""
     sections = trailer.sections
     end = sections[COLD_CODES].offset if COLD_CODES in sections else file_bytes
     if WALK_CODES not in sections:

@@ -3,8 +3,8 @@
 A thread locks a row only to change its links. Walks read links without a lock: at any time each slot holds a row or the
 padding, and a row becomes reachable only after its own links are written on all its levels.
 
-A build may start from the links of an older graph, its *base*. Copying them needs no lock: a thread reads only the
-base, and writes only the links of its own rows.
+A build may start from the links of an older graph, its *base*. Copying the links needs no lock: a thread reads only
+the base, and writes only the links of its own rows.
 
 A Vamana graph (Subramanya and others 2019, algorithms 1 to 3) has one level, and another rule for choosing links.
 """
@@ -40,13 +40,22 @@ from elanus.index.native.structs import (
 from elanus.index.native.walk import begin, descend, expand, lay_out, link_count, links_of, offer, spill_for, step_down
 
 SELECTIONS_MAX: Final = 4
+"""The most rounds of the neighbour selection heuristic that choose one row's links."""
 CHOSEN_SHARE_MIN: Final = 0.125
+"""The share of a row's link slots that neighbour selection must exceed, or it runs another round."""
 SQUARE_RATIO_MAX: Final = 16.0
+"""The largest ratio of a row's squared norm to the query's at which their inner product indicates nearness."""
 CANDIDATES_PER_LOST_LINK: Final = 8
+"""The number of candidates that are compared to replace each link to a removed row."""
 ALPHA: Final = 1.2
-"""Vamana keeps a link unless another one leads nearer to its row by this factor of the squared distance."""
+"""Vamana's pruning factor on squared distances.
+
+A candidate gets no link if a neighbour that is already chosen is nearer to it by this factor.
+"""
 PATH_ROWS_MAX: Final = 64
+"""The most rows from a walk's path that a Vamana insertion adds to its candidates for links."""
 _CHOSEN: Final = EXPANDED
+"""The flag of a pool key whose row is chosen as a link. It reuses the bit of `EXPANDED`."""
 
 
 def _square_term(graph: Graph, address: int) -> float:
@@ -60,11 +69,14 @@ def _square_term(graph: Graph, address: int) -> float:
 
 @entry
 def fill_terms(described: Array, origin: Array) -> int:
-    """Compute `Graph.terms`, with which the distance of rows a and b is term(a) + term(b) - 2 (a · b) in signed codes.
+    """Compute `Graph.terms`: the part of each row's distances that depends on that row alone.
 
-    COSINE uses the squared distance, which ranks unit vectors alike with less error. A zero vector is given the
-    distance of an orthogonal one. IP uses the product of the rows' differences from the float32 vector `origin`, also
-    on float32 rows, where the distance is term(a) + term(b) - a · b.
+    On SQ8 codes, the distance of rows a and b is then term(a) + term(b) - 2 (a · b), in signed codes. COSINE uses the
+    squared distance, which ranks unit vectors alike with less error. A zero vector is given the distance of an
+    orthogonal one.
+
+    IP uses the product of the rows' differences from the float32 vector `origin`. It does so on float32 rows too, where
+    the distance is term(a) + term(b) - a · b.
     """
     graph, centre = as_graph(data_of(described)), float32s(data_of(origin))
     dimension = graph.dimension
@@ -85,7 +97,7 @@ def fill_terms(described: Array, origin: Array) -> int:
 def _dwarfs(graph: Graph, walk: Walk, row: int) -> bool:
     """Return whether a row is so much longer than the query that its inner product says nothing about nearness.
 
-    Data with such rows does not fit into codes.
+    Only float32 rows are tested, since data with such outliers does not fit into SQ8 codes.
     """
     if graph.metric != IP or graph.encoding == BYTES:
         return False
@@ -95,17 +107,23 @@ def _dwarfs(graph: Graph, walk: Walk, row: int) -> bool:
 
 
 def _is_covered(graph: Graph, walk: Walk, key: int, first: int, count: int) -> bool:
-    """Return whether a key's row is nearer to one of the batch's rows [first, count) than its key says."""
-    chosen, apart = int64s(walk.batch), key >> 32
+    """Return whether the row of `key` is nearer to a chosen neighbour than the key's distance, and so needs no link.
+
+    The chosen neighbours are the batch's rows [first, count). The key's row becomes the walk's query.
+    """
+    chosen, key_bits = int64s(walk.batch), key >> 32
     set_row_as_query(graph, walk, row_of(key))
     for at in range(first, count):
-        if key_of(distance_to(graph, walk, chosen[at]), 0) >> 32 < apart and not _dwarfs(graph, walk, chosen[at]):
+        if key_of(distance_to(graph, walk, chosen[at]), 0) >> 32 < key_bits and not _dwarfs(graph, walk, chosen[at]):
             return True
     return False
 
 
 def _prune(graph: Graph, walk: Walk, links: int) -> None:
-    """Like `_select`, by Vamana's RobustPrune. A first round without `ALPHA` keeps room for the long links."""
+    """Choose a row's links from the pool by Vamana's RobustPrune, and write them to the address `links`.
+
+    A first round without `ALPHA` keeps room for the long links.
+    """
     pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
     for is_relaxed in range(2):
         for at in range(walk.size):
@@ -119,10 +137,11 @@ def _prune(graph: Graph, walk: Walk, links: int) -> None:
 
 
 def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
-    """Link to the pool's rows, except those that are nearer to a row chosen before them than to the pool's query.
+    """Choose up to `slots` links for the query's row from the pool, and write them to the address `links`.
 
-    This is the heuristic of Malkov and Yashunin's algorithm 4. A hub, such as a vector at the centre, covers nearly all
-    rows, so the heuristic runs again on the rest while few are chosen. It changes the query and the pool's flags.
+    A candidate is skipped if it is nearer to a row chosen before it than to the query (Malkov and Yashunin's algorithm
+    4). A hub, such as a vector at the centre, rules out nearly all candidates, so the heuristic runs again on the
+    remaining ones while few are chosen. The call changes the walk's query and the pool's flags.
     """
     pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
     for at in range(walk.size):
@@ -146,7 +165,7 @@ def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
 
 
 def _select_again(graph: Graph, walk: Walk, row: int, level: int, count: int) -> None:
-    """Select a row's links among the first `count` rows of the batch."""
+    """Choose a row's links on a level again, from the first `count` rows of `walk.batch`."""
     set_row_as_query(graph, walk, row)
     score_batch(graph, walk, count)
     for at in range(count):
@@ -156,7 +175,7 @@ def _select_again(graph: Graph, walk: Walk, row: int, level: int, count: int) ->
 
 
 def _link(graph: Graph, walk: Walk, row: int, to: int, level: int) -> None:
-    """Add a link to a locked row. If its slots are full, select among its links again."""
+    """Add a link from `row`, which must be locked, to the row `to`. If all slots are full, select the links again."""
     links, slots, batch = links_of(graph, row, level), link_count(graph, level), int64s(walk.batch)
     for slot in range(slots):
         batch[slot] = load_link(links + 4 * slot)
@@ -177,7 +196,7 @@ def _prune_to_degree(graph: Graph, walk: Walk, row: int) -> None:
 
 
 def _pool_path(walk: Walk) -> None:
-    """Return to the pool the rows that a walk has expanded on its way. They make the long links."""
+    """Move the spilled rows that a walk expanded on its way back into the pool, as candidates for long links."""
     spill, size_max = int64s(walk.spill), walk.size + PATH_ROWS_MAX
     for at in range(walk.spilled):
         if spill[at] & EXPANDED and walk.size < size_max:
@@ -186,27 +205,27 @@ def _pool_path(walk: Walk) -> None:
 
 
 def _insert(graph: Graph, walk: Walk, insertion: Insertion, row: int) -> None:
-    top = int32s(insertion.levels)[row] - 1
+    top_level = int32s(insertion.levels)[row] - 1
     set_row_as_query(graph, walk, row)
     begin(graph, walk, spill_for(graph, insertion.ef))
-    descend(graph, walk, top)
-    for level in range(top, -1, -1):
+    descend(graph, walk, top_level)
+    for level in range(top_level, -1, -1):
         set_row_as_query(graph, walk, row)
         step_down(graph, walk, insertion.ef)
         expand(graph, walk, level, insertion.ef)
         if graph.vamana_degree:
             _pool_path(walk)
         _select(graph, walk, links_of(graph, row, level), link_count(graph, level))
-    for level in range(top + 1):
+    for level in range(top_level + 1):
         links = links_of(graph, row, level)
         for slot in range(link_count(graph, level)):
-            other = load_link(links + 4 * slot)
-            if other >= graph.row_count:
+            neighbour = load_link(links + 4 * slot)
+            if neighbour >= graph.row_count:
                 break
-            while swap_byte(insertion.locks + other, 1):
+            while swap_byte(insertion.locks + neighbour, 1):
                 pass
-            _link(graph, walk, other, row, level)
-            swap_byte(insertion.locks + other, 0)
+            _link(graph, walk, neighbour, row, level)
+            swap_byte(insertion.locks + neighbour, 0)
 
 
 def _locate(graph: Graph, walk: Walk, row: int, path: int) -> None:
@@ -221,7 +240,10 @@ def _locate(graph: Graph, walk: Walk, row: int, path: int) -> None:
 
 
 def _pool_replacements(graph: Graph, walk: Walk, insertion: Insertion, old_row: int, level: int, width: int) -> None:
-    """Fill the pool with the nearest rows that a row's removed neighbours link to, and that it does not."""
+    """Fill the pool with up to `width` candidates to replace a row's links to removed rows.
+
+    The candidates are the neighbours of the removed rows, except for those to which the row already links.
+    """
     base, new_rows = as_graph(insertion.base), int64s(insertion.new_rows)
     batch, visited = int64s(walk.batch), int64s(walk.visited)
     row, old_links, slots = new_rows[old_row], links_of(base, old_row, level), link_count(graph, level)
@@ -229,9 +251,9 @@ def _pool_replacements(graph: Graph, walk: Walk, insertion: Insertion, old_row: 
         visited[at] = 0
     visited[row >> 6] |= 1 << (row & 63)
     for slot in range(slots):
-        kept = load_link(links_of(graph, row, level) + 4 * slot)
-        if kept < graph.row_count:
-            visited[kept >> 6] |= 1 << (kept & 63)
+        neighbour = load_link(links_of(graph, row, level) + 4 * slot)
+        if neighbour < graph.row_count:
+            visited[neighbour >> 6] |= 1 << (neighbour & 63)
     set_row_as_query(graph, walk, row)
     walk.size, walk.spilled, walk.spill_max = 0, 0, 0
     for slot in range(slots):
@@ -253,45 +275,51 @@ def _pool_replacements(graph: Graph, walk: Walk, insertion: Insertion, old_row: 
 
 
 def _add_replacements(graph: Graph, walk: Walk, links: int, count: int, wanted: int) -> None:
-    """Extend `count` links towards `wanted` from the pool, first by the heuristic of `_select`."""
-    pool, chosen, own = int64s(walk.pool), int64s(walk.batch), int32s(links)
+    """Append the pool's rows to the `count` links at the address `links`, until there are at most `wanted`.
+
+    Rows that pass the neighbour selection heuristic come first. Other rows then fill up to the graph's degree.
+    """
+    pool, chosen, link_slots = int64s(walk.pool), int64s(walk.batch), int32s(links)
     for slot in range(count):
-        chosen[slot] = own[slot]
+        chosen[slot] = link_slots[slot]
     for at in range(walk.size):
         if count < wanted and not _is_covered(graph, walk, pool[at], 0, count):
-            own[count], chosen[count] = row_of(pool[at]), row_of(pool[at])
+            link_slots[count], chosen[count] = row_of(pool[at]), row_of(pool[at])
             pool[at] |= _CHOSEN
             count += 1
     for at in range(walk.size):  # With the heuristic alone, the graph would thin out from rewrite to rewrite.
         if count < min(wanted, graph.degree) and not pool[at] & _CHOSEN:
-            own[count] = row_of(pool[at])
+            link_slots[count] = row_of(pool[at])
             count += 1
 
 
 def _copy_links(graph: Graph, walk: Walk, insertion: Insertion, old_row: int) -> None:
-    """Copy a row's links from the base, and replace those to removed rows. Its slots must be empty."""
+    """Copy a row's links from the base graph into its empty slots, and replace the links to removed rows."""
     base, new_rows = as_graph(insertion.base), int64s(insertion.new_rows)
     for level in range(int32s(insertion.levels)[old_row]):
         old_links, links = links_of(base, old_row, level), links_of(graph, new_rows[old_row], level)
-        count, lost = 0, 0
+        count, lost_count = 0, 0
         for slot in range(link_count(graph, level)):
-            other = load_link(old_links + 4 * slot)
-            if other >= base.row_count:
+            old_neighbour = load_link(old_links + 4 * slot)
+            if old_neighbour >= base.row_count:
                 break
-            if new_rows[other] < 0:
-                lost += 1
+            if new_rows[old_neighbour] < 0:
+                lost_count += 1
             else:
-                int32s(links)[count] = new_rows[other]
+                int32s(links)[count] = new_rows[old_neighbour]
                 count += 1
-        if lost:
-            width = min(CANDIDATES_PER_LOST_LINK * lost, 2 * graph.degree)
+        if lost_count:
+            width = min(CANDIDATES_PER_LOST_LINK * lost_count, 2 * graph.degree)
             _pool_replacements(graph, walk, insertion, old_row, level, width)
-            _add_replacements(graph, walk, links, count, count + lost)
+            _add_replacements(graph, walk, links, count, count + lost_count)
 
 
 @entry
 def insert(scratch: Array, shared: Array) -> int:
-    """Insert, locate, copy or prune rows of an `Insertion` until none is left. Returns what `lay_out` does."""
+    """Insert, locate, copy or prune the rows of the packed `Insertion` in `shared`, until none is left.
+
+    Returns 0, or the negated number of bytes that `scratch` needs if it is too small.
+    """
     insertion, walk = as_insertion(data_of(shared)), as_walk(data_of(scratch))
     graph = as_graph(insertion.graph)
     width = max(insertion.ef, 2 * graph.degree + 1)

@@ -1,4 +1,9 @@
-"""The Python side of the graph kernel's build: fills a faiss HNSW index."""
+"""The Python side of the graph kernel's build: fills a faiss HNSW index, or links a Vamana graph.
+
+It draws the rows' levels, orders the insertions, and runs the kernel (`build`) on several threads. Only the first row
+with each vector, the *original*, is inserted. Its *copies* are chained to it afterwards. With one thread, a build is
+reproducible.
+"""
 
 from __future__ import annotations
 
@@ -22,23 +27,27 @@ from elanus.model.types import Metric
 
 LEVEL_SEED: Final = 2016
 CHUNK_ROWS: Final = 32
-"""The most rows that a thread takes at a time."""
+"""The most rows that a build thread takes from the shared queue at a time."""
 STEP_ROWS_PER_THREAD: Final = 2048
 """The most rows that one step of a build inserts on each of its threads, which takes about a second."""
 ROUND_GROWTH: Final = 0.5
-"""A round inserts this share of the rows that the graph has."""
-FAR_SHARE, FAR_LINK_SHARE = 1 / 16, 3 / 4
-"""The share of the rows that count as far along an offset, and the share of their links that may lead to each other."""
+"""The rows that one round of a build inserts, as a share of the rows that are linked already."""
+FAR_SHARE: Final = 1 / 16
+"""The share of the rows that count as *far*: those with the largest inner products with the rows' common offset."""
+FAR_LINK_SHARE: Final = 3 / 4
+"""The largest share of a far row's links that is taken from a separate graph over the far rows."""
 MERGED_ROWS: Final = 4096
+"""The most rows whose links are merged at a time."""
 COUNTED_ROWS: Final = 65536
+"""The most rows of a base graph whose surviving links are counted at a time."""
 KEPT_LINK_SHARE_MIN: Final = 0.5
-"""A row of a base that keeps less of its links, or of the links to it, is inserted again."""
+"""The smallest share of its outgoing and of its incoming links that a reused row must keep, or it is inserted again."""
 
 
 class BaseGraph(NamedTuple):
-    """A faiss HNSW index of the same degree, whose links a build starts from. Nothing else is taken from it.
+    """An older faiss HNSW index of the same degree, whose links a build starts from. Nothing else is taken from it.
 
-    `new_rows` gives each of its rows the original that has the same vector now, or -1. No original occurs twice.
+    `new_rows` maps each old row to the first new row with the same vector, or to -1. No new row occurs twice.
     """
 
     graph: FaissGraph
@@ -50,14 +59,16 @@ def build_graph(
 ) -> np.ndarray | None:
     """Add `values` to an empty, trained faiss HNSW index, over SQ8 codes or float32. The kernel must be ready.
 
-    Only the first row with each vector is inserted. Returns the bitmap `structs.Graph.copies` of the others, or None if
-    there are none. With one thread the graph is reproducible.
+    Only the first row with each vector is inserted. Returns the bitmap of the other rows (`structs.Graph.copies`), or
+    None if there are none. With one thread the graph is reproducible.
 
-    By inner product, rows with a common offset would all link to the few that lie farthest along it, and queries
-    without the offset would find nothing else. Shifting all rows changes no query's ranking, so they are linked as if
-    centred. The farthest rows, where queries with the offset end up, also get their links among each other.
+    By inner product, rows with a common offset would all link to the few rows that lie farthest along the offset, and
+    queries without the offset would find nothing else. Shifting all rows changes no query's ranking, so the rows are
+    linked as if they were centred. Queries with the offset end up among the farthest rows, so those also get links
+    among each other.
     """
-    originals, offset = find_originals(values), offset_of(values, metric)
+    originals = find_originals(values)
+    offset = offset_of(values, metric)
     is_copy = originals != np.arange(len(values))
     empty = library().clone_index(index)
     far = np.empty(0, np.int64)
@@ -68,7 +79,7 @@ def build_graph(
         base = _without_rows_to_insert(base, far)
     links = _link(index, values, metric, threads, is_copy, offset, base)
     if len(far):
-        # With a progress of its own, so that the build's does not start again.
+        # A separate BuildProgress, so that the reported progress does not start again from 0.
         _merge_links(links, far, BuildProgress().run(_link, empty, values[far], metric, threads, is_copy[far], None))
     chain_copies(links, originals)
     library().copy_array_to_vector(links.slots, index.hnsw.neighbors)
@@ -77,12 +88,15 @@ def build_graph(
 
 
 def build_vamana(index: FaissGraph, points: Floats, entry: int, degree: int, threads: int) -> np.ndarray:
-    """Return the links (n, degree) of distinct points by L2, padded with -1. The kernel must be ready.
+    """Build a Vamana graph over distinct points by L2, and return its links (n, degree), padded with -1.
 
-    `index` is an empty, trained faiss HNSW index. It gives the encoding, the search list's size, and a row's slots.
+    `index` is an empty, trained faiss HNSW index, which supplies the encoding, the size of the search list, and the
+    number of link slots per row. The kernel must be ready.
     """
-    width, rows = index.hnsw.nb_neighbors(0), np.arange(len(points))
-    slots, offsets = _aligned(np.int32, len(points) * width), rows * width
+    width = index.hnsw.nb_neighbors(0)
+    rows = np.arange(len(points))
+    slots = _aligned(np.int32, len(points) * width)
+    offsets = rows * width
     slots[:] = -1
     fields = link_fields(index, Metric.L2) | {"links": address_of(slots), "offsets": address_of(offsets)}
     fields |= {"entry": entry, "top_level": 0, "row_count": len(points), "vamana_degree": degree}
@@ -98,7 +112,7 @@ def pack_bitmap(is_set: Bools) -> np.ndarray:
 
 
 class Links(NamedTuple):
-    """All `slots` of a graph, int32. Each row's first `width` from its offset on are its links on level 0."""
+    """The link `slots` of all rows of a graph, int32. Row i has its `width` slots of level 0 from `offsets[i]` on."""
 
     slots: np.ndarray
     offsets: Rows
@@ -110,18 +124,20 @@ class Links(NamedTuple):
 
 
 def _without_rows_to_insert(base: BaseGraph, far: Rows) -> BaseGraph | None:
-    """Remove the rows from a base whose links cannot be repaired. Return None if none is left.
+    """Return the base graph without the rows that must be inserted again, or None if no row is left.
 
-    A repair looks only two hops ahead, so it may isolate a row that has lost most of its neighbours. The `far` rows
-    would lose more of their own links with each `_merge_links`.
+    A repair looks only two hops ahead, so it could isolate a row that has lost most of its neighbours. The `far` rows
+    are inserted again too, since they would lose more of their ordinary links with each `_merge_links`.
     """
-    faiss, old = library(), base.graph.hnsw
-    slots = faiss.rev_swig_ptr(old.neighbors.data(), old.neighbors.size())
-    links = Links(slots, faiss.vector_to_array(old.offsets).astype(np.int64), old.nb_neighbors(0))
+    faiss = library()
+    old_hnsw = base.graph.hnsw
+    slots = faiss.rev_swig_ptr(old_hnsw.neighbors.data(), old_hnsw.neighbors.size())
+    links = Links(slots, faiss.vector_to_array(old_hnsw.offsets).astype(np.int64), old_hnsw.nb_neighbors(0))
     is_kept = base.new_rows >= 0
     # A link that stays counts for a row, and a lost one against it.
     weights = np.where(is_kept, 1 - KEPT_LINK_SHARE_MIN, -KEPT_LINK_SHARE_MIN)
-    outgoing, incoming = np.zeros(len(is_kept)), np.zeros(len(is_kept))
+    outgoing = np.zeros(len(is_kept))
+    incoming = np.zeros(len(is_kept))
     for start in range(0, len(is_kept), COUNTED_ROWS):
         rows = np.arange(start, min(start + COUNTED_ROWS, len(is_kept)))
         targets = links.slots[links.locate(rows)]
@@ -129,7 +145,9 @@ def _without_rows_to_insert(base: BaseGraph, far: Rows) -> BaseGraph | None:
         outgoing[rows] = (weights[targets] * is_link).sum(axis=1)
         incoming += np.bincount(targets[is_link], np.repeat(weights[rows], is_link.sum(axis=1)), len(is_kept))
     is_kept &= (outgoing >= 0) & (incoming >= 0) & ~np.isin(base.new_rows, far)
-    return BaseGraph(base.graph, np.where(is_kept, base.new_rows, -1)) if is_kept.any() else None
+    if is_kept.any():
+        return BaseGraph(base.graph, np.where(is_kept, base.new_rows, -1))
+    return None
 
 
 def _link(
@@ -141,7 +159,7 @@ def _link(
     origin: Floats | None,
     base: BaseGraph | None = None,
 ) -> Links:
-    """Lay out the levels of an empty index, and return the links of its originals."""
+    """Lay out the levels of an empty faiss index, insert the rows that are not copies, and return the links."""
     levels, order = _lay_out_levels(index.hnsw, is_copy, base)
     offsets = library().vector_to_array(index.hnsw.offsets).astype(np.int64)
     slots = _aligned(np.int32, int(offsets[-1]))
@@ -155,22 +173,28 @@ def _link(
 
 
 def _merge_links(links: Links, rows: Rows, among: Links) -> None:
-    """Give these rows the first links of a graph `among` them, and keep as many of their own as then fit."""
+    """Merge a separate graph `among` the given `rows` into their `links` on level 0.
+
+    Each row gets its first links from `among`, followed by as many of its previous links as fit.
+    """
     for start in range(0, len(rows), MERGED_ROWS):
-        some = np.arange(start, min(start + MERGED_ROWS, len(rows)))
-        positions = links.locate(rows[some])
-        added = among.slots[among.locate(some)[:, : int(FAR_LINK_SHARE * links.width)]]
+        batch = np.arange(start, min(start + MERGED_ROWS, len(rows)))
+        positions = links.locate(rows[batch])
+        added = among.slots[among.locate(batch)[:, : int(FAR_LINK_SHARE * links.width)]]
         merged = np.concatenate((np.where(added < 0, -1, rows[added]), links.slots[positions]), axis=1)
         order = np.argsort(merged, axis=1, kind="stable")
         ascending = np.take_along_axis(merged, order, axis=1)
         ascending[:, 1:][ascending[:, 1:] == ascending[:, :-1]] = -1
         np.put_along_axis(merged, order, ascending, axis=1)
-        first = np.argsort(merged < 0, axis=1, kind="stable")[:, : links.width]
-        links.slots[positions] = np.take_along_axis(merged, first, axis=1)
+        kept_slots = np.argsort(merged < 0, axis=1, kind="stable")[:, : links.width]
+        links.slots[positions] = np.take_along_axis(merged, kept_slots, axis=1)
 
 
 def chain_copies(links: Links, originals: Rows) -> None:
-    """Put a link to the next row with the same vector before each row's links. faiss follows it like any other."""
+    """Chain the rows that share a vector, by making each row's first link point to the next such row.
+
+    `originals` maps each row to the first row with its vector. faiss follows the chain like any other link.
+    """
     grouped = np.argsort(originals, kind="stable")
     has_next = np.flatnonzero(originals[grouped[:-1]] == originals[grouped[1:]])
     rows = grouped[has_next]
@@ -181,7 +205,10 @@ def chain_copies(links: Links, originals: Rows) -> None:
 
 
 class _Build:
-    """The memory of a build. It encodes the rows into an array of its own, which is aligned and gets huge pages."""
+    """The memory and the steps of one graph build.
+
+    SQ8 codes are written to a separate array, which is aligned and gets huge pages.
+    """
 
     def __init__(
         self,
@@ -192,25 +219,28 @@ class _Build:
         threads: int,
         origin: Floats | None,
     ) -> None:
-        self._values, self._levels, self._threads = values, levels, threads
+        self._values = values
+        self._levels = levels
+        self._threads = threads
         self._inserted = self._total = 0
         self._start_count = 1
-        """The rows that need no insertion: the entry point, or those of a base."""
+        """The number of rows that need no insertion: the entry point, or the rows copied from a base graph."""
         self._ef = min(index.hnsw.efConstruction, len(values))
-        self._locks, self._terms = np.zeros(len(values), np.uint8), np.empty(len(values), np.float32)
-        stored = storage_fields(index.storage)
-        assert stored is not None
+        self._locks = np.zeros(len(values), np.uint8)
+        self._terms = np.empty(len(values), np.float32)
+        storage = storage_fields(index.storage)
+        assert storage is not None
         self._rows: np.ndarray = values
-        if stored["encoding"] == BYTES:
-            self._rows = _aligned(np.uint8, len(values) * int(stored["row_bytes"]))
+        if storage["encoding"] == BYTES:
+            self._rows = _aligned(np.uint8, len(values) * int(storage["row_bytes"]))
             index.storage.sa_encode(values, codes=self._rows.reshape(len(values), -1))
-        terms = address_of(self._terms) if stored["encoding"] == BYTES or origin is not None else 0
-        self._graph = Graph.packed(**fields | stored | {"rows": address_of(self._rows), "terms": terms})
+        terms = address_of(self._terms) if storage["encoding"] == BYTES or origin is not None else 0
+        self._graph = Graph.packed(**fields | storage | {"rows": address_of(self._rows), "terms": terms})
         if terms:
             KERNEL.entries["fill_terms"](self._graph, np.zeros(index.d, np.float32) if origin is None else origin)
 
     def copy_links(self, base: BaseGraph, metric: Metric) -> None:
-        """Give the rows of a base their links, with those to removed rows replaced."""
+        """Copy the links of a base graph's surviving rows, and replace the links to removed rows."""
         rows = np.flatnonzero(base.new_rows >= 0)
         self._start_count = len(rows)
         arrays = {
@@ -224,43 +254,48 @@ class _Build:
         self._run(Insertion.packed(**addresses, count=len(rows), chunk=CHUNK_ROWS))
 
     def insert(self, order: Rows) -> None:
-        """Insert these rows, which are ordered by their levels, highest first.
+        """Insert the rows of `order`, which must be sorted by their number of levels, highest first.
 
         The rows of the upper levels go first. The others follow in rounds of random rows, so that early rows make the
-        long links. Within a round they are ordered by their way down the upper levels: consecutive insertions then read
-        mostly the same rows, which stay in the CPU's cache.
+        long links. Within a round, rows are sorted by their path through the upper levels: consecutive insertions then
+        read mostly the same rows, which stay in the CPU's cache.
         """
         self._total = len(order)
-        done = int(np.count_nonzero(self._levels[order] > 1))
-        self._in_threads(order[:done], 1)
-        while done < len(order):
-            linked = self._start_count + done
-            rows = order[done : done + math.ceil(linked * ROUND_GROWTH)]
+        inserted_count = int(np.count_nonzero(self._levels[order] > 1))
+        self._in_threads(order[:inserted_count], 1)
+        while inserted_count < len(order):
+            linked_count = self._start_count + inserted_count
+            rows = order[inserted_count : inserted_count + math.ceil(linked_count * ROUND_GROWTH)]
             paths = np.zeros((len(rows), PATH_LEVELS), np.int32)
-            chunk = max(1, min(CHUNK_ROWS, linked // (CHUNK_ROWS * self._threads)))
+            chunk = max(1, min(CHUNK_ROWS, linked_count // (CHUNK_ROWS * self._threads)))
             self._in_threads(rows, chunk, paths)
             self._in_threads(rows[np.lexsort(paths.T)], chunk)
-            done += len(rows)
+            inserted_count += len(rows)
 
     def prune(self, rows: Rows) -> None:
-        """Leave these rows of a Vamana graph no more links than its degree."""
+        """Prune the links of the given rows of a Vamana graph down to the graph's degree."""
         addresses = {"graph": address_of(self._graph), "rows": address_of(rows)}
         self._run(Insertion.packed(**addresses, count=len(rows), chunk=CHUNK_ROWS))
 
     def _in_threads(self, rows: Rows, chunk: int, paths: np.ndarray | None = None) -> None:
-        """Insert these rows, or only locate them if `paths` (rows, PATH_LEVELS) is given to receive the result."""
+        """Insert the rows on all of the build's threads, which take `chunk` rows at a time.
+
+        If `paths` (rows, PATH_LEVELS) is given, insert nothing, and write each row's nearest rows on the upper levels
+        to it.
+        """
         step_rows = STEP_ROWS_PER_THREAD * self._threads
         for start in range(0, len(rows), step_rows):
-            some = rows[start : start + step_rows]
-            arrays = {"graph": self._graph, "levels": self._levels, "locks": self._locks, "rows": some}
+            batch = rows[start : start + step_rows]
+            arrays = {"graph": self._graph, "levels": self._levels, "locks": self._locks, "rows": batch}
             if paths is not None:
                 arrays["paths"] = paths[start:]
             addresses = {name: address_of(array) for name, array in arrays.items()}
-            insertion = Insertion.packed(**addresses, count=len(some), chunk=chunk, ef=self._ef)
+            insertion = Insertion.packed(**addresses, count=len(batch), chunk=chunk, ef=self._ef)
             if paths is None:
-                before, taken = self._inserted, insertion.view(np.int64)[:1]
-                self._inserted += len(some)
-                report_progress(partial(_share_inserted, before, taken, len(some), self._total))
+                inserted_before = self._inserted
+                taken = insertion.view(np.int64)[:1]
+                self._inserted += len(batch)
+                report_progress(partial(_share_inserted, inserted_before, taken, len(batch), self._total))
             self._run(insertion)
 
     def _run(self, insertion: np.ndarray) -> None:
@@ -277,9 +312,10 @@ def _share_inserted(before: int, taken: np.ndarray, round_rows: int, row_count: 
 def _lay_out_levels(links: Any, is_copy: Bools, base: BaseGraph | None) -> tuple[np.ndarray, Rows]:
     """Draw each row's levels into faiss's structure, or take them from the base, and choose the entry point.
 
-    Returns their counts, and the rows to insert: shuffled, but highest first.
+    Returns each row's number of levels, and the rows to insert: those with the most levels first, otherwise shuffled.
     """
-    faiss, rng = library(), np.random.default_rng(LEVEL_SEED)
+    faiss = library()
+    rng = np.random.default_rng(LEVEL_SEED)
     slots = faiss.vector_to_array(links.cum_nneighbor_per_level)
     tops = np.searchsorted(np.cumsum(faiss.vector_to_array(links.assign_probas)), rng.random(len(is_copy)))
     tops[is_copy] = 0
@@ -295,7 +331,8 @@ def _lay_out_levels(links: Any, is_copy: Bools, base: BaseGraph | None) -> tuple
     levels[entry] = levels.max()  # An insertion starts on the top level, which may be a new row's.
     faiss.copy_array_to_vector(levels, links.levels)
     faiss.copy_array_to_vector(np.concatenate(([0], np.cumsum(slots[levels]))).astype(np.uint64), links.offsets)
-    links.entry_point, links.max_level = entry, int(levels[entry]) - 1
+    links.entry_point = entry
+    links.max_level = int(levels[entry]) - 1
     return levels, order[~np.isin(order, linked)]
 
 
@@ -307,7 +344,7 @@ def _aligned(dtype: type[np.generic], count: int) -> np.ndarray:
 
 
 def run_insertion(insertion: np.ndarray) -> None:
-    """Work on a packed `Insertion` until none of its rows is left. Several threads may do so at once."""
+    """Run the kernel on a packed `Insertion` until none of its rows is left. Several threads may share one."""
     size = SCRATCH_BYTES_MIN
     while size := -KERNEL.entries["insert"](new_scratch(size), insertion):
         pass

@@ -38,31 +38,38 @@ from elanus.index.native.structs import (
 from elanus.index.native.two_bits import CENTRED_MAX, MIDDLE_CODE, code_bytes_of, rotate_residual
 
 EXPANDED: Final = 1
-"""The flag of a key whose row's links were followed."""
+"""The flag bit of a key whose row's links have been followed."""
 ROWS_AHEAD: Final = 3
-"""How far the prefetches run ahead of the row that is being scored."""
+"""The number of rows by which prefetching runs ahead of the row that is being scored."""
 CODE_MAX: Final = 127.0
-SAFE_SQUARE_MIN, SAFE_SQUARE_MAX = 1e-30, 1e30
+"""The largest magnitude to which a query's values are scaled before they are rounded to signed 8-bit codes."""
+SAFE_SQUARE_MIN: Final = 1e-30
+"""The smallest squared norm that is trusted as a float32 sum. A smaller one is summed again in float64."""
+SAFE_SQUARE_MAX: Final = 1e30
+"""The largest squared norm that is trusted as a float32 sum. A larger one is summed again in float64."""
 _MAGNITUDE: Final = 0x7FFFFFFF
 
 
 @inline
 def key_of(distance: float, row: int) -> int:
-    """Return the key of a row. The bits of negative floats ascend with their magnitude, so they are inverted."""
+    """Pack a distance and a row into an int64 key that sorts by distance, and then by row.
+
+    The bits of negative floats ascend with their magnitude, so they are inverted.
+    """
     bits = float_bits(distance + 0.0)  # turns -0.0 into 0.0
     return (bits ^ (bits >> 31 & _MAGNITUDE)) << 32 | row << 1
 
 
 @inline
 def distance_of(key: int) -> float:
-    """Return a key's distance."""
+    """Return the distance that is packed into an int64 key."""
     bits = key >> 32
     return bits_float(bits ^ (bits >> 31 & _MAGNITUDE))
 
 
 @inline
 def row_of(key: int) -> int:
-    """Return a key's row."""
+    """Return the row that is packed into an int64 key."""
     return key >> 1 & _MAGNITUDE
 
 
@@ -76,7 +83,7 @@ def prefetch_bytes(address: int, size: int) -> None:
 
 
 def _normalize(graph: Graph, walk: Walk) -> None:
-    """Replace the query by a copy of unit length. Zero stays zero."""
+    """Replace the walk's query by a copy of unit length. A zero vector stays zero."""
     dimension, source, unit = graph.dimension, float32s(walk.query), float32s(walk.floats + 4 * graph.dimension)
     square = float_score(walk.query, FLOAT32, walk.query, dimension, 0)
     if not SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX:
@@ -91,10 +98,10 @@ def _normalize(graph: Graph, walk: Walk) -> None:
 
 
 def _quantize(graph: Graph, walk: Walk) -> None:
-    """Compute the query's codes.
+    """Quantize the walk's query to signed 8-bit codes, for comparison with rows of SQ8 codes.
 
-    An inner product ranks rows alike for any length of the query, so its codes use the full range. For L2 they lie on
-    the grid of the rows' codes, or on a coarser one if the query is outside it.
+    An inner product ranks rows alike for any length of the query, so the query's codes use the full range. For L2 they
+    use the rows' quantization step, or a coarser one if the query lies outside the rows' range.
     """
     dimension, is_distance = graph.dimension, graph.metric == L2
     query, centred = float32s(walk.query), float32s(walk.floats)
@@ -118,7 +125,10 @@ def _largest_magnitude(vector: int, dimension: int) -> float:
 
 @inline
 def _round_query(walk: Walk, vector: int, dimension: int, unit: float) -> int:
-    """Make a float32 vector's multiples of `unit` the query's codes, and return the sum of their squares."""
+    """Round the float32 vector at the address `vector` to multiples of `unit`, and store them as the query's codes.
+
+    Returns the sum of the squared codes.
+    """
     values, narrow, wide, factor = float32s(vector), int8s(walk.narrow), int16s(walk.wide), 1 / unit
     total, square = 0, 0
     for at in range(dimension):
@@ -131,10 +141,10 @@ def _round_query(walk: Walk, vector: int, dimension: int, unit: float) -> int:
 
 
 def _quantize_rotated(graph: Graph, walk: Walk) -> None:
-    """Compute the query's codes for rows of two bits.
+    """Rotate and quantize the walk's query, for comparison with rows of two-bit codes.
 
-    Errors grow with the length of what is encoded. So the query's part along the centre is left out, since each row
-    has its exact product with that.
+    Errors grow with the length of the encoded vector. So the query's component along the centre is left out: each row
+    stores its exact product with the centre.
     """
     is_distance, padded = graph.metric == L2, 4 * code_bytes_of(graph)
     product = float_score(graph.basis, FLOAT32, walk.query, graph.dimension, 0)
@@ -152,18 +162,18 @@ def _quantize_rotated(graph: Graph, walk: Walk) -> None:
 
 @inline
 def _two_bit_distance(graph: Graph, walk: Walk, row: int) -> float:
-    """Estimate a row's distance in the units of scores."""
+    """Estimate a row's distance from the query by its two-bit codes, on the scale of exact scores."""
     address, code_bytes = graph.rows + row * graph.row_bytes, code_bytes_of(graph)
     terms = float32s(address + code_bytes)
     product = two_bit_dot(address, walk.narrow, walk.wide, code_bytes) - MIDDLE_CODE / 128 * walk.bias
-    own = walk.weight * terms[CENTRE_PRODUCT]
+    row_term = walk.weight * terms[CENTRE_PRODUCT]
     if graph.metric == L2:
-        own += terms[SQUARE]
-    return float(walk.constant + own + walk.scale * terms[FACTOR] * product)
+        row_term += terms[SQUARE]
+    return float(walk.constant + row_term + walk.scale * terms[FACTOR] * product)
 
 
 def set_query(graph: Graph, walk: Walk, query: int) -> None:
-    """Make the float32 vector at the address `query` the query."""
+    """Set the walk's query to the float32 vector at the address `query`, and normalize and quantize it as needed."""
     walk.query = query
     if graph.metric == COSINE:
         _normalize(graph, walk)
@@ -174,9 +184,9 @@ def set_query(graph: Graph, walk: Walk, query: int) -> None:
 
 
 def set_row_as_query(graph: Graph, walk: Walk, row: int) -> None:
-    """Make a row the query during a build, so that the distance between two rows is the same from either side.
+    """Set the walk's query to a row during a build, such that the distance between two rows is symmetric.
 
-    A build reads codes or float32.
+    The graph's rows must be SQ8 codes or float32.
     """
     if graph.encoding != BYTES:
         walk.query = graph.rows + row * graph.row_bytes
@@ -199,7 +209,7 @@ def _float_distance(graph: Graph, walk: Walk, row: int) -> float:
 
 @inline
 def distance_to(graph: Graph, walk: Walk, row: int) -> float:
-    """Return the distance between two rows of a build, one of which is the query."""
+    """Return the distance from `row` to the row that `set_row_as_query` has made the query during a build."""
     if graph.encoding != BYTES:
         return _float_distance(graph, walk, row)
     address = graph.rows + row * graph.row_bytes
@@ -208,7 +218,7 @@ def distance_to(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def _decoded_score(graph: Graph, walk: Walk, address: int) -> float:
-    """Score a row by the values that its codes stand for."""
+    """Return the query's score with the decoded SQ8 codes of the row at `address`."""
     codes, query, score = uint8s(address), float32s(walk.query), 0.0
     for at in range(graph.dimension):
         value = graph.middle + (int32(codes[at]) - 128) * graph.step
@@ -217,7 +227,7 @@ def _decoded_score(graph: Graph, walk: Walk, address: int) -> float:
 
 
 def _inverse_norm(graph: Graph, address: int) -> float:
-    """Return the factor that normalizes an exact vector, or 0 for a zero vector."""
+    """Return 1 / norm of the unquantized vector at `address`, or 0 for a zero vector."""
     square = float_score(address, graph.exact_encoding, graph.zeros, graph.dimension, 1)
     is_bfloat = graph.exact_encoding == BFLOAT16
     if (is_bfloat or graph.exact_encoding == FLOAT32) and not SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX:
@@ -229,7 +239,7 @@ def _inverse_norm(graph: Graph, address: int) -> float:
 
 
 def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
-    """Return the row's score, negated unless the metric is L2. A sum that overflows gives the worst distance."""
+    """Return a row's reported score for the query, negated unless the metric is L2. An overflow gives infinity."""
     if graph.exact_encoding == TWO_BITS:
         distance = _two_bit_distance(graph, walk, row)
         return math.inf if math.isnan(distance) else distance
@@ -248,7 +258,7 @@ def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def _square_of(graph: Graph, walk: Walk, row: int) -> float:
-    """Return the squared norm of a row as the walk reads it."""
+    """Return a row's squared norm, computed from the codes or vectors that the walk reads."""
     address = graph.rows + row * graph.row_bytes
     if graph.encoding == TWO_BITS:
         terms = float32s(address + code_bytes_of(graph))
@@ -266,10 +276,12 @@ def _square_of(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def gap_of(graph: Graph, walk: Walk, key: int) -> float:
-    """Return how far a key's row is from a perfect match, in the units of distances, and so as a square.
+    """Return how much the distance in `key` exceeds the distance of a perfect match.
 
-    An inner product has no best value. Its gap is to a row of the same norm that points in the query's direction, so it
-    is that of COSINE for normalized rows, and no row's norm affects the gap of another.
+    For L2, that is a squared distance.
+
+    An inner product has no best value, so the perfect match is a row of the same norm that points in the query's
+    direction. Normalized rows thus have the same gap as under COSINE, and no row's norm affects another row's gap.
     """
     distance = distance_of(key)
     if graph.metric == L2:
@@ -284,9 +296,9 @@ def gap_of(graph: Graph, walk: Walk, key: int) -> float:
 
 
 def score_batch(graph: Graph, walk: Walk, count: int) -> None:
-    """Replace the first `count` rows of the batch by their keys.
+    """Score the first `count` rows of `walk.batch` against the query, and replace each row number by its key.
 
-    Rows are read at random, so this waits for memory much of the time. Asking for the first line of every row at once
+    Rows are read at random, so scoring mostly waits for memory. Prefetching the first cache line of every row at once
     overlaps their TLB misses, and the rest of a row is prefetched while an earlier one is scored.
     """
     batch, rows, row_bytes, terms = int64s(walk.batch), graph.rows, graph.row_bytes, graph.terms

@@ -27,38 +27,56 @@ from elanus.model.types import Metric
 
 KERNEL: Final = Program("graph", "elanus.index.native.entries", "elanus.index.native.simd")
 KERNEL_ROWS_MIN: Final = 1024
-"""The kernel serves every segment that is large enough for an index (`registry.INDEX_ROWS_MIN`).
+"""The fewest rows of a graph that the kernel builds and searches.
 
-Smaller graphs, such as the simulator's, are left to faiss, and so never depend on the state of the kernel cache.
+That covers every segment that is large enough for an index (`registry.INDEX_ROWS_MIN`). Smaller graphs, such as the
+simulator's, are left to faiss, and so never depend on the state of the kernel cache.
 """
 
 SCRATCH_BYTES_MIN: Final = 1 << 16
+"""The initial size of a thread's scratch memory, in bytes. The kernel reports if a call needs more."""
 CACHED_SCRATCH_BYTES_MAX: Final = 4 * MIB
-"""Larger scratch memory is freed after its search."""
+"""The largest scratch memory that is kept for the next search, in bytes."""
 
 SLACK_EF_MAX: Final = 8192
-"""The widest pool of a walk by slack. Its scratch memory is still cached, and inserting into it is still cheap."""
-WALK_EFFORT: Final = "walk_effort"
-"""An internal search parameter: the multiple of the calibrated slack and pool to walk with.
+"""The largest pool size of a walk with slack.
 
-It marks an `ef` beside it as calibrated, and so as meant for faiss, whereas the user's own `ef` allows no slack.
+Up to this size, the walk's scratch memory is cached, and inserting into the pool is cheap.
+"""
+WALK_EFFORT: Final = "walk_effort"
+"""The name of an internal search parameter: the factor on a walk's calibrated slack and pool size.
+
+If it is present, an `ef` in the same parameters comes from the calibration and is meant only for faiss. If it is
+absent, an `ef` is the user's, and the walk has no slack.
 """
 
 CALL_US: Final = 8.0
-EF_US, EF_BYTE_US = 0.15, 0.001
-SCANNED_ROW_NS, SCANNED_BYTE_NS = 6.0, 0.06
+"""The fixed cost of one query in the kernel, in microseconds. All costs here were measured on 60k x 384."""
+EF_US: Final = 0.15
+"""The fixed cost of each entry of a walk's pool, in microseconds."""
+EF_BYTE_US: Final = 0.001
+"""The cost of each entry of a walk's pool per byte of a row, at M = 16, in microseconds."""
+SCANNED_ROW_NS: Final = 6.0
+"""The fixed cost of scanning one row, in nanoseconds."""
+SCANNED_BYTE_NS: Final = 0.06
+"""The cost of scanning one byte of a row, in nanoseconds."""
 RESCORED_BYTE_NS: Final = 0.15
-"""Costs per query, in the units of `scan.brute_force`. `EF_BYTE_US` is for M 16. Measured on 60k x 384."""
+"""The cost of rescoring one byte of a row's vector, in nanoseconds."""
 
 KERNEL_METRICS: Final = {Metric.L2: structs.L2, Metric.IP: structs.IP, Metric.COSINE: structs.COSINE}
 _ENCODINGS: Final = {np.float32: FLOAT32, np.float16: FLOAT16, np.uint16: BFLOAT16, np.int8: INT8}
 _CODE_NAMES: Final = {BYTES: "sq8", TWO_BITS: "two bits"}
 _idle_scratch: Final[list[np.ndarray]] = []
-"""At most one for each thread that has searched."""
+"""Scratch memory that no search is using: at most one array for each thread that has searched."""
 
 
 class Widths(NamedTuple):
-    """The pool sizes and the slack of a walk; see `structs.Request`."""
+    """The pool sizes and the slack of a walk.
+
+    The pool starts at `first_ef`, and the walk gives up if it needs more than `ef_max`. Under a filter, the pool must
+    reach `ef` + `ef_per_rank` (r - k) if the k-th passing row has rank r, and grows twice as fast beyond `usual_rank`.
+    With a `slack`, the pool also grows while an unvisited row is nearly as close as the k-th best.
+    """
 
     ef: int
     ef_per_rank: float
@@ -69,66 +87,72 @@ class Widths(NamedTuple):
 
     @classmethod
     def fixed(cls, ef: int) -> Widths:
-        """Return the widths of a walk that does not adapt to its filter."""
+        """Return the widths of a walk whose pool always has size `ef`, whatever its query and filter."""
         return cls(ef, 0.0, 0, ef, ef)
 
     @classmethod
     def with_slack(cls, ef: int, slack: float, ef_max: int) -> Widths:
-        """Return the widths of a walk that adapts to its query, but not to its filter."""
+        """Return the widths of a walk whose pool grows from `ef` up to `ef_max` by its slack, but not by its filter."""
         return cls(ef, 0.0, 0, ef, max(ef, ef_max), slack)
 
 
 class Slack(NamedTuple):
-    """A walk's slack (0: none), and the width that it typically leads to (0: unknown)."""
+    """A walk's slack (0: none), and the final pool size to which it typically leads (0: unknown)."""
 
     value: float = 0.0
     typical_ef: int = 0
 
 
 class KernelSearch:
-    """A walk or a scan that lacks only its queries. It may run on several threads at once."""
+    """A prepared walk or scan of the graph kernel, to which `run` passes queries. Threads may share it."""
 
     def __init__(self, entry: str, fields: Mapping[str, float], dimension: int, alive: object) -> None:
-        self._entry, self._k, self._dimension, self._alive = entry, int(fields["k"]), dimension, alive
+        self._entry = entry
+        self._k = int(fields["k"])
+        self._dimension = dimension
+        self._alive = alive
         self._request = Request.packed(**fields)
 
     def run(self, queries: np.ndarray) -> tuple[BestRows, int]:
         """Return the best rows, and the number of queries that got fewer than k. The kernel must be ready."""
         queries = np.ascontiguousarray(queries, np.float32)
-        count, dimension = queries.shape
+        query_count, dimension = queries.shape
         if dimension != self._dimension:
             raise InvariantError("queries and vectors differ in dimension")
-        scores, rows = np.empty((count, self._k), np.float32), np.empty((count, self._k), np.int64)
+        scores = np.empty((query_count, self._k), np.float32)
+        rows = np.empty((query_count, self._k), np.int64)
         try:
             scratch = _idle_scratch.pop()
         except IndexError:
             scratch = new_scratch(SCRATCH_BYTES_MIN)
         call = KERNEL.entries[self._entry]
-        while (short := call(scratch, self._request, queries, count, scores, rows)) < 0:
-            scratch = new_scratch(-short)
+        while (short_count := call(scratch, self._request, queries, query_count, scores, rows)) < 0:
+            scratch = new_scratch(-short_count)
         if scratch.nbytes <= CACHED_SCRATCH_BYTES_MAX:
             _idle_scratch.append(scratch)
-        return BestRows(scores, rows), short
+        return BestRows(scores, rows), short_count
 
     def final_width(self, query: np.ndarray) -> int:
-        """Walk for one float32 query (dim,), and return the width of its last pool, or 0 if the walk gives up."""
-        query, scratch = np.ascontiguousarray(query, np.float32), new_scratch(SCRATCH_BYTES_MIN)
+        """Walk for one float32 query (dim,), and return the pool's final size, or 0 if the walk gives up."""
+        query = np.ascontiguousarray(query, np.float32)
+        scratch = new_scratch(SCRATCH_BYTES_MIN)
         check(query.shape == (self._dimension,), "the query and the vectors differ in dimension")
-        scores, rows = np.empty(self._k, np.float32), np.empty(self._k, np.int64)
-        while (short := KERNEL.entries[self._entry](scratch, self._request, query, 1, scores, rows)) < 0:
-            scratch = new_scratch(-short)
-        return 0 if short else int(np.frombuffer(scratch, Walk.dtype(), 1)["size"][0])
+        scores = np.empty(self._k, np.float32)
+        rows = np.empty(self._k, np.int64)
+        while (short_count := KERNEL.entries[self._entry](scratch, self._request, query, 1, scores, rows)) < 0:
+            scratch = new_scratch(-short_count)
+        return 0 if short_count else int(np.frombuffer(scratch, Walk.dtype(), 1)["size"][0])
 
 
 def new_scratch(size_bytes: int) -> np.ndarray:
-    """Return scratch memory for one thread in the kernel."""
+    """Allocate at least `size_bytes` of scratch memory for one thread's kernel calls."""
     scratch = np.empty(size_bytes // 8 + 1, np.int64)
     scratch[0] = scratch.nbytes
     return scratch
 
 
 class KernelGraph:
-    """A loaded graph as the kernel sees it."""
+    """A loaded graph as the kernel sees it: the `fields` of a `structs.Graph`, whose memory `alive` owns."""
 
     def __init__(self, fields: Mapping[str, float], alive: object) -> None:
         self._fields = fields
@@ -143,9 +167,9 @@ class KernelGraph:
         self.has_codes = fields["encoding"] in (BYTES, TWO_BITS)
         self.has_two_bits = fields["encoding"] == TWO_BITS
         self.walked_name = _CODE_NAMES.get(int(fields["encoding"]), "vectors")
-        """What a walk reads, for a profile."""
+        """The name, for profiles, of what a walk reads: SQ8 codes, two-bit codes or vectors."""
         self._scored: KernelGraph | None = None
-        """The last result of `scored_by`, without its column, whose file may be evicted."""
+        """The last result of `scored_by`. It holds no reference to the column, so that the file can be evicted."""
         self._packed_exact = None
         if self.has_links and fields["encoding"] == BYTES and fields["exact_encoding"] != BYTES:
             self._packed_exact = Graph.packed(**{**fields, **_walking_exact(fields)})
@@ -156,14 +180,15 @@ class KernelGraph:
     ) -> KernelGraph | None:
         """Describe a faiss HNSW index, or return None if the kernel cannot read its storage.
 
-        The faiss index `exact` gives the scores. `alive` owns the memory of both. For IP, a known bound `norm_max`
-        on the vectors' norms lets a scan rescore fewer rows.
+        Scores are computed from the vectors in the faiss index `exact`. `alive` owns the memory of both indexes. For
+        IP, a known bound `norm_max` on the vectors' norms lets a scan rescore fewer rows.
         """
-        walked, scored = storage_fields(index.storage), storage_fields(exact)
-        if walked is None or scored is None:
+        walked_fields = storage_fields(index.storage)
+        exact_fields = storage_fields(exact)
+        if walked_fields is None or exact_fields is None:
             return None
         bound = {"norm_max": 1.0 if metric is Metric.COSINE else norm_max}
-        return cls(link_fields(index, metric) | walked | _scoring_by_rows(scored) | bound, alive)
+        return cls(link_fields(index, metric) | walked_fields | _scoring_by_rows(exact_fields) | bound, alive)
 
     @classmethod
     def of_codes(
@@ -186,13 +211,14 @@ class KernelGraph:
         return cls(fields, (codes, vectors.values, zeros))
 
     def with_links(self, fields: Mapping[str, float], alive: object) -> KernelGraph:
-        """Return these codes with links among their first rows. `alive` owns the memory that `fields` point to."""
+        """Return a copy of this graph with the links that `fields` describe, whose memory `alive` owns."""
         return KernelGraph({**self._fields, **fields}, (self._alive, alive))
 
     def scored_by(self, vectors: Vectors) -> KernelGraph:
-        """Return this graph with its scores taken from a column."""
+        """Return a copy of this graph that computes its final scores from the column `vectors`."""
         values = vectors.scattered_values
-        exact, template = _exact_fields(values), self._scored
+        exact = _exact_fields(values)
+        template = self._scored
         if template is None or not exact.items() <= template._fields.items():
             zeros = np.zeros(self._dimension, np.float32)
             if self._fields["metric"] == structs.COSINE:
@@ -203,15 +229,18 @@ class KernelGraph:
         return scored
 
     def on_vectors(self) -> KernelGraph:
-        """Return this graph with a walk that reads the vectors which give its scores."""
+        """Return a copy of this graph that walks on the exact vectors instead of on codes."""
         return KernelGraph({**self._fields, **_walking_exact(self._fields)}, self._alive)
 
     def estimating(self) -> KernelGraph:
-        """Return this graph with the scores of what its walk reads."""
+        """Return a copy of this graph that reports the scores of the codes it walks on, without rescoring."""
         return KernelGraph({**self._fields, **_scoring_by_rows(self._fields), "zeros": 0}, self._alive)
 
     def on_two_bits(self, rows: np.ndarray, basis: np.ndarray) -> KernelGraph:
-        """Return these links over two-bit codes, with estimated scores. See `structs.Graph.basis`."""
+        """Return a copy of this graph that walks on two-bit codes, and reports their estimated scores.
+
+        `rows` are the encoded rows, and `basis` has their centre and rotation (see `structs.Graph.basis`).
+        """
         padded = self._dimension + -self._dimension % structs.PADDED_DIMENSIONS
         shapes = (
             (self._fields["row_count"], padded // 4 + structs.ROW_TERM_BYTES),
@@ -222,39 +251,44 @@ class KernelGraph:
         return KernelGraph({**self._fields, **coded}, (self._alive, rows, basis)).estimating()
 
     def skipping(self, copies: np.ndarray | None) -> KernelGraph:
-        """Return this graph with the bitmap of copies that `builder.build_graph` returned for it."""
+        """Return a copy of this graph whose walks skip the rows in `copies`, the bitmap of repeated vectors."""
         if copies is None:
             return self
         check(copies.shape == (int(self._fields["row_count"]) // 64 + 1,), "the bitmap does not fit the graph")
         return KernelGraph({**self._fields, "copies": address_of(copies)}, (self._alive, copies))
 
     def walk_us(self, k: int, ef: float) -> float:
-        """Estimate the microseconds of one walk; infinite without links."""
+        """Estimate the microseconds of one top-k walk with a pool of `ef`; infinite if the graph has no links."""
         if not self.has_links:
             return math.inf
         return CALL_US + self._unlinked_us + ef * self._ef_us + k * self._rescored_us
 
     def scan_us(self, k: int, passing: int) -> float:
-        """Estimate the microseconds of one scan; infinite without codes."""
-        return CALL_US + 3 * k * self._rescored_us + passing * self._row_us if self.has_codes else math.inf
+        """Estimate the microseconds of one top-k scan of `passing` rows; infinite if the graph has no codes."""
+        if self.has_codes:
+            return CALL_US + 3 * k * self._rescored_us + passing * self._row_us
+        return math.inf
 
     def rows_us(self, row_count: int) -> float:
-        """Estimate the microseconds in which a scan reads this many rows."""
+        """Estimate the microseconds in which a scan reads `row_count` rows."""
         return row_count * self._row_us
 
     def ef_within(self, cost_us: float) -> int:
-        """Return the width of a walk that takes about this long."""
+        """Return the pool size of a walk that takes about `cost_us` microseconds."""
         return int(cost_us / self._ef_us)
 
     def walk(self, k: int, mask: RowMask | None, widths: Widths) -> KernelSearch:
-        """Prepare a walk. A query gets no rows if it needs more than `widths.ef_max`."""
+        """Prepare a top-k walk. A query gets no rows if it needs a larger pool than `widths.ef_max`."""
         check(self.has_links, "only a graph with links can be walked")
         check(0 < k <= widths.first_ef <= widths.ef_max, "a walk's pool is smaller than its result")
         exact_graph = 0 if self._packed_exact is None else address_of(self._packed_exact)
         return self._search("search", k, mask, {**widths._asdict(), "exact_graph": exact_graph})
 
     def scan(self, k: int, mask: RowMask | None, norm_max: float | None = None) -> KernelSearch:
-        """Prepare an exact scan of the rows that a walk reads. `norm_max` replaces the graph's bound on norms."""
+        """Prepare a top-k scan of the passing rows' codes, which rescores every row that may be among the best.
+
+        `norm_max`, if given, replaces the graph's upper bound on the vectors' norms.
+        """
         check(k > 0, "a scan has no result")
         fields = {
             "scanned": self._fields["row_count"],
@@ -273,35 +307,35 @@ class KernelGraph:
 
 
 class KernelSearchable:
-    """The base class of indexes that the kernel may search."""
+    """The base class of indexes that the graph kernel may search."""
 
     kernel_graph: KernelGraph | None = None
     null_count = 0
-    """The rows to which no link leads. Every mask leaves them out."""
+    """The number of null rows. No link leads to them, and every mask leaves them out."""
     walk_cost_factor = 1.0
     """The factor on the estimated cost of a walk. Tests lower it, so that even a tiny graph is walked."""
     walks_column = False
-    """Whether the codes misrank, so that only a walk on the column's vectors keeps the recall."""
+    """Whether walks must read the column's vectors, because the codes rank too badly to keep the recall."""
     scores_exactly: bool
 
     def needs_estimates(self, vectors: Vectors) -> bool:
-        """Return whether searches should estimate scores from the codes, since these vectors or the file are cold."""
+        """Return whether to estimate scores from codes, because the vectors are on disk or the file is unverified."""
         return False
 
     def verify_all(self) -> None:
-        """Verify the parts of the file that are not verified yet. Raises CorruptedError."""
+        """Verify the parts of the index file that are not verified yet. Raises CorruptedError if one is damaged."""
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """Return the first pool of a top-k walk for the `rank` nearest rows; for None, what `params` ask for."""
+        """Return the first pool size of a top-k walk that must find the `rank` nearest rows (None: as `params` ask)."""
         raise NotImplementedError
 
     def slack_for(self, k: int, rank: int | None, params: SearchParams) -> Slack:
-        """Return the slack of the same walk."""
+        """Return the slack of a top-k walk that must find the `rank` nearest rows (None: as `params` ask)."""
         return Slack()
 
 
 def link_fields(index: FaissGraph, metric: Metric) -> dict[str, float]:
-    """Describe the shape and the links of a faiss HNSW index."""
+    """Return the `structs.Graph` fields that describe the shape and the links of a faiss HNSW index."""
     links = index.hnsw
     return {
         "links": int(links.neighbors.data() or 0),
@@ -316,7 +350,7 @@ def link_fields(index: FaissGraph, metric: Metric) -> dict[str, float]:
 
 
 def storage_fields(storage: Any) -> dict[str, float] | None:
-    """Describe the rows of a flat or scalar-quantized faiss index, or return None for an unknown encoding."""
+    """Return the `structs.Graph` fields for the rows of a faiss index, or None if the kernel cannot read them."""
     faiss = library()
     storage = faiss.downcast_index(storage)
     if isinstance(storage, faiss.IndexFlat):
@@ -328,11 +362,15 @@ def storage_fields(storage: Any) -> dict[str, float] | None:
         step = span / 255 or 1.0
         fields = {"encoding": BYTES, "middle": low + span / 510 + 128 * step, "step": step}
     else:
-        kinds = faiss.ScalarQuantizer
-        known = {kinds.QT_8bit_direct_signed: BYTES, kinds.QT_fp16: FLOAT16, kinds.QT_bf16: BFLOAT16}
-        if storage.sq.qtype not in known:
+        quantizer_types = faiss.ScalarQuantizer
+        encodings = {
+            quantizer_types.QT_8bit_direct_signed: BYTES,
+            quantizer_types.QT_fp16: FLOAT16,
+            quantizer_types.QT_bf16: BFLOAT16,
+        }
+        if storage.sq.qtype not in encodings:
             return None
-        fields = {"encoding": known[storage.sq.qtype], "step": 1.0}
+        fields = {"encoding": encodings[storage.sq.qtype], "step": 1.0}
     return fields | {"rows": int(storage.codes.data() or 0), "row_bytes": storage.code_size}
 
 
@@ -345,6 +383,7 @@ def _scoring_by_rows(fields: Mapping[str, float]) -> dict[str, float]:
 
 
 def _exact_fields(values: np.ndarray) -> dict[str, float]:
-    """Describe the vectors that give the scores."""
-    encoding, row_bytes = _ENCODINGS[values.dtype.type], values.shape[1] * values.itemsize
+    """Return the `structs.Graph` fields that make the kernel compute its final scores from `values` (n, dim)."""
+    encoding = _ENCODINGS[values.dtype.type]
+    row_bytes = values.shape[1] * values.itemsize
     return {"exact": address_of(values), "exact_encoding": encoding, "exact_bytes": row_bytes}

@@ -7,28 +7,32 @@ from elanus.base.native.language import primitive
 
 @primitive
 def byte_dot(row: int, narrow: int, wide: int, dimension: int, bias: int, ahead: int) -> int:
-    """Return the inner product of a row's signed codes with a query's, which are given as int8 and as int16.
+    """Return the inner product of the signed SQ8 codes of the row at the address `row` with a query's codes.
 
-    `bias` is 128 times the sum of the query's codes. The row at `ahead` is prefetched along the way.
+    `narrow` and `wide` are the addresses of the query's codes as int8 and as int16, and `bias` is 128 times their sum.
+    The row at the address `ahead` is prefetched along the way.
     """
     raise NotImplementedError
 
 
 @primitive
 def two_bit_dot(row: int, narrow: int, wide: int, code_bytes: int) -> int:
-    """Return the inner product of a row's codes from 0 to 3 with a query's. `code_bytes` is a multiple of 16."""
+    """Return the inner product of the two-bit codes (0 to 3) at the address `row` with a query's codes.
+
+    `narrow` and `wide` are the addresses of the query's codes as int8 and as int16. `code_bytes` is a multiple of 16.
+    """
     raise NotImplementedError
 
 
 @primitive
 def byte_square(row: int, dimension: int) -> int:
-    """Return the sum of the squares of a row's signed codes."""
+    """Return the sum of the squared signed SQ8 codes of the row at the address `row`."""
     raise NotImplementedError
 
 
 @primitive
 def copy_codes(row: int, narrow: int, wide: int, dimension: int) -> int:
-    """Store a row's signed codes as int8 and as int16, and return their sum."""
+    """Copy a row's signed SQ8 codes to the addresses `narrow` (as int8) and `wide` (as int16); return their sum."""
     raise NotImplementedError
 
 
@@ -40,7 +44,7 @@ def float_score(row: int, encoding: int, query: int, dimension: int, is_distance
 
 @primitive
 def insert_key(pool: int, size: int, key: int) -> int:
-    """Insert a key into `size` ascending int64 keys, and return its position.
+    """Insert a key into the `size` ascending int64 keys at the address `pool`, and return its position.
 
     The eight keys before `pool` must be the least int64, and the eight from `size` on are overwritten.
     """

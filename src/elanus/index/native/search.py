@@ -4,10 +4,10 @@ A walk first exhausts a pool of the best rows. With a *slack* it then widens the
 is nearly as close as the k-th best, so each query searches as far as it needs (Al-Jazzazi and others 2025, "Distance
 adaptive beam search for provably accurate graph-based nearest neighbor search").
 
-Both select candidates by their codes and then score them exactly. How many they rescore depends on the query: every row
-whose estimate is within the quantization error of the k-th best. That is little more than k rows where the codes
-separate neighbours well, and more where they do not. If the codes cannot even tell which rows belong in the walk's
-pool, as for a query on another scale than the rows, the walk is repeated on the exact vectors.
+The walk and the scan select candidates by their codes, and then score them exactly. They rescore every row whose
+estimated distance is within the quantization error of the k-th best. That is little more than k rows where the
+codes separate neighbours well, and more where they do not. If the codes cannot even tell which rows belong in the
+walk's pool, as for a query on another scale than the rows, the walk is repeated on the exact vectors.
 """
 
 from __future__ import annotations
@@ -44,23 +44,37 @@ from elanus.index.native.walk import (
 )
 
 DEVIATIONS: Final = 3.0
-"""The walk rescores rows within this many standard deviations of the quantization error."""
+"""The standard deviations of the quantization error within which a walk rescores rows beyond the k-th best."""
 ROUNDING: Final = 1.02
-"""Widens the scan's error bound for the rounding of floats."""
-GROWTH_MIN, GROWTH_MAX = 1.1, 4.0
-"""The bounds on the factor by which a filtered walk widens its pool at a time."""
+"""The safety factor on a scan's error bound, which allows for the rounding of floats."""
+GROWTH_MIN: Final = 1.1
+"""The smallest factor by which a walk widens its pool in one step."""
+GROWTH_MAX: Final = 4.0
+"""The largest factor by which a filtered walk widens its pool in one step while fewer than k rows pass."""
 SLACK_GROWTH_MAX: Final = 1.5
-"""The same for the slack, within which fewer rows remain once the walk finds better ones."""
-SLACK_WIDTH, SLACK_DIMENSION = 32, 128
-"""Beyond this width the slack falls with its root, but no further than it would with the dimension beyond this one.
+"""The largest factor by which the slack widens a walk's pool in one step.
+
+Steps are small because fewer rows remain within the slack once the walk finds better ones.
+"""
+SLACK_WIDTH: Final = 32
+"""The pool size at which a walk's slack applies unscaled. Other sizes scale it by sqrt(SLACK_WIDTH / pool size).
 
 The distances from a query that is unlike all rows differ less as the dimension grows. A constant slack would then take
 in most rows, long after the best are found.
 """
+SLACK_DIMENSION: Final = 128
+"""The dimension up to which a wide walk keeps its full slack.
+
+At a higher dimension, the slack is scaled by no less than sqrt(SLACK_DIMENSION / dimension).
+"""
 SLACK_RANK_MIN: Final = 10
-"""The slack is measured from no better row than this. The very best may be a copy of the query."""
+"""The smallest rank of the row from whose distance the slack is measured. The best row may be a copy of the query."""
 RIVALS_MIN: Final = 4
-"""The codes fail a query if more than this and half of k rows outside the pool may be among the best k."""
+"""The base number of *rivals* that a walk tolerates: rows outside the pool within the codes' error of the k-th best.
+
+With more than RIVALS_MIN + k / 2, the codes cannot rank the query's neighbours, and the walk is repeated on the exact
+vectors.
+"""
 _ROW_BITS: Final = 0xFFFFFFFF
 
 
@@ -75,17 +89,20 @@ def _likely_error(graph: Graph, walk: Walk, one: int, other: int) -> float:
         uint8s(graph.rows + row_of(one) * graph.row_bytes),
         uint8s(graph.rows + row_of(other) * graph.row_bytes),
     )
-    wide, apart, square = int16s(walk.wide), 0, 0
+    wide, rows_distance, query_square = int16s(walk.wide), 0, 0
     for at in range(graph.dimension):
         difference = int32(first[at]) - int32(second[at])
-        apart += int32(difference * difference)
-        square += int32(wide[at] * wide[at])
-    of_rows = 8 * max(distance_of(one), graph.dimension / 6) if graph.metric == L2 else 2.0 * square
-    return DEVIATIONS * square_root((of_rows + walk.scale * walk.scale * apart) / 12)
+        rows_distance += int32(difference * difference)
+        query_square += int32(wide[at] * wide[at])
+    row_error_term = 8 * max(distance_of(one), graph.dimension / 6) if graph.metric == L2 else 2.0 * query_square
+    return DEVIATIONS * square_root((row_error_term + walk.scale * walk.scale * rows_distance) / 12)
 
 
 def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: int) -> None:
-    """Score the rows of the first `count` spilled keys exactly, and write the best k to the addresses of one result."""
+    """Score the rows of the first `count` spilled keys exactly, and write one query's best k.
+
+    `scores` and `rows` are the addresses of k float32 and of k int64. Missing hits get the row -1.
+    """
     spill, pool, size = int64s(walk.spill), int64s(walk.pool), 0
     for at in range(min(count, 2 * k)):
         prefetch(graph.exact + row_of(spill[at]) * graph.exact_bytes)
@@ -103,7 +120,10 @@ def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: in
 
 
 def _rank_of_kth(graph: Graph, walk: Walk, k: int, keep: int) -> int:
-    """Return the rank in the pool, from 1, of the k-th passing row. If fewer pass, return their negated number."""
+    """Return the rank in the pool, from 1, of the k-th row that passes the filter at the address `keep`.
+
+    If fewer than k rows pass, return their number, negated.
+    """
     pool, passes, passing, rank = int64s(walk.pool), uint8s(keep), 0, 0
     while rank < walk.size and passing < k:
         row = row_of(pool[rank])
@@ -115,28 +135,34 @@ def _rank_of_kth(graph: Graph, walk: Walk, k: int, keep: int) -> int:
 
 
 def _width_for_filter(walk: Walk, request: Request, rank: int) -> int:
-    """Return the width that a result of `_rank_of_kth` calls for. If too few rows pass, estimate the rank."""
+    """Return the pool size that a filtered walk needs if its k-th passing row has `rank` in the pool.
+
+    A `rank` of 0 or less is the negated number of passing rows, which is below k. The size is then extrapolated.
+    """
     if rank > 0:
         return int(request.ef + request.ef_per_rank * (max(0, rank - request.k) + max(0, rank - request.usual_rank)))
     return int(walk.size * min(GROWTH_MAX, (request.k + 1) / (0.5 - rank)))
 
 
 def _width_for_slack(graph: Graph, walk: Walk, slack: float, rank: int) -> int:
-    """Return the width that holds the rows within the slack of the pool's `rank`-th, or 0 if all are expanded."""
+    """Return the next pool size towards holding all rows within the `slack` of the pool's row at `rank`.
+
+    Returns 0 if all such rows are expanded, so that the walk is done.
+    """
     key = int64s(walk.pool)[min(max(rank, SLACK_RANK_MIN), walk.size) - 1]
     limit = key_of(distance_of(key) + slack * (2 + slack) * gap_of(graph, walk, key), 0) | _ROW_BITS
     if int64s(walk.pool)[walk.size - 1] > limit:
         return 0
-    spill, near, unexpanded = int64s(walk.spill), 0, 0
+    spill, near_count, unexpanded_count = int64s(walk.spill), 0, 0
     for at in range(walk.spilled):
         is_near = spill[at] <= limit
-        near += is_near
-        unexpanded += is_near & ((spill[at] & EXPANDED) == 0)
-    return min(walk.size + near, int(SLACK_GROWTH_MAX * walk.size) + 1) if unexpanded else 0
+        near_count += is_near
+        unexpanded_count += is_near & ((spill[at] & EXPANDED) == 0)
+    return min(walk.size + near_count, int(SLACK_GROWTH_MAX * walk.size) + 1) if unexpanded_count else 0
 
 
 def _offer_unlinked(graph: Graph, walk: Walk, keep: int, width: int) -> None:
-    """Offer the passing rows that have no links to the pool, as expanded keys."""
+    """Score the passing rows that have no links yet, and offer them to the pool, marked as expanded."""
     batch = int64s(walk.batch)
     for start in range(graph.row_count - graph.unlinked_count, graph.row_count, SCAN_BATCH):
         count = 0
@@ -150,7 +176,7 @@ def _offer_unlinked(graph: Graph, walk: Walk, keep: int, width: int) -> None:
 
 
 def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
-    """Walk the graph for the current query, and return False if it needs a wider pool than is allowed."""
+    """Walk the graph for the current query. Return False if that needs a larger pool than `request.ef_max`."""
     width = request.first_ef
     begin(graph, walk, spill_for(graph, request.ef_max))
     descend(graph, walk, 0)
@@ -178,24 +204,24 @@ def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
 
 
 def _candidates(graph: Graph, walk: Walk, k: int, keep: int) -> int:
-    """Put the passing rows that may be among the best k into the spill, as keys, and return their number.
+    """Write the keys of the pool's passing rows that may be among the best k to the spill, and return their number.
 
-    The number is negated if the codes fail the query.
+    The number is negated if the codes are too coarse to tell which rows belong in the pool.
     """
     pool, spill = int64s(walk.pool), int64s(walk.spill)
-    count, limit, rivals = 0, GREATEST_KEY, 0
+    count, limit, rival_count = 0, GREATEST_KEY, 0
     for at in range(walk.size):
         row = row_of(pool[at])
         while row >= 0 and count < k:
             count += not keep or uint8s(keep)[row] != 0
             row = next_copy(graph, row)
         if count == k:
-            other = pool[walk.size - 1 if at + 1 < walk.size else 0]
-            limit = key_of(distance_of(pool[at]) + _likely_error(graph, walk, pool[at], other), 0) | _ROW_BITS
+            compared_key = pool[walk.size - 1 if at + 1 < walk.size else 0]
+            limit = key_of(distance_of(pool[at]) + _likely_error(graph, walk, pool[at], compared_key), 0) | _ROW_BITS
             break
     if count == k and pool[walk.size - 1] <= limit:
         for at in range(walk.spilled):
-            rivals += spill[at] <= limit
+            rival_count += spill[at] <= limit
     count = 0
     for at in range(walk.size):
         if pool[at] > limit:
@@ -205,40 +231,43 @@ def _candidates(graph: Graph, walk: Walk, k: int, keep: int) -> int:
             spill[count] = key_of(0.0, row)
             count += not keep or uint8s(keep)[row] != 0
             row = next_copy(graph, row)
-    return -count if rivals > RIVALS_MIN + k // 2 else count
+    return -count if rival_count > RIVALS_MIN + k // 2 else count
 
 
 def _find(graph: Graph, walk: Walk, request: Request, query: int) -> int:
-    """Walk the graph for the query at this address, and return what `_candidates` does, or 0 if the walk gives up."""
+    """Walk the graph for the float32 vector at the address `query`, and leave the candidates in the spill.
+
+    Returns their number, which is negated if the codes are too coarse for the query, or 0 if the walk gives up.
+    """
     set_query(graph, walk, query)
     return _candidates(graph, walk, request.k, request.keep) if _walk(graph, walk, request, request.keep) else 0
 
 
 @entry
 def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Array, rows: Array) -> int:
-    """Walk the graph for `count` queries, and fill `scores` and `rows` (count, k).
+    """Walk the graph for `count` queries, and fill `scores` and `rows` (count, k). `plan` holds a packed `Request`.
 
-    A query gets no rows if it needs too wide a pool. Returns the number of queries with fewer than k rows, or
-    what `lay_out` does if that fails.
+    A query gets no rows if it needs too large a pool. Returns the number of queries with fewer than k rows, or the
+    negated number of bytes that `scratch` needs if it is too small.
     """
     request, walk = as_request(data_of(plan)), as_walk(data_of(scratch))
-    graph, k, short = as_graph(request.graph), request.k, 0
+    graph, k, short_count = as_graph(request.graph), request.k, 0
     missing = lay_out(graph, walk, data_of(scratch), request.ef_max, spill_for(graph, request.ef_max))
     if missing:
         return missing
     for at in range(count):
         query = data_of(queries) + 4 * at * graph.dimension
-        found = _find(graph, walk, request, query)
-        if found < 0 and request.exact_graph:
-            found = _find(as_graph(request.exact_graph), walk, request, query)
-        found = abs(found)
-        _rescore(graph, walk, found, k, data_of(scores) + 4 * at * k, data_of(rows) + 8 * at * k)
-        short += found < k
-    return short
+        candidate_count = _find(graph, walk, request, query)
+        if candidate_count < 0 and request.exact_graph:
+            candidate_count = _find(as_graph(request.exact_graph), walk, request, query)
+        candidate_count = abs(candidate_count)
+        _rescore(graph, walk, candidate_count, k, data_of(scores) + 4 * at * k, data_of(rows) + 8 * at * k)
+        short_count += candidate_count < k
+    return short_count
 
 
 def _scan_limit(graph: Graph, walk: Walk, key: int, error: float) -> int:
-    """Return the worst key whose row can be as good as the row of `key`."""
+    """Return the worst key whose row may truly be as good as the row of `key`, given the bound `error` on estimates."""
     distance = distance_of(key)
     if graph.metric == L2:
         reach = square_root(max(distance, 0.0)) * (1 + 1e-3) + error
@@ -247,7 +276,10 @@ def _scan_limit(graph: Graph, walk: Walk, key: int, error: float) -> int:
 
 
 def _error_bound(graph: Graph, walk: Walk, request: Request) -> float:
-    """Return a bound on the error in comparing two rows. Each code of a row or of the query is off by at most 1/2."""
+    """Return an upper bound on the error of comparing two rows by their SQ8 codes, or 0 for other encodings.
+
+    Each code of a row or of the query is off by at most 1/2.
+    """
     if graph.encoding != BYTES:
         return 0.0
     root = square_root(graph.dimension)
@@ -289,15 +321,19 @@ def _scan(graph: Graph, walk: Walk, request: Request) -> int:
 
 @entry
 def scan(scratch: Array, plan: Array, queries: Array, count: int, scores: Array, rows: Array) -> int:
-    """Find the true best k of the passing rows by their codes. The parameters and the result are those of `search`."""
+    """Scan the passing rows' codes for `count` queries, and fill `scores` and `rows` (count, k) with the true best k.
+
+    `plan` holds a packed `Request`. Returns the number of queries with fewer than k rows, or the negated number of
+    bytes that `scratch` needs if it is too small.
+    """
     request, walk = as_request(data_of(plan)), as_walk(data_of(scratch))
-    graph, k, short = as_graph(request.graph), request.k, 0
+    graph, k, short_count = as_graph(request.graph), request.k, 0
     missing = lay_out(graph, walk, data_of(scratch), k, request.scanned)
     if missing:
         return missing
     for at in range(count):
         set_query(graph, walk, data_of(queries) + 4 * at * graph.dimension)
-        found = _scan(graph, walk, request)
-        _rescore(graph, walk, found, k, data_of(scores) + 4 * at * k, data_of(rows) + 8 * at * k)
-        short += found < k
-    return short
+        candidate_count = _scan(graph, walk, request)
+        _rescore(graph, walk, candidate_count, k, data_of(scores) + 4 * at * k, data_of(rows) + 8 * at * k)
+        short_count += candidate_count < k
+    return short_count

@@ -15,14 +15,19 @@ from elanus.base.native.targets import Target
 from elanus.index.native.structs import BFLOAT16, FLOAT16, FLOAT32, INT8, LINE_BYTES
 
 I8, I16, I32, I64 = (ir.IntType(bits) for bits in (8, 16, 32, 64))
-F16, F32, F64, VOID = ir.HalfType(), ir.FloatType(), ir.DoubleType(), ir.VoidType()
+F16: Final = ir.HalfType()
+F32: Final = ir.FloatType()
+F64: Final = ir.DoubleType()
+VOID: Final = ir.VoidType()
 POOL_LANES: Final = 8
+"""The number of int64 keys that `insert_key` moves at a time."""
 FLOAT_LANES: Final = (32, 8, 1)
+"""The numbers of dimensions that the successive loops of a float sum take at a time."""
 _PAIR_PRODUCTS: Final = {32: "llvm.x86.avx512.pmaddw.d.512", 16: "llvm.x86.avx2.pmadd.wd", 8: "llvm.x86.sse2.pmadd.wd"}
 _BYTE_PRODUCTS: Final = {64: "llvm.x86.avx512.pmaddubs.w.512", 32: "llvm.x86.avx2.pmadd.ub.sw"}
 _SDOT: Final = "llvm.aarch64.neon.sdot.v4i32.v16i8"
 _WORD_LANES: Final = {"avx512-vnni": 32, "avx512": 32, "avx2": 16, "portable": 8}
-"""The int16 lanes of an x86 register."""
+"""The number of int16 lanes in a register, for each x86 target."""
 
 
 class _Stage(NamedTuple):
@@ -34,7 +39,7 @@ class _Stage(NamedTuple):
 
 
 class _Function(ir.IRBuilder):
-    """A function under construction."""
+    """An LLVM function under construction, with helpers that emit vector instructions."""
 
     def __init__(self, module: Any, name: str, result: Any, *parameters: Any) -> None:
         function = ir.Function(module, ir.FunctionType(result, parameters), name)
@@ -61,30 +66,35 @@ class _Function(ir.IRBuilder):
         self.intrinsic("llvm.prefetch.p0i8", VOID, self.at(address, I8), I32(0), I32(3), I32(1))
 
     def lanes(self, first: Any, second: Any, numbers: Sequence[int]) -> Any:
-        """Return these lanes of two concatenated vectors."""
+        """Return the lanes with the given `numbers` from the concatenation of two vectors."""
         return self.shuffle_vector(first, second, ir.VectorType(I32, len(numbers))(list(numbers)))
 
     def splat(self, value: Any, count: int) -> Any:
         """Return a vector of `count` copies of a value."""
-        one = self.insert_element(ir.VectorType(value.type, 1)(None), value, I32(0))
-        return self.lanes(one, one, [0] * count)
+        single = self.insert_element(ir.VectorType(value.type, 1)(None), value, I32(0))
+        return self.lanes(single, single, [0] * count)
 
     def summed(self, dimension: Any, stages: Sequence[_Stage]) -> Any:
-        """Run the stages in turn, each while its width fits into the remaining dimensions; return the sum of all.
+        """Emit one loop per stage over `dimension` values, and return the sum of all stages.
 
-        The last stage's width must divide the dimension.
+        Each stage runs while its width fits into the remaining dimensions. The last stage's width must divide the
+        dimension.
         """
         kind = stages[0].total.element
         add = self.fadd if kind == F32 else self.add
-        first, result, done = I64(0), kind(0), self.append_basic_block()
+        first = I64(0)
+        result = kind(0)
+        done = self.append_basic_block()
         results = []
         for stage in stages:
             before, loop, end, after = self.block, *(self.append_basic_block() for _ in range(3))
             last = self.sub(dimension, I64(stage.width))
             self.cbranch(self.icmp_signed("<=", first, last), loop, after)
             self.position_at_end(loop)
-            at, total = self.phi(I64), self.phi(stage.total)
-            following, added = self.add(at, I64(stage.width)), stage.step(total, at)
+            at = self.phi(I64)
+            total = self.phi(stage.total)
+            following = self.add(at, I64(stage.width))
+            added = stage.step(total, at)
             _join(at, (first, before), (following, loop))
             _join(total, (stage.total(None), before), (added, loop))
             self.cbranch(self.icmp_signed("<=", following, last), loop, end)
@@ -137,11 +147,11 @@ def _word_stages(code: _Function, target: Target, factors: Callable[[Any, int], 
 
     def paired(count: int, total: Any, first: Any) -> Any:
         sums = ir.VectorType(I32, count // 2)
-        one, two = (
+        low_sums, high_sums = (
             code.intrinsic(_PAIR_PRODUCTS[count], sums, *factors(code.add(first, I64(skip)), count))
             for skip in (0, count)
         )
-        return code.add(total, code.add(one, two))
+        return code.add(total, code.add(low_sums, high_sums))
 
     def plain(count: int, total: Any, first: Any) -> Any:
         return code.add(total, code.mul(*(code.sext(factor, total.type) for factor in factors(first, count))))
@@ -164,7 +174,7 @@ def _sdot_stage(code: _Function, factors: Callable[[Any], tuple[Any, Any]]) -> _
     """Return a stage that sums the products of `factors(first)`, two int8 vectors of 16, in two accumulators."""
 
     def step(total: Any, first: Any) -> Any:
-        one, two = (
+        low_sums, high_sums = (
             code.intrinsic(
                 _SDOT,
                 ir.VectorType(I32, 4),
@@ -173,7 +183,7 @@ def _sdot_stage(code: _Function, factors: Callable[[Any], tuple[Any, Any]]) -> _
             )
             for half in range(2)
         )
-        return code.lanes(one, two, range(8))
+        return code.lanes(low_sums, high_sums, range(8))
 
     return _Stage(32, ir.VectorType(I32, 8), step)
 
@@ -183,13 +193,14 @@ def _signed(code: _Function, row: Any, first: Any, count: int) -> Any:
 
 
 def _byte_dot(module: Any, target: Target) -> None:
-    """x86 multiplies the unsigned codes and subtracts the bias; Arm multiplies the signed ones."""
+    """Emit `primitives.byte_dot`. x86 multiplies unsigned codes and subtracts the bias; Arm multiplies signed codes."""
     code = _Function(module, "byte_dot", I64, *[I64] * 6)
     row, narrow, wide, dimension, bias, ahead = code.args
     is_unsigned = target.name in _WORD_LANES
 
     def words(first: Any, count: int) -> tuple[Any, Any]:
-        kind, query = ir.VectorType(I16, count), code.vector(wide, I16, first, count)
+        kind = ir.VectorType(I16, count)
+        query = code.vector(wide, I16, first, count)
         if is_unsigned:
             return code.zext(code.vector(row, I8, first, count), kind), query
         return code.sext(_signed(code, row, first, count), kind), query
@@ -218,12 +229,15 @@ def _byte_dot(module: Any, target: Target) -> None:
 
 
 def _two_bit_dot(module: Any, target: Target) -> None:
-    """The products of such small codes cannot saturate, so those of one byte's four dimensions are added as int16."""
+    """Emit `primitives.two_bit_dot`.
+
+    Products of two-bit codes cannot saturate, so the products of one byte's four dimensions are added as int16.
+    """
     code = _Function(module, "two_bit_dot", I64, *[I64] * 4)
     row, narrow, wide, code_bytes = code.args
 
     def unpack(first: Any, count: int) -> Iterator[tuple[Any, Any]]:
-        """Yield each quarter's codes in these bytes, with the dimension of the first."""
+        """Yield the four vectors of codes in `count` bytes from `first` on, each with its first dimension."""
         packed = code.vector(row, I8, first, count)
         for quarter in range(4):
             codes = code.and_(code.lshr(packed, _all(I8, count, 2 * quarter)), _all(I8, count, 3))
@@ -267,7 +281,8 @@ def _byte_square(module: Any, target: Target) -> None:
         return signed, signed
 
     def vnni(total: Any, first: Any) -> Any:  # s² = (s + 128) s - 128 s
-        signed, zero = _signed(code, row, first, 64), total.type(None)
+        signed = _signed(code, row, first, 64)
+        zero = total.type(None)
         biased = _vnni(code, zero, code.vector(row, I8, first, 64), signed)
         return code.add(total, code.sub(biased, _vnni(code, zero, _all(I8, 64, -128), signed)))
 
@@ -297,8 +312,10 @@ def _copy_codes(module: Any, target: Target) -> None:
 
 
 def _floats(code: _Function, target: Target, encoding: int, first: Any, count: int) -> Any:
-    """Load values of the row that is the function's first argument, as float32."""
-    row, floats, words = code.args[0], ir.VectorType(F32, count), ir.VectorType(I32, count)
+    """Emit a load of `count` values, from index `first` on, of the row in the function's first argument, as float32."""
+    row = code.args[0]
+    floats = ir.VectorType(F32, count)
+    words = ir.VectorType(I32, count)
     if encoding == FLOAT32:
         return code.vector(row, F32, first, count)
     if encoding == INT8:
@@ -319,10 +336,11 @@ def _float_score(module: Any, target: Target) -> None:
 
     def step(encoding: int, is_distance: int, total: Any, first: Any) -> Any:
         count = total.type.count
-        one, two = _floats(code, target, encoding, first, count), code.vector(query, F32, first, count)
+        left = _floats(code, target, encoding, first, count)
+        right = code.vector(query, F32, first, count)
         if is_distance:
-            one = two = code.fsub(one, two)
-        return code.fadd(total, code.fmul(one, two))
+            left = right = code.fsub(left, right)
+        return code.fadd(total, code.fmul(left, right))
 
     unknown = code.append_basic_block()
     cases = code.switch(code.add(code.mul(source, I64(2)), is_given_distance), unknown)
@@ -340,24 +358,33 @@ def _float_score(module: Any, target: Target) -> None:
 
 
 def _insert_key(module: Any) -> None:
-    """From the end, replace each key by the median of itself, its predecessor and the new key, eight at a time."""
+    """Emit `primitives.insert_key`.
+
+    From the pool's end, each key is replaced by the median of itself, its predecessor and the new key, eight at a time.
+    """
     code = _Function(module, "insert_key", I64, I64, I64, I64)
     pool, size, key = code.args
-    count, kind = POOL_LANES, ir.VectorType(I64, POOL_LANES)
-    keys, last = code.splat(key, count), code.and_(size, I64(-count))
+    count = POOL_LANES
+    kind = ir.VectorType(I64, POOL_LANES)
+    keys = code.splat(key, count)
+    last = code.and_(size, I64(-count))
     is_used = code.icmp_signed("<", kind(list(range(count))), code.splat(code.sub(size, last), count))
     top = code.select(is_used, code.vector(pool, I64, last, count), _all(I64, count, 2**63 - 1))
-    before, loop, end = code.block, code.append_basic_block(), code.append_basic_block()
+    before = code.block
+    loop = code.append_basic_block()
+    end = code.append_basic_block()
     code.branch(loop)
     code.position_at_end(loop)
-    first, own = code.phi(I64), code.phi(kind)
+    first = code.phi(I64)
+    block = code.phi(kind)
     lower = code.sub(first, I64(count))
     below = code.vector(pool, I64, lower, count)
-    shifted, is_less = code.lanes(below, own, range(count - 1, 2 * count - 1)), code.icmp_signed("<", own, keys)
-    merged = code.select(code.icmp_signed(">", shifted, keys), shifted, code.select(is_less, own, keys))
+    shifted = code.lanes(below, block, range(count - 1, 2 * count - 1))
+    is_less = code.icmp_signed("<", block, keys)
+    merged = code.select(code.icmp_signed(">", shifted, keys), shifted, code.select(is_less, block, keys))
     code.store(merged, code.at(pool, kind, code.mul(first, I64(8))), align=8)
     _join(first, (last, before), (lower, loop))
-    _join(own, (top, before), (below, loop))
+    _join(block, (top, before), (below, loop))
     code.cbranch(code.icmp_signed(">", code.extract_element(below, I32(count - 1)), key), loop, end)
     code.position_at_end(end)
     code.ret(code.add(first, code.zext(code.ctpop(code.bitcast(is_less, ir.IntType(count))), I64)))

@@ -1,4 +1,7 @@
-"""The structs and constants that Python shares with the graph kernel."""
+"""The structs and constants that Python shares with the graph kernel.
+
+Every field is a 64-bit integer or float. A field that points to an array or a struct holds its address, or 0 for none.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +10,23 @@ from typing import Final
 from elanus.base.native.language import Cast, Struct
 
 BYTES, FLOAT32, FLOAT16, BFLOAT16, INT8, TWO_BITS = range(6)
-"""The encodings of a row. `BYTES` are uniform SQ8 codes, `TWO_BITS` those of `two_bits`, and the others values."""
+"""The encodings of a row: uniform SQ8 codes (`BYTES`), four types of plain values, and two-bit codes."""
 L2, IP, COSINE = range(3)
 LINE_BYTES: Final = 64
+"""The size of a CPU cache line, in bytes."""
 PATH_LEVELS: Final = 3
+"""The number of upper levels on which a build locates a row, to order its insertions."""
 PADDED_DIMENSIONS: Final = 64
-"""Two-bit codes pad the dimension to a multiple of this."""
+"""The multiple to which two-bit codes pad a vector's dimension."""
 ROTATION_ROUNDS: Final = 3
+"""The rounds of sign flips and Walsh-Hadamard transforms that rotate a vector for two-bit codes."""
 FACTOR, CENTRE_PRODUCT, SQUARE = range(3)
+"""The positions of the three float32 after a row's two-bit codes.
+
+With r = row - centre, they hold the codes' scale, centre · r, and r · r.
+"""
 ROW_TERM_BYTES: Final = 12
-"""The float32 after a row's two-bit codes. With r = row - centre: the codes' scale, centre · r, and r · r."""
+"""The size of the three float32 that follow each row's two-bit codes, in bytes."""
 
 
 class Graph(Struct):
@@ -33,7 +43,7 @@ class Graph(Struct):
     top_level: int
     row_count: int
     unlinked_count: int
-    """The last rows of a growing column, which have no links or offsets yet. A walk scores all of them that pass."""
+    """The number of a growing column's last rows that have no links or offsets yet. A walk scores all that pass."""
     dimension: int
     metric: int
     copies: int
@@ -48,21 +58,24 @@ class Graph(Struct):
     row_bytes: int
     middle: float
     step: float
-    """The code c stands for `middle` + (c - 128) `step`. Its signed form is c - 128."""
+    """The SQ8 quantization step: the code c stands for `middle` + (c - 128) `step`. Its signed form is c - 128."""
     basis: int
-    """For `TWO_BITS`, the address of padded float32 vectors: the centre, then the signs of each round of the rotation.
+    """For `TWO_BITS`, the address of padded float32 vectors: the centre, then the signs of each rotation round.
 
-    Of a row's b bytes of codes, byte i has the rotated dimensions i, b + i, 2 b + i and 3 b + i, from the lowest bits.
+    If a row has b bytes of codes, byte i holds the rotated dimensions i, b + i, 2 b + i and 3 b + i, lowest bits first.
     """
     norm_max: float
-    """The default for `Request.norm_max`."""
+    """An upper bound on the norms of the encoded vectors, which is the default for `Request.norm_max`."""
     terms: int
-    """During a build, the address of float32 (n,): each row's own part of its distances. 0 if rows have none."""
+    """During a build, the address of float32 (n,): the part of each row's distances that depends on it alone, or 0."""
     vamana_degree: int
-    """During the build of a Vamana graph, the links that pruning leaves a row. Its other slots postpone that."""
+    """During the build of a Vamana graph, the most links that a row keeps after pruning; otherwise 0.
+
+    A row has more slots than this, so that it is pruned less often.
+    """
 
     exact: int
-    """The address of the vectors that give the scores."""
+    """The address of the vectors from which the reported scores are computed."""
     exact_encoding: int
     exact_bytes: int
     zeros: int
@@ -70,24 +83,30 @@ class Graph(Struct):
 
 
 class Request(Struct):
-    """A search without its queries."""
+    """The parameters of a walk or a scan, without the queries."""
 
     graph: int
     exact_graph: int
-    """The same graph over its `exact` vectors, for queries that the codes cannot serve, or 0."""
+    """The address of a `Graph` that walks on the exact vectors, for queries that the codes cannot rank, or 0."""
     k: int
     keep: int
     """The address of the filter, bool (n,), or 0."""
 
     ef: int
     ef_per_rank: float
-    """A walk needs a pool of `ef` + `ef_per_rank` (r - k) if its k-th passing row has rank r. 0: `ef` alone."""
+    """The pool entries per extra rank: if the k-th passing row has rank r, the pool needs `ef` + this (r - k).
+
+    With 0, the pool does not adapt to the filter.
+    """
     usual_rank: int
-    """Beyond this rank the pool grows twice as fast: passing rows may all be at its far end, where recall is low."""
+    """The rank of the k-th passing row beyond which the pool grows twice as fast.
+
+    The passing rows may then all be at the pool's far end, where recall is low.
+    """
     first_ef: int
     ef_max: int
     slack: float
-    """A walk goes on while an unexpanded row is within (1 + `slack`) times the k-th best distance. 0: it does not."""
+    """The share of the k-th best distance by which a row may be farther and still be expanded. 0: no slack."""
 
     scanned: int
     listed: int
@@ -100,50 +119,63 @@ class Insertion(Struct):
     """Rows to insert, which the threads of a build take `chunk` at a time."""
 
     taken: int
-    """How many rows were taken. It comes first, so that the struct's address is its address."""
+    """The number of rows that threads have taken. It is the first field, so it has the struct's own address."""
     chunk: int
     graph: int
     rows: int
-    """The address of int64 (`count`,)."""
+    """The address of the row numbers to process, int64 (`count`,)."""
     count: int
     ef: int
-    """0 to prune the links of a Vamana graph's rows instead."""
+    """The pool size of an insertion's walk, or 0 to prune the links of a Vamana graph's rows instead."""
     levels: int
     """The address of int32 (n,): the number of each row's levels."""
     locks: int
-    """The address of one byte for each row of the graph."""
+    """The address of the spin locks: one byte for each row of the graph."""
     paths: int
-    """0 to insert the rows. Otherwise they are only located, into this address of int32 (`count`, PATH_LEVELS)."""
+    """The address of int32 (`count`, PATH_LEVELS) that receives each row's nearest rows on the upper levels.
+
+    If it is 0, the rows are inserted; otherwise they are only located.
+    """
     base: int
-    """0, or the `Graph` from which links are copied instead. Then `rows` and `levels` are that graph's."""
+    """The address of an older `Graph` whose links are copied instead of inserting rows, or 0.
+
+    If it is set, `rows` and `levels` refer to the older graph.
+    """
     new_rows: int
-    """With `base`, the address of int64: the new number of each of its rows, or -1."""
+    """With `base`, the address of int64: the new number of each of the older graph's rows, or -1 if it is removed."""
 
 
 class Walk(Struct):
-    """One thread's state, at the start of its scratch memory. All addresses point into that memory."""
+    """The state of one thread's walk or scan.
+
+    The struct lies at the start of the thread's scratch memory, and its working arrays follow it there.
+    """
 
     capacity: int
     """The size of the scratch memory in bytes, set by Python."""
     scored: int
-    """The distances that the last call computed, including those of rescoring."""
+    """The number of distances that the last kernel call computed, including those of rescoring."""
 
     query: int
     """The address of the query as float32, normalized for COSINE."""
     floats: int
     narrow: int
+    """The address of the query's signed codes as int8."""
     wide: int
-    """`narrow` and `wide` hold the query's signed codes, as int8 and as int16."""
+    """The address of the query's signed codes as int16."""
     bias: int
     scale: float
     constant: float
-    """A row's distance is `constant` + `scale` (its signed codes · the query's) + its own term."""
+    """The query's own part of each distance.
+
+    A row's distance is `constant` + `scale` (the row's signed codes · the query's) + the row's own term.
+    """
     unit: float
     """The value of one step of the query's codes, for IP and COSINE."""
     rotated: int
-    """For `TWO_BITS`, the address of two padded float32 vectors."""
+    """For `TWO_BITS`, the address of two padded float32 vectors, in which the query is rotated."""
     weight: float
-    """For `TWO_BITS`, the multiple of a row's `CENTRE_PRODUCT` in its distance."""
+    """For `TWO_BITS`, the factor with which a row's stored product with the centre enters its distance."""
 
     pool: int
     """The address of the best keys so far, int64 (`size`,), ascending."""

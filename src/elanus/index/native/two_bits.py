@@ -23,19 +23,24 @@ from elanus.index.native.structs import (
 )
 
 LEVEL_STEP: Final = 0.996
-"""The best distance between four equally spaced levels of a normal distribution, in standard deviations."""
+"""The best spacing of four equidistant quantization levels for a normal distribution, in standard deviations."""
 MIDDLE_CODE: Final = 1.5
+"""The midpoint of the codes 0 to 3, which stands for the value zero."""
 CENTRED_MAX: Final = 1e30
+"""The magnitude to which a value is clamped after the centre is subtracted from it."""
 
 
 @inline
 def code_bytes_of(graph: Graph) -> int:
-    """Return the size of a row's codes, which is a quarter of the padded dimension."""
+    """Return the bytes of one row's two-bit codes, which is a quarter of the padded dimension."""
     return graph.row_bytes - ROW_TERM_BYTES
 
 
 def _add_pairs(source: int, target: int, half: int) -> None:
-    """Run one stage of a Walsh-Hadamard transform, in the form in which all stages are alike and so vectorize."""
+    """Run one stage of a Walsh-Hadamard transform from the address `source` to `target`, over 2 `half` float32.
+
+    All stages have the same access pattern in this form, so the loop vectorizes.
+    """
     values, sums, differences = float32s(source), float32s(target), float32s(target + 4 * half)
     for at in range(half):
         first, second = values[2 * at], values[2 * at + 1]
@@ -43,9 +48,10 @@ def _add_pairs(source: int, target: int, half: int) -> None:
 
 
 def rotate_residual(graph: Graph, vector: int, weight: float, scratch: int) -> None:
-    """Write the rotation of the float32 `vector` - `weight` centre to `scratch`, which holds two padded vectors.
+    """Subtract `weight` times the centre from the float32 `vector`, and write the rotated result to `scratch`.
 
-    Each round flips random signs, and transforms as many of the first or the last values as are a power of two.
+    Both are addresses, and `scratch` has room for two padded vectors. Each round flips random signs, and applies a
+    Walsh-Hadamard transform to the largest power of two of the values, alternately the first and the last.
     """
     padded, block = 4 * code_bytes_of(graph), 1
     while 2 * block <= padded:
@@ -94,7 +100,10 @@ def _encode_row(graph: Graph, vector: int, address: int, scratch: int) -> None:
 
 @entry
 def encode_two_bits(described: Array, vectors: Array, scratch: Array) -> int:
-    """Fill the rows of a `Graph` from float32 `vectors`. `scratch` holds two padded vectors."""
+    """Encode float32 `vectors` into the rows of the packed `Graph` in `described`.
+
+    `scratch` fits two padded vectors.
+    """
     graph = as_graph(data_of(described))
     for row in range(graph.row_count):
         vector = data_of(vectors) + 4 * row * graph.dimension

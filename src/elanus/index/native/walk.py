@@ -1,8 +1,9 @@
 """The best-first search of one HNSW level, and the descent through the levels.
 
-The pool is one sorted array of the `width` best keys, and the walk expands its first unexpanded key until none is left.
-Keys that do not fit are kept in the spill, so a walk can go on with a wider pool or on the next level without scoring
-any row twice.
+A *key* packs a row and its distance (`distance`). The *pool* is one sorted array of the `width` best keys, and the walk
+expands its first unexpanded key until none is left. To *expand* a key is to score the unvisited rows that its row links
+to, which are collected in the *batch*. Keys that do not fit into the pool are kept in the *spill*, so a walk can go on
+with a wider pool or on the next level without scoring any row twice.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ from elanus.index.native.structs import LINE_BYTES, PADDED_DIMENSIONS, Graph, Wa
 
 LEAST_KEY, GREATEST_KEY = -(2**63), 2**63 - 1
 BEAM: Final = 2
-"""The keys that a step expands together, so that it waits for memory once for all their links."""
+"""The number of keys that one step expands together, so that it waits for memory once for all their links."""
 SCAN_BATCH: Final = 256
+"""The most rows that a scan scores as one batch."""
 SPILL_MIN: Final = 4096
-"""Enough for the rows that a descent scores."""
+"""The base capacity of a walk's spill, in keys. It is enough for the rows that a descent through the levels scores."""
 SPILL_PER_KEY: Final = 32
+"""The keys that a walk's spill can hold for each key of its pool."""
 _HEADER_BYTES: Final = Walk.dtype().itemsize
 
 
@@ -30,9 +33,10 @@ def _aligned(address: int) -> int:
 
 
 def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int:
-    """Divide the scratch memory at `start` for a pool of up to `width` keys and `spill` spilled ones.
+    """Divide the scratch memory at the address `start` among a walk's arrays.
 
-    Returns 0, or the negated size that the memory needs if it is smaller.
+    The pool gets room for `width` keys, and the spill for `spill` keys. Returns 0, or the negated number of bytes that
+    are needed if the memory is too small.
     """
     walk.floats = _aligned(start + _HEADER_BYTES)
     padded = graph.dimension + PADDED_DIMENSIONS
@@ -54,7 +58,7 @@ def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int
 
 @inline
 def spill_for(graph: Graph, width: int) -> int:
-    """Return how many spilled keys to keep for a pool of `width`."""
+    """Return the capacity, in keys, of the spill: the overflow area of a pool of `width` keys."""
     return min(graph.row_count, SPILL_MIN + 8 * graph.degree + SPILL_PER_KEY * width + graph.unlinked_count)
 
 
@@ -72,50 +76,57 @@ def links_of(graph: Graph, row: int, level: int) -> int:
 
 @inline
 def next_copy(graph: Graph, row: int) -> int:
-    """Return the next row with the same vector, or -1."""
+    """Return the next row that has the same vector as `row`, or -1 if there is none."""
     if not graph.copies or row >= graph.row_count - graph.unlinked_count:
         return -1
-    other = load_link(links_of(graph, row, 0))
-    return other if other < graph.row_count and int64s(graph.copies)[other >> 6] >> (other & 63) & 1 else -1
+    linked_row = load_link(links_of(graph, row, 0))
+    return (
+        linked_row
+        if linked_row < graph.row_count and int64s(graph.copies)[linked_row >> 6] >> (linked_row & 63) & 1
+        else -1
+    )
 
 
 def offer(graph: Graph, walk: Walk, count: int, width: int) -> int:
-    """Move the batch's keys into the pool or the spill, and return the pool's first position that changed."""
+    """Move the first `count` keys of `walk.batch` into the pool of `width` keys, and the overflow into the spill.
+
+    Returns the first position of the pool that changed, or `width` if none did.
+    """
     offered, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
     size, spilled, spill_max = walk.size, walk.spilled, walk.spill_max
     worst = pool[width - 1] if size == width else GREATEST_KEY
-    better = 0
+    better_count = 0
     for at in range(count):  # without branches, which could not be predicted
         key = offered[at]
-        offered[better], spill[spilled] = key, key
-        better += key < worst
+        offered[better_count], spill[spilled] = key, key
+        better_count += key < worst
         spilled += (key >= worst) & (spilled < spill_max)
-    first = width
-    for at in range(better):
+    first_changed = width
+    for at in range(better_count):
         key = offered[at]
         prefetch(graph.offsets + 8 * row_of(key))
-        first = min(first, insert_key(walk.pool, size, key))
+        first_changed = min(first_changed, insert_key(walk.pool, size, key))
         spill[spilled] = pool[size]
         spilled += (size == width) & (spilled < spill_max)
         size = min(size + 1, width)
     walk.size, walk.spilled = size, spilled
-    return first
+    return first_changed
 
 
 def refill(graph: Graph, walk: Walk, width: int) -> None:
-    """Fill the pool up to `width` from the spill."""
+    """Fill the pool up to `width` keys with the best of the keys that overflowed from it earlier."""
     count, spill, batch = walk.spilled, int64s(walk.spill), int64s(walk.batch)
     walk.spilled = 0
     for start in range(0, count, 16):
-        some = min(16, count - start)
-        for at in range(some):
+        batch_size = min(16, count - start)
+        for at in range(batch_size):
             batch[at] = spill[start + at]
-        offer(graph, walk, some, width)
+        offer(graph, walk, batch_size, width)
 
 
 @inline
 def _unexpanded_from(walk: Walk, at: int) -> int:
-    """Return the first position from `at` on whose key is not expanded, or one beyond the pool."""
+    """Return the pool's first position from `at` on whose key is not expanded, or the pool's size if all are."""
     pool = int64s(walk.pool)
     while at < walk.size and pool[at] & EXPANDED:
         at += 1
@@ -124,7 +135,10 @@ def _unexpanded_from(walk: Walk, at: int) -> int:
 
 @inline
 def _gather(graph: Graph, walk: Walk, links: int, slots: int, count: int) -> int:
-    """Append the linked rows that are not yet visited to a batch of `count`, mark them, and return the new count."""
+    """Append the unvisited rows among the `slots` links at the address `links` to a batch of `count` rows.
+
+    Marks them as visited, and returns the batch's new count.
+    """
     batch, visited, row_count = int64s(walk.batch), int64s(walk.visited), graph.row_count
     for slot in range(slots):
         row = load_link(links + 4 * slot)
@@ -137,7 +151,7 @@ def _gather(graph: Graph, walk: Walk, links: int, slots: int, count: int) -> int
 
 
 def expand(graph: Graph, walk: Walk, level: int, width: int) -> None:
-    """Walk on a level until all keys of the pool are expanded."""
+    """Follow links on one level, best row first, until all rows in the pool of `width` keys are expanded."""
     pool, slots, cursor = int64s(walk.pool), link_count(graph, level), _unexpanded_from(walk, 0)
     while cursor < walk.size:
         ahead = cursor
@@ -156,7 +170,7 @@ def expand(graph: Graph, walk: Walk, level: int, width: int) -> None:
 
 
 def step_down(graph: Graph, walk: Walk, width: int) -> None:
-    """Start the next level from the best `width` of all rows that were scored so far."""
+    """Prepare a walk for the next lower level: its pool gets the best `width` rows so far, all marked as unexpanded."""
     pool, spill = int64s(walk.pool), int64s(walk.spill)
     for at in range(walk.size):
         pool[at] &= ~EXPANDED

@@ -19,6 +19,7 @@ from elanus.base.array_types import Floats32, Ints32, Ints64, Uints8
 from elanus.base.jit import kernel, part
 
 CODE_VALUES: Final = 256
+"""The number of centroids in each PQ codebook."""
 
 
 class BeamQueries(NamedTuple):
@@ -45,10 +46,11 @@ class NodeLayout(NamedTuple):
 
 
 class Records(NamedTuple):
-    """The words just read, viewed as floats and as integers, and each frontier record's offset in them (q, beam).
+    """The node records that a step of the beam search may use: those just read from disk, and the cached ones.
 
-    Nodes below `cached_count` are never read: they are cached in `cached_floats` and `cached_integers`, laid out by
-    `placing`.
+    `floats` and `integers` are two views of the words just read, and `starts` (q, beam) has the offset in them of each
+    frontier node's record. Nodes below `cached_count` are never read: their records are in `cached_floats` and
+    `cached_integers`, laid out by `placing`.
     """
 
     floats: Floats32
@@ -114,62 +116,66 @@ def step_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamSt
 def _advance_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamState, ready: Ints64) -> None:
     """Process the frontiers of the `ready` queries and choose their next ones."""
     lines, positions = np.nonzero(np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None])
-    owners, around = _score_numpy(batch, records, walk, ready[lines], positions)
+    owners, neighbours = _score_numpy(batch, records, walk, ready[lines], positions)
     walk.found_counts[ready] += walk.frontier_counts[ready]
     row_count = len(codes)
-    met = walk.met.reshape(-1)
-    pairs = owners * row_count + around
-    pairs = np.unique(pairs[met[pairs] == 0])
-    met[pairs] = 1
-    owners, around = np.divmod(pairs, row_count)
+    visited = walk.met.reshape(-1)
+    pairs = owners * row_count + neighbours
+    pairs = np.unique(pairs[visited[pairs] == 0])
+    visited[pairs] = 1
+    owners, neighbours = np.divmod(pairs, row_count)
     part_count = codes.shape[1]
-    at = (owners[:, None] * part_count + np.arange(part_count)) * CODE_VALUES + codes[around]
-    distances = batch.tables.reshape(-1)[at].sum(axis=1)
+    table_positions = (owners[:, None] * part_count + np.arange(part_count)) * CODE_VALUES + codes[neighbours]
+    distances = batch.tables.reshape(-1)[table_positions].sum(axis=1)
     begins, ends = np.searchsorted(owners, ready), np.searchsorted(owners, ready, side="right")
     for query, begin, end in zip(ready.tolist(), begins.tolist(), ends.tolist(), strict=True):
-        _join_numpy(walk, query, around[begin:end].astype(np.int32), distances[begin:end])
+        _join_numpy(walk, query, neighbours[begin:end].astype(np.int32), distances[begin:end])
         _choose_numpy(walk, query)
 
 
 def _score_numpy(
     batch: BeamQueries, records: Records, walk: BeamState, queries: Ints64, positions: Ints64
 ) -> tuple[Ints64, Ints64]:
-    """Score the frontier nodes. Return the query of each of their neighbours, and the neighbours."""
-    dimension, placing = batch.queries.shape[1], records.placing
+    """Score the frontier nodes exactly. Return two parallel arrays: a query, and a neighbour of one of its nodes."""
+    dimension = batch.queries.shape[1]
+    placing = records.placing
     nodes = walk.frontier[queries, positions].astype(np.int64)
     columns = np.arange(dimension + 1 + placing.degree)
     words = np.empty((len(nodes), len(columns)), np.float32)
-    cached = nodes < records.cached_count
-    groups, slots = np.divmod(nodes[cached], placing.group_nodes)
+    is_cached = nodes < records.cached_count
+    groups, slots = np.divmod(nodes[is_cached], placing.group_nodes)
     starts = groups * placing.group_words + slots * placing.record_words
-    words[cached] = records.cached_floats[starts[:, None] + columns]
-    words[~cached] = records.floats[records.starts[queries, positions][~cached][:, None] + columns]
-    vectors, own = words[:, :dimension], batch.queries[queries]
+    words[is_cached] = records.cached_floats[starts[:, None] + columns]
+    words[~is_cached] = records.floats[records.starts[queries, positions][~is_cached][:, None] + columns]
+    vectors = words[:, :dimension]
+    query_vectors = batch.queries[queries]
     if batch.is_distance:
-        own = own - vectors
-        scores = np.einsum("ij,ij->i", own, own)
+        query_vectors = query_vectors - vectors
+        scores = np.einsum("ij,ij->i", query_vectors, query_vectors)
     else:
-        scores = -np.einsum("ij,ij->i", own, vectors)
+        scores = -np.einsum("ij,ij->i", query_vectors, vectors)
     found_at = walk.found_counts[queries] + positions
     walk.found[queries, found_at] = nodes
     walk.scores[queries, found_at] = scores
     integers = words.view(np.int32)
     counts = integers[:, dimension]
-    around = integers[:, dimension + 1 :][np.arange(placing.degree) < counts[:, None]]
-    return np.repeat(queries, counts), around.astype(np.int64)
+    neighbours = integers[:, dimension + 1 :][np.arange(placing.degree) < counts[:, None]]
+    return np.repeat(queries, counts), neighbours.astype(np.int64)
 
 
 def _join_numpy(walk: BeamState, query: int, fresh: Ints32, distances: Floats32) -> None:
     """Merge newly visited nodes into a query's candidate list."""
-    known, capacity = walk.counts[query], walk.nodes.shape[1]
-    if known == capacity:
-        near = distances <= walk.distances[query, -1]
-        fresh, distances = fresh[near], distances[near]
+    listed_count = walk.counts[query]
+    capacity = walk.nodes.shape[1]
+    if listed_count == capacity:
+        is_near = distances <= walk.distances[query, -1]
+        fresh = fresh[is_near]
+        distances = distances[is_near]
     if not len(fresh):
         return
-    nodes = np.concatenate([walk.nodes[query, :known], fresh])
-    distances = np.concatenate([walk.distances[query, :known], distances])
-    is_read = np.concatenate([walk.is_read[query, :known], np.zeros(len(fresh), np.uint8)])
+    nodes = np.concatenate([walk.nodes[query, :listed_count], fresh])
+    distances = np.concatenate([walk.distances[query, :listed_count], distances])
+    is_read = np.concatenate([walk.is_read[query, :listed_count], np.zeros(len(fresh), np.uint8)])
     order = np.lexsort((nodes, distances))[:capacity]
     walk.counts[query] = count = len(order)
     walk.nodes[query, :count] = nodes[order]
@@ -243,10 +249,10 @@ def _choose_next(walk: BeamState, query: int) -> int:
 @part
 def _is_cached(walk: BeamState, query: int, retained_count: int) -> bool:
     """Return whether the query's whole frontier is cached in memory."""
-    is_retained = True
+    is_cached = True
     for position in range(walk.frontier_counts[query]):
-        is_retained &= walk.frontier[query, position] < retained_count
-    return is_retained
+        is_cached &= walk.frontier[query, position] < retained_count
+    return is_cached
 
 
 @part
@@ -260,25 +266,25 @@ def step(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamState) -
     dimension = batch.queries.shape[1]
     pending = 0
     for query in range(len(walk.counts)):
-        tables, met = batch.tables[query], walk.met[query]
+        tables, visited = batch.tables[query], walk.met[query]
         goes_on = walk.frontier_counts[query] > 0
         while goes_on:
             for position in range(walk.frontier_counts[query]):
-                own = walk.frontier[query, position]
+                frontier_node = walk.frontier[query, position]
                 start = records.starts[query, position]
                 floats, integers = records.floats, records.integers
-                if own < records.cached_count:
-                    start = _cached_start(own, records.placing)
+                if frontier_node < records.cached_count:
+                    start = _cached_start(frontier_node, records.placing)
                     floats, integers = records.cached_floats, records.cached_integers
                 count = walk.found_counts[query]
-                walk.found[query, count] = own
+                walk.found[query, count] = frontier_node
                 walk.scores[query, count] = _exact_score(batch.queries[query], floats, start, batch.is_distance)
                 walk.found_counts[query] += 1
                 first = start + dimension + 1
                 for at in range(first, first + integers[first - 1]):
                     node = integers[at]
-                    if met[node] == 0:
-                        met[node] = 1
+                    if visited[node] == 0:
+                        visited[node] = 1
                         _insert(walk, query, node, _code_distance(codes, node, tables))
             goes_on = _choose_next(walk, query) > 0 and _is_cached(walk, query, records.cached_count)
         pending += walk.frontier_counts[query]

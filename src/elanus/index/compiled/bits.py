@@ -40,21 +40,27 @@ Nearest = tuple[Floats32, Ints32, Ints64]
 
 
 def nearest_bits_numpy(lists: BitLists, queries: Uints64, options: BitSearchOptions) -> Nearest:
-    """NumPy fallback of `nearest_bits`."""
+    """Return the top k rows of each query from its nearest lists. The NumPy fallback of `nearest_bits`."""
     scores = np.empty((len(queries), options.k), np.float32)
-    rows, counts = np.empty((len(queries), options.k), np.int32), np.zeros(len(queries), np.int64)
+    rows = np.empty((len(queries), options.k), np.int32)
+    counts = np.zeros(len(queries), np.int64)
     for position, query in enumerate(queries):
         nearest = np.argsort(-_closeness(lists.centroids, query, options.is_jaccard), kind="stable")
-        spans = [slice(lists.offsets[one], lists.offsets[one + 1]) for one in nearest[: options.list_count]]
-        met = np.concatenate([lists.rows[span] for span in spans])
+        spans = [
+            slice(lists.offsets[list_number], lists.offsets[list_number + 1])
+            for list_number in nearest[: options.list_count]
+        ]
+        member_rows = np.concatenate([lists.rows[span] for span in spans])
         members = np.concatenate([lists.vectors[span] for span in spans])
         if len(options.keep):
-            passing = np.flatnonzero(options.keep[met])
-            met, members = met[passing], members[passing]
-        found = _closeness(members, query, options.is_jaccard)
-        best = np.lexsort((met, -found))[: options.k]
+            passing = np.flatnonzero(options.keep[member_rows])
+            member_rows = member_rows[passing]
+            members = members[passing]
+        closeness = _closeness(members, query, options.is_jaccard)
+        best = np.lexsort((member_rows, -closeness))[: options.k]
         counts[position] = len(best)
-        scores[position, : len(best)], rows[position, : len(best)] = found[best], met[best]
+        scores[position, : len(best)] = closeness[best]
+        rows[position, : len(best)] = member_rows[best]
     return scores, rows, counts
 
 
@@ -96,16 +102,16 @@ def nearest_bits(lists: BitLists, queries: Uints64, options: BitSearchOptions) -
     list_scores, nearest = np.empty(options.list_count, np.float32), np.empty(options.list_count, np.int32)
     for position in range(len(queries)):
         query, list_count, count = queries[position], 0, 0
-        for one in range(len(lists.centroids)):
-            near = _near(lists.centroids[one], query, options.is_jaccard)
-            list_count = push(list_scores, nearest, list_count, near, one)
-        for one in nearest[:list_count]:
-            for at in range(lists.offsets[one], lists.offsets[one + 1]):
+        for list_number in range(len(lists.centroids)):
+            closeness = _near(lists.centroids[list_number], query, options.is_jaccard)
+            list_count = push(list_scores, nearest, list_count, closeness, list_number)
+        for list_number in nearest[:list_count]:
+            for at in range(lists.offsets[list_number], lists.offsets[list_number + 1]):
                 row = lists.rows[at]
                 if len(options.keep) == 0 or options.keep[row]:
-                    near = _near(lists.vectors[at], query, options.is_jaccard)
-                    if count < options.k or near >= scores[position, 0]:
-                        count = push(scores[position], rows[position], count, near, row)
+                    closeness = _near(lists.vectors[at], query, options.is_jaccard)
+                    if count < options.k or closeness >= scores[position, 0]:
+                        count = push(scores[position], rows[position], count, closeness, row)
         order(scores[position], rows[position], count)
         counts[position] = count
     return scores, rows, counts

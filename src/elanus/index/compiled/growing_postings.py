@@ -19,8 +19,9 @@ from elanus.index.compiled.heap import order, push
 from elanus.index.compiled.text_postings import Bm25Options, select_best
 
 LIST_COUNT: Final = 4093
-"""A prime, so that dimensions with a common stride use all lists."""
+"""The number of posting lists, among which dimensions are hashed. It is prime, so that any stride uses all lists."""
 BLOCK: Final = 32
+"""The number of postings in one block of a list."""
 POSTING: Final = np.dtype([("dimension", np.uint32), ("row", np.uint32), ("weight", np.float32)], align=True)
 
 Postings: TypeAlias = npt.NDArray[Any]
@@ -28,9 +29,10 @@ Postings: TypeAlias = npt.NDArray[Any]
 
 
 class BlockLists(NamedTuple):
-    """`blocks` (n, BLOCK), each with the `previous` one of its list, and each list's `newest` block and its size.
+    """Posting lists, each a chain of fixed-size blocks from the newest to the oldest.
 
-    Block 0 stands for none.
+    `blocks` (n, BLOCK) has the postings, and `previous` (n,) each block's predecessor in its list. `newest` and `sizes`
+    have each list's newest block and its number of postings. The block number 0 stands for none.
     """
 
     blocks: Postings
@@ -60,7 +62,10 @@ def append_postings_numpy(lists: BlockLists, block_count: int, postings: Posting
 
 @kernel(append_postings_numpy)
 def append_postings(lists: BlockLists, block_count: int, postings: Postings) -> int:
-    """Append to lists that use the first `block_count` blocks and have enough others. Return the new count."""
+    """Append postings to lists that occupy the first `block_count` blocks, and return the new number of used blocks.
+
+    The caller must ensure that there are enough free blocks.
+    """
     for at in range(len(postings)):
         number = postings[at]["dimension"] % LIST_COUNT
         slot = lists.sizes[number] % BLOCK
@@ -74,9 +79,11 @@ def append_postings(lists: BlockLists, block_count: int, postings: Postings) -> 
 
 
 def _read_postings(lists: BlockLists, dimension: int, row_count: int) -> Postings:
-    """Return a dimension's postings in the first rows."""
-    number, previous = dimension % LIST_COUNT, lists.previous.data
-    chain, block = [], int(lists.newest[number])
+    """Return a dimension's postings in the first `row_count` rows."""
+    number = dimension % LIST_COUNT
+    previous = lists.previous.data
+    chain = []
+    block = int(lists.newest[number])
     while block:
         chain.append(block)
         block = previous[block]
@@ -92,7 +99,7 @@ def _open_list(lists: BlockLists, dimension: int) -> tuple[int, int]:
 
 
 def count_postings_numpy(lists: BlockLists, row_count: int, dimensions: Uints32, hidden: Uints8) -> Ints64:
-    """NumPy fallback of `count_postings`."""
+    """Count the rows that have each dimension and are not `hidden`. The NumPy fallback of `count_postings`."""
     counts = np.zeros(len(dimensions), np.int64)
     for term, dimension in enumerate(dimensions.tolist()):
         rows = _read_postings(lists, dimension, row_count)["row"]
@@ -102,7 +109,7 @@ def count_postings_numpy(lists: BlockLists, row_count: int, dimensions: Uints32,
 
 @kernel(count_postings_numpy)
 def count_postings(lists: BlockLists, row_count: int, dimensions: Uints32, hidden: Uints8) -> Ints64:
-    """Return how many of the first rows have each dimension, and are not 1 in `hidden`, which may be empty."""
+    """Count, for each dimension, the first `row_count` rows that have it and are not 1 in `hidden` (empty: none)."""
     counts = np.zeros(len(dimensions), np.int64)
     for term in range(len(dimensions)):
         dimension, count = dimensions[term], 0
@@ -126,11 +133,12 @@ def score_postings_numpy(
     keep: Uints8,
     k: int,
 ) -> tuple[Floats32, Ints64]:
-    """NumPy fallback of `score_postings`."""
+    """Return the scores and rows of a query's top k, best first. The NumPy fallback of `score_postings`."""
     sums, is_hit = np.zeros(len(lengths)), np.zeros(len(lengths), np.bool_)
     for dimension, weight in zip(dimensions.tolist(), weights.tolist(), strict=True):
         postings = _read_postings(lists, dimension, len(lengths))
-        rows, values = postings["row"].astype(np.int64), postings["weight"].astype(np.float64)
+        rows = postings["row"].astype(np.int64)
+        values = postings["weight"].astype(np.float64)
         if options.gain:
             norms = options.base + options.slope * lengths[rows].astype(np.float64)
             values = options.gain * values / (values + norms)
@@ -151,7 +159,7 @@ def score_postings(
 ) -> tuple[Floats32, Ints64]:
     """Return the scores and rows of the top k, best first: by BM25, or by inner product if `options.gain` is 0.
 
-    Only the first `len(lengths)` rows may be hits, and unless `keep` is empty, only those that are 1 in it.
+    Only the first `len(lengths)` rows may be hits. `keep` is a 0/1 row mask; empty means all rows.
     """
     row_count = len(lengths)
     sums = np.zeros(row_count)

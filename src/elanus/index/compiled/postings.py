@@ -37,25 +37,30 @@ from elanus.base.jit import kernel, part
 from elanus.index.compiled.heap import push
 
 BLOCK: Final = 128
+"""The number of postings for which one maximum weight is stored."""
 WINDOW: Final = 1 << 14
-"""Rows per window; their float32 accumulators take 64 KB."""
+"""The number of rows that are scored together. Their float32 accumulators take 64 KB."""
 CHUNK: Final = 32
+"""The number of accumulators that are skipped together if none of them exceeds the threshold."""
 SCATTERED: Final = 12
-"""A list with fewer postings than this per remaining candidate is added in full instead of being probed."""
+"""The postings per remaining candidate below which a list is added in full instead of being probed."""
 GATHERED: Final = 64
-"""The same threshold for a dense list, in window rows per remaining candidate.
+"""The window rows per remaining candidate below which a dense list is added in full instead of being probed.
 
 Probing one row's code is likely a cache miss, whereas a whole window is prefetched.
 """
 FEW: Final = 2048
-"""Up to this many postings in a window, touched rows are recorded; above it, the accumulators are scanned."""
+"""The most postings in a window for which touched rows are recorded. With more, the accumulators are scanned."""
 LIGHT: Final = 2
+"""The value in `Scratch.is_weak` of a *light* term: one so weak that even a dense list is only probed."""
 LIGHT_SHARE: Final = 0.25
-"""The weakest terms are "light" while their bounds sum to less than this fraction of the k-th best score."""
+"""The share of the k-th best score below which the summed bounds of the weakest terms make them light."""
 SORTED_BY_HAND_MAX: Final = 64
+"""The most terms that are ordered by insertion sort."""
 CODE_MAX: Final = 255
+"""The largest one-byte code of a weight in a dense list."""
 TINY: Final = np.float32(1e-30)
-"""Keeps the accumulator of a touched row from being 0."""
+"""A negligible score that is added for each posting, so that the accumulator of a touched row is never 0."""
 ROUNDING: Final = 1.2e-7
 """Relative error of one float32 operation, with a margin."""
 
@@ -254,7 +259,10 @@ def _add_up(lists: PostingLists, span: tuple[int, int], weight: float, window: i
 def _add_and_track(
     lists: PostingLists, span: tuple[int, int], weight: float, window: int, scratch: Scratch, count: int
 ) -> int:
-    """Like `_add_up`, but append newly touched offsets to the first `count` of `noted`. Return the new count."""
+    """Add the postings in `span` to their rows' accumulators, and record the rows that are touched for the first time.
+
+    Their offsets are appended after the first `count` entries of `scratch.noted`. Returns the new count.
+    """
     factor, sums, noted = np.float32(weight), scratch.sums, scratch.noted
     for at in range(span[0], span[1]):
         position = lists.rows[at] - window
@@ -278,10 +286,10 @@ def _add_four_codes(lists: PostingLists, window: int, dense: Ints64, steps: Floa
     end = min(window + WINDOW, lists.row_count)
     first, second = lists.codes[dense[0], window:end], lists.codes[dense[1], window:end]
     third, fourth = lists.codes[dense[2], window:end], lists.codes[dense[3], window:end]
-    one, two, three, four = np.float32(steps[0]), np.float32(steps[1]), np.float32(steps[2]), np.float32(steps[3])
+    step1, step2, step3, step4 = np.float32(steps[0]), np.float32(steps[1]), np.float32(steps[2]), np.float32(steps[3])
     for position in range(len(first)):
-        sums[position] += (one * np.float32(first[position]) + two * np.float32(second[position])) + (
-            three * np.float32(third[position]) + four * np.float32(fourth[position])
+        sums[position] += (step1 * np.float32(first[position]) + step2 * np.float32(second[position])) + (
+            step3 * np.float32(third[position]) + step4 * np.float32(fourth[position])
         )
 
 
@@ -323,7 +331,7 @@ def _only_above(found: Ints32, count: int, sums: Floats32, limit: float) -> int:
 def _look_up(
     lists: PostingLists, span: tuple[int, int], weight: float, window: int, found: Ints32, sums: Floats32
 ) -> None:
-    """Add the term to the accumulators of the candidates in `found`."""
+    """Add a term's postings in `span` to the accumulators of only the candidates, whose window offsets are `found`."""
     factor = np.float32(weight)
     for position in found:
         at = _seek(lists.rows, span[0], span[1], window + position)
@@ -333,7 +341,7 @@ def _look_up(
 
 @part
 def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) -> None:
-    """Add a dense term to the accumulators of the candidates in `found`."""
+    """Add a dense term's `codes` to the accumulators of only the candidates, whose window offsets are `found`."""
     factor = np.float32(step)
     for position in found:
         sums[position] += factor * np.float32(codes[position])
@@ -341,7 +349,10 @@ def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) ->
 
 @part
 def _mark_weak(order: Ints64, least: float, scratch: Scratch) -> int:
-    """Mark the non-essential terms, a prefix of `order`, and the weakest of them as light. Return their count."""
+    """Mark the terms whose bounds together cannot beat the score `least` as non-essential, and return their count.
+
+    `order` sorts the terms by ascending bound. The weakest of the marked terms are also marked as `LIGHT`.
+    """
     total, count = 0.0, 0
     scratch.is_weak[:] = 0
     for term in order:
@@ -402,19 +413,19 @@ def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scra
 def _add_weak(
     lists: PostingLists, terms: Terms, term: int, window: int, scratch: Scratch, candidate_count: int
 ) -> bool:
-    """Add a non-essential term to the candidates, or to all rows if that is faster; return True in that case."""
-    span, found, sums = (scratch.begins[term], scratch.ends[term]), scratch.found[:candidate_count], scratch.sums
+    """Add a non-essential term to the candidates' sums, or to all rows if that is faster. Return True for all rows."""
+    span, candidates, sums = (scratch.begins[term], scratch.ends[term]), scratch.found[:candidate_count], scratch.sums
     if terms.dense[term] >= 0:
         codes = lists.codes[terms.dense[term], window : window + WINDOW]
         if candidate_count * GATHERED > len(codes):
             _add_codes(codes, terms.steps[term], sums)
             return True
-        _look_up_codes(codes, terms.steps[term], found, sums)
+        _look_up_codes(codes, terms.steps[term], candidates, sums)
         return False
     if span[1] - span[0] < SCATTERED * candidate_count:
         _add_up(lists, span, terms.weights[term], window, sums)
         return True
-    _look_up(lists, span, terms.weights[term], window, found, sums)
+    _look_up(lists, span, terms.weights[term], window, candidates, sums)
     return False
 
 
@@ -433,7 +444,7 @@ def _offer(
 ) -> int:
     """Push a row onto the heap if limits[0] < score <= limits[1], and return the heap's new size.
 
-    Rows arrive in ascending order, so among equal scores a row that comes after k others is not in the top k.
+    Rows arrive in ascending order and the lower row wins a tie, so a row that only equals the k-th best is no hit.
     """
     score = _exact(lists, terms, scratch.begins, scratch.ends, row)
     if score > limits[0] and score <= limits[1]:
@@ -446,46 +457,48 @@ def _max_score_window(
     lists: PostingLists, terms: Terms, options: PostingSearchOptions, window: int, scratch: Scratch, count: int
 ) -> int:
     """Run MaxScore on one window, for rows with a positive score. Return the heap's new size."""
-    least = max(options.floor, 0.0)
+    cutoff = max(options.floor, 0.0)
     if count == options.k:
-        least = max(least, np.float64(scratch.retained_scores[0]))
+        cutoff = max(cutoff, np.float64(scratch.retained_scores[0]))
     _bound_window(lists, terms, scratch.begins, scratch.ends, scratch.bounds)
     order = scratch.order
     _sort_by_bound(order, scratch.bounds)
-    weak_count = _mark_weak(order, least, scratch)
+    weak_count = _mark_weak(order, cutoff, scratch)
     if weak_count == len(order):
         return count
-    few = _are_few(terms, scratch)
-    noted = 0
-    if few:
-        noted = _add_essential_and_track(lists, terms, window, scratch)
-        scratch.found[:noted] = scratch.noted[:noted]
+    is_tracked = _are_few(terms, scratch)
+    noted_count = 0
+    if is_tracked:
+        noted_count = _add_essential_and_track(lists, terms, window, scratch)
+        scratch.found[:noted_count] = scratch.noted[:noted_count]
     else:
         _add_essential(lists, terms, window, scratch)
-    rest = 0.0
+    weak_bound = 0.0
     for term in order[:weak_count]:
-        rest += scratch.bounds[term] if scratch.is_weak[term] else 0.0
-    slack = 1.0 + (len(order) + 8) * ROUNDING
-    candidate_count = noted if few else _positions_above(scratch.sums, least / slack - rest, scratch.found)
+        weak_bound += scratch.bounds[term] if scratch.is_weak[term] else 0.0
+    margin = 1.0 + (len(order) + 8) * ROUNDING
+    candidate_count = (
+        noted_count if is_tracked else _positions_above(scratch.sums, cutoff / margin - weak_bound, scratch.found)
+    )
     if len(options.keep):
         candidate_count = _only_passing(scratch.found, candidate_count, options.keep, window)
     for term in order[:weak_count][::-1]:
         if scratch.is_weak[term]:
-            candidate_count = _only_above(scratch.found, candidate_count, scratch.sums, least / slack - rest)
+            candidate_count = _only_above(scratch.found, candidate_count, scratch.sums, cutoff / margin - weak_bound)
             if candidate_count == 0:
                 break
-            few &= not _add_weak(lists, terms, term, window, scratch, candidate_count)
-            rest -= scratch.bounds[term]
-    candidate_count = _only_above(scratch.found, candidate_count, scratch.sums, least / slack)
-    if noted:
+            is_tracked &= not _add_weak(lists, terms, term, window, scratch, candidate_count)
+            weak_bound -= scratch.bounds[term]
+    candidate_count = _only_above(scratch.found, candidate_count, scratch.sums, cutoff / margin)
+    if noted_count:
         scratch.found[:candidate_count].sort()
     for position in scratch.found[:candidate_count]:
-        if scratch.sums[position] * slack > least:
-            count = _offer(lists, terms, scratch, count, window + position, (least, options.ceiling))
+        if scratch.sums[position] * margin > cutoff:
+            count = _offer(lists, terms, scratch, count, window + position, (cutoff, options.ceiling))
             if count == options.k:
-                least = max(least, np.float64(scratch.retained_scores[0]))
-    if few:
-        for position in scratch.noted[:noted]:
+                cutoff = max(cutoff, np.float64(scratch.retained_scores[0]))
+    if is_tracked:
+        for position in scratch.noted[:noted_count]:
             scratch.sums[position] = 0
     else:
         scratch.sums[:] = 0
@@ -497,7 +510,7 @@ def _score_window_exhaustively(
     lists: PostingLists, terms: Terms, options: PostingSearchOptions, window: int, scratch: Scratch, count: int
 ) -> int:
     """Score every row of one window that matches any term, without pruning. Return the heap's new size."""
-    least = max(options.floor, np.float64(scratch.retained_scores[0])) if count == options.k else options.floor
+    cutoff = max(options.floor, np.float64(scratch.retained_scores[0])) if count == options.k else options.floor
     candidate_count = 0
     for term in range(len(terms.starts)):
         for at in range(scratch.begins[term], scratch.ends[term]):
@@ -509,9 +522,9 @@ def _score_window_exhaustively(
     for position in scratch.found[:candidate_count]:
         scratch.sums[position] = 0
         if len(options.keep) == 0 or options.keep[window + position]:
-            count = _offer(lists, terms, scratch, count, window + position, (least, options.ceiling))
+            count = _offer(lists, terms, scratch, count, window + position, (cutoff, options.ceiling))
             if count == options.k:
-                least = max(least, np.float64(scratch.retained_scores[0]))
+                cutoff = max(cutoff, np.float64(scratch.retained_scores[0]))
     return count
 
 

@@ -1,7 +1,7 @@
 """Kernels over the compressed postings of `inverted_index.text_format`: decoding, BM25's counts and top k, and phrases.
 
 A term's rows are in a *packed* list, which a query decodes once, or in a *dense* one, which has a frequency byte for
-every row and is read in place. A dense term has both: its packed list holds the rows whose frequency exceeds a byte.
+every row and is read in place. A dense term also has a packed list, for the rows whose frequency exceeds a byte.
 
 BM25 runs term at a time over windows of rows, with MaxScore's pruning (Turtle, Flood 1995) for the dense lists: those
 that together add little to the k-th best score are read only for the candidates that the others leave. These float32
@@ -26,18 +26,25 @@ from elanus.index.compiled.postings import ROUNDING, TINY
 from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_with_phrase_numpy
 
 WINDOW: Final = 4096
-"""Rows per window; their sums fit the first-level cache."""
+"""The number of rows that are scored together. Their float32 sums fit the first-level cache."""
 DEFERRED_SHARE: Final = 0.6
-"""Dense lists are deferred while their upper bounds sum to less than this share of the k-th best score."""
+"""The share of the k-th best score below which the summed upper bounds of deferred dense lists must stay.
+
+A deferred list is read only at the candidate rows that the other lists leave.
+"""
 _UNLIMITED: Final = 1e300
-"""Kernels are compiled on the assumption that no value is infinite."""
+"""A stand-in for infinity, since kernels are compiled on the assumption that no value is infinite."""
 
 TermEntries: TypeAlias = npt.NDArray[Any]
 """Records of `text_format.ENTRY`."""
 
 
 class Bm25Options(NamedTuple):
-    """The `bm25.Saturation`, the range floor < score <= ceiling, and a factor on the terms' upper bounds."""
+    """The scoring options of a BM25 search.
+
+    `gain`, `base` and `slope` are the coefficients of `bm25.Saturation`. Hits have `floor` < score <= `ceiling`.
+    `bound_ratio` scales the terms' upper bounds; below 1, some top rows may be missed.
+    """
 
     gain: float
     base: float
@@ -51,7 +58,7 @@ class Bm25Options(NamedTuple):
 
 
 def _read_values(words: Uints32, first_bit: int, width: int, ordinals: Ints64) -> Ints64:
-    """Return some values of a bit-packed sequence."""
+    """Return the values at `ordinals` of a sequence that starts at `first_bit` and has `width` bits per value."""
     bits = first_bit + ordinals * width
     pairs: Ints64 = np.ndarray(len(words) - 1, "<i8", words, strides=words.strides)
     return np.asarray((pairs[bits >> 5] >> (bits & 31)) & ((1 << width) - 1))
@@ -65,7 +72,7 @@ def _read_value(words: Uints32, bit: int, width: int) -> int:
 
 
 def unpack_lists_numpy(words: Uints32, entries: TermEntries) -> tuple[Ints64, Ints32, Ints32]:
-    """NumPy fallback of `unpack_lists`."""
+    """Decode the packed posting lists of `entries` into (bounds, rows, frequencies). The fallback of `unpack_lists`."""
     bounds = np.zeros(len(entries) + 1, np.int64)
     np.cumsum(entries["packed_count"], out=bounds[1:])
     rows, counts = np.empty((2, bounds[-1]), np.int32)
@@ -79,7 +86,10 @@ def unpack_lists_numpy(words: Uints32, entries: TermEntries) -> tuple[Ints64, In
 
 @kernel(unpack_lists_numpy)
 def unpack_lists(words: Uints32, entries: TermEntries) -> tuple[Ints64, Ints32, Ints32]:
-    """Decode packed lists. Entry i has the ascending rows, and their frequencies, from bounds[i] to bounds[i + 1]."""
+    """Decode the packed posting lists of `entries`, and return (bounds, rows, frequencies).
+
+    Entry i owns the positions from bounds[i] to bounds[i + 1] of the other two arrays. Its rows ascend.
+    """
     bounds = np.zeros(len(entries) + 1, np.int64)
     for term in range(len(entries)):
         bounds[term + 1] = bounds[term] + entries[term]["packed_count"]
@@ -114,7 +124,7 @@ def _decode_term(words: Uints32, dense: Uints8, entries: TermEntries, term: int)
 
 
 def count_documents_numpy(words: Uints32, dense: Uints8, entries: TermEntries, keep: Uints8, listed: Ints64) -> Ints64:
-    """NumPy fallback of `count_documents`."""
+    """Count the selected rows that have each term. The NumPy fallback of `count_documents`."""
     bounds, packed_rows, _ = unpack_lists_numpy(words, entries)
     counts = np.diff(np.flatnonzero(keep.take(packed_rows)).searchsorted(bounds))
     for term in np.flatnonzero(entries["dense"] >= 0):
@@ -124,7 +134,7 @@ def count_documents_numpy(words: Uints32, dense: Uints8, entries: TermEntries, k
 
 @kernel(count_documents_numpy)
 def count_documents(words: Uints32, dense: Uints8, entries: TermEntries, keep: Uints8, listed: Ints64) -> Ints64:
-    """Return how many of the `listed` rows, which are those that are 1 in `keep`, have each term."""
+    """Count the selected rows that have each term. `keep` is their 0/1 mask, and `listed` has their row numbers."""
     counts = np.empty(len(entries), np.int64)
     for term in range(len(entries)):
         entry = entries[term]
@@ -165,7 +175,7 @@ def best_documents_numpy(
 
 
 def select_best(sums: Floats64, rows: Ints64, options: Bm25Options, k: int) -> tuple[Floats32, Ints64]:
-    """Round the sums of these rows to scores, and return the top k within the range, best first."""
+    """Round the `sums` of the given `rows` to float32, and return the top k within the options' range, best first."""
     scores = sums[rows].astype(np.float32)
     is_inside = (scores > options.floor) & (scores <= options.ceiling)
     rows, scores = rows[is_inside], scores[is_inside]
@@ -177,7 +187,11 @@ def select_best(sums: Floats64, rows: Ints64, options: Bm25Options, k: int) -> t
 
 
 class _Pass(NamedTuple):
-    """One term's pass over a window, in float32: its upper bound, the saturation, and what a candidate must exceed."""
+    """The float32 constants for adding one term to a window's sums.
+
+    `bound` is the most that the term adds to a score, `base` and `slope` are BM25's saturation, and a sum above
+    `threshold` makes its row a candidate.
+    """
 
     bound: np.float32
     base: np.float32
@@ -187,7 +201,10 @@ class _Pass(NamedTuple):
 
 @part
 def _add_dense(counts: Uints8, lengths: Floats32, pass_: _Pass, sums: Floats32, flags: Uints8) -> bool:
-    """Add a dense list's scores in one window, and flag the sums above the threshold. Return whether there is one."""
+    """Add a dense list's BM25 scores to a window's `sums`, and set `flags` where a sum exceeds the threshold.
+
+    Returns whether any flag was set.
+    """
     any_flag = False
     for offset in range(len(counts)):
         count = np.float32(counts[offset])
@@ -199,7 +216,10 @@ def _add_dense(counts: Uints8, lengths: Floats32, pass_: _Pass, sums: Floats32, 
 
 @part
 def _add_packed(rows: Ints32, counts: Ints32, lengths: Floats32, pass_: _Pass, sums: Floats32, flags: Uints8) -> bool:
-    """Like `_add_dense`, for the postings of one window. `lengths` are those of all rows."""
+    """Add decoded postings' BM25 scores to a window's `sums`, and set `flags` where a sum exceeds the threshold.
+
+    Returns whether any flag was set. `rows` must lie in one window. `lengths` has the token counts of all rows.
+    """
     any_flag = False
     for at in range(len(rows)):
         row, count = np.uint64(rows[at]), np.float32(counts[at])
@@ -235,7 +255,10 @@ def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
 
 @part
 def _defer_lightest(dense_numbers: Ints64, bounds: Floats64, is_deferred: Uints8, allowance: float) -> float:
-    """Defer more dense lists, lightest first, while their bounds fit the allowance. Return the sum of those."""
+    """Defer more dense lists, smallest bound first, while their bounds sum to less than `allowance`.
+
+    Return that sum.
+    """
     total = 0.0
     while True:
         lightest = -1
@@ -251,8 +274,11 @@ def _defer_lightest(dense_numbers: Ints64, bounds: Floats64, is_deferred: Uints8
 class _Lists(NamedTuple):
     """A query's postings. Term t has the packed postings `starts[t]:starts[t + 1]` of `rows` and `counts`.
 
-    The other arrays have one value for each term. `dense_numbers`: its row of `dense`, or -1. `bounds`: the most that
-    it adds to a score. `added`, `probed`: its cursors in the packed postings, for the sums and for the exact scores.
+    The other arrays have one value for each term:
+
+    - `dense_numbers`: the term's row of `dense`, or -1.
+    - `bounds`: the most that the term adds to a score.
+    - `added`, `probed`: the term's cursors in the packed postings, for the float32 sums and for the exact scores.
     """
 
     starts: Ints64
@@ -285,7 +311,10 @@ def _open_lists(words: Uints32, dense: Uints8, entries: TermEntries, weights: Fl
 def _accumulate(
     lists: _Lists, lengths: Floats32, options: Bm25Options, window: int, threshold: float, sums: Floats32, flags: Uints8
 ) -> bool:
-    """Sum a window's lists that are not deferred, and flag the sums above `threshold`. Return whether there is one."""
+    """Add up a window's BM25 scores in `sums`, and set `flags` where a sum exceeds `threshold`.
+
+    Deferred dense lists are left out. Returns whether any flag was set.
+    """
     stop = window + WINDOW
     base = np.float32(max(options.base, float(TINY)))  # `TINY` avoids 0 / 0.
     any_flag = False
@@ -305,7 +334,10 @@ def _accumulate(
 
 @part
 def _select_candidates(listed: Ints64, window: int, any_flag: bool, flags: Uints8, flagged: Ints64) -> Ints64:
-    """Return a window's `listed` rows if there is a list, and else its flagged rows, in the buffer `flagged`."""
+    """Return a window's candidate rows: its part of `listed`, or its flagged rows if `listed` is empty.
+
+    Flagged rows are written to the buffer `flagged`.
+    """
     if len(listed):
         return listed[np.searchsorted(listed, window) : np.searchsorted(listed, window + WINDOW)]
     return flagged[: _collect_flagged(flags, window, flagged) if any_flag else 0]
@@ -313,7 +345,7 @@ def _select_candidates(listed: Ints64, window: int, any_flag: bool, flags: Uints
 
 @part
 def _estimate_deferred(lists: _Lists, row: int, norm: float) -> float:
-    """Return what the deferred lists add to a row's sum."""
+    """Return what the deferred dense lists add to a row's score. `norm` is BM25's length term for the row."""
     total = 0.0
     for term in range(len(lists.bounds)):
         if lists.is_deferred[term]:
@@ -351,9 +383,9 @@ def best_documents(
     listed: Ints64,
     k: int,
 ) -> tuple[Floats32, Ints64]:
-    """Return the scores and rows of the top k, best first. The `weights` must be positive.
+    """Return the BM25 scores and the rows of the top k, best first. The terms' `weights` must be positive.
 
-    Only the rows that are 1 in `keep`, or only the ascending `listed` ones, may be hits; an empty array allows all.
+    Hits are restricted to the rows that are 1 in `keep`, or to the ascending `listed` rows. An empty array allows all.
     """
     lists = _open_lists(words, dense, entries, weights, options.gain)
     sums = np.zeros(WINDOW, np.float32)
@@ -363,19 +395,19 @@ def best_documents(
     best_rows = np.empty(k, np.int32)
     hit_count = 0
     cutoff = max(options.floor, 0.0)  # A hit must score more.
-    slack = 1.0 + (len(entries) + 16) * ROUNDING  # The most by which an exact score exceeds its float32 sum.
+    rounding_factor = 1.0 + (len(entries) + 16) * ROUNDING  # Bounds an exact score over its float32 sum.
     deferred_bound = 0.0
     for window in range(0, len(lengths), WINDOW):
         allowance = _UNLIMITED if len(listed) else DEFERRED_SHARE * cutoff - deferred_bound
         deferred_bound += _defer_lightest(lists.dense_numbers, lists.bounds, lists.is_deferred, allowance)
         deferred_max = deferred_bound * options.bound_ratio
-        any_flag = _accumulate(lists, lengths, options, window, cutoff / slack - deferred_max, sums, flags)
+        any_flag = _accumulate(lists, lengths, options, window, cutoff / rounding_factor - deferred_max, sums, flags)
         for row in _select_candidates(listed, window, any_flag, flags, flagged):
             estimate = np.float64(sums[row - window])
-            if (estimate + deferred_max) * slack <= cutoff or (len(keep) and not keep[row]):
+            if (estimate + deferred_max) * rounding_factor <= cutoff or (len(keep) and not keep[row]):
                 continue
             norm = options.base + options.slope * np.float64(lengths[row])
-            if (estimate + _estimate_deferred(lists, row, norm)) * slack <= cutoff:
+            if (estimate + _estimate_deferred(lists, row, norm)) * rounding_factor <= cutoff:
                 continue
             score = _score_exactly(lists, row, norm, options.gain)
             if cutoff < score <= options.ceiling:  # Rows ascend, so a later one loses a tie.
@@ -398,10 +430,12 @@ def mark_phrase_numpy(
     row_count = dense.shape[1]
     lists = [_decode_term(words, dense, entries, term) for term in range(len(entries))]
     has_all = np.bincount(np.concatenate([rows for rows, _ in lists]), minlength=row_count) == len(entries)
-    texts, positions = [], []
+    texts = []
+    positions = []
     for entry, (rows, counts) in zip(entries, lists, strict=True):
         is_common = has_all[rows]
-        ends, sizes = counts.cumsum(dtype=np.int64)[is_common], counts[is_common]
+        ends = counts.cumsum(dtype=np.int64)[is_common]
+        sizes = counts[is_common]
         ordinals = np.arange(sizes.sum()) + repeat_in_chunks(ends - sizes.cumsum(), sizes)
         texts.append(repeat_in_chunks(rows[is_common], sizes))
         positions.append(_read_values(words, int(entry["position_bit"]), int(entry["position_bits"]), ordinals))
@@ -412,7 +446,10 @@ def mark_phrase_numpy(
 
 @part
 def _locate_in_packed(rows: Ints32, counts: Ints32, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
-    """Add to each common row's `firsts` the list's occurrences before it, and to its `sizes` those in it."""
+    """Locate the positions of a packed list's term for each of the `common` rows.
+
+    Adds the term's occurrences in all earlier rows to `firsts`, and its occurrences in the row itself to `sizes`.
+    """
     cursor, total = 0, 0
     for at in range(len(common)):
         while cursor < len(rows) and rows[np.uint64(cursor)] < common[at]:
@@ -425,7 +462,10 @@ def _locate_in_packed(rows: Ints32, counts: Ints32, common: Ints32, firsts: Uint
 
 @part
 def _locate_in_dense(counts: Uints8, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
-    """Like `_locate_in_packed`, for a dense list."""
+    """Locate the positions of a dense list's term for each of the `common` rows. `counts` has every row's frequency.
+
+    Adds the term's occurrences in all earlier rows to `firsts`, and its occurrences in the row itself to `sizes`.
+    """
     begin, total = 0, 0
     for at in range(len(common)):
         for row in range(begin, common[at]):
@@ -465,7 +505,8 @@ def mark_phrase(
 ) -> Uints8:
     """Return 1 for each row with the phrase; see `text.matching.Phrase`.
 
-    `entries` are its distinct terms, rarest first. Its word i is entries[terms[i]], at the position offsets[i].
+    `entries` are the phrase's distinct terms, rarest first. Word i of the phrase is entries[terms[i]], and has the
+    position offsets[i] within the phrase.
     """
     starts, rows, counts = unpack_lists(words, entries)
     common = _intersect(dense, entries, starts, rows)

@@ -22,15 +22,21 @@ from elanus.index.contract import Rows
 from elanus.model.types import Metric
 
 K1: Final = "bm25_k1"
+"""The name of the search parameter for BM25's k1, the saturation of term frequencies."""
 B: Final = "bm25_b"
+"""The name of the search parameter for BM25's b, the weight of length normalization."""
 MEAN_LENGTH: Final = "bm25_avgdl"
-"""Names of search parameters."""
+"""The name of the search parameter for the collection's average document length, in tokens."""
 SATURATION_DEFAULTS: Final[Mapping[str, float]] = {K1: 1.2, B: 0.75}
-"""Defaults of the parameters that an index definition may set."""
+"""The defaults of BM25's k1 and b, which an index definition may override."""
 
 
 class Saturation(NamedTuple):
-    """BM25 saturation: frequency c in a document of length l adds weight * `gain` * c / (c + `base` + `slope` * l)."""
+    """The coefficients of BM25's term frequency saturation.
+
+    A term with frequency c in a document of length l adds weight * `gain` * c / (c + `base` + `slope` * l) to the
+    score.
+    """
 
     gain: float
     base: float
@@ -51,8 +57,10 @@ class Saturation(NamedTuple):
 
     def added(self, counts: npt.NDArray[np.float32], lengths: npt.NDArray[np.float32]) -> npt.NDArray[np.float64]:
         """Return the factor on a term's weight for each pair of frequency and document length."""
-        wide = counts.astype(np.float64)
-        return np.asarray(self.gain * wide / (wide + (self.base + self.slope * lengths.astype(np.float64))))
+        frequencies = counts.astype(np.float64)
+        return np.asarray(
+            self.gain * frequencies / (frequencies + (self.base + self.slope * lengths.astype(np.float64)))
+        )
 
 
 def term_weights(
@@ -62,8 +70,8 @@ def term_weights(
 
     `holder_counts` are the document frequencies among `row_count` documents.
     """
-    rarity = np.log1p((row_count - holder_counts + 0.5) / (holder_counts + 0.5))
-    return np.asarray(counts * rarity, np.float32)
+    idf = np.log1p((row_count - holder_counts + 0.5) / (holder_counts + 0.5))
+    return np.asarray(counts * idf, np.float32)
 
 
 @dataclass(frozen=True)
@@ -82,6 +90,6 @@ class Bm25Column:
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score the documents that contain at least one query term."""
         dimensions, weights = query_terms(query)
-        found = self.counts.holders(dimensions)
-        shares = self.saturation.added(found.weights, self.counts.lengths[found.rows])
-        return found.summed(shares * weights[found.positions], len(self.counts), rows)
+        postings = self.counts.holders(dimensions)
+        shares = self.saturation.added(postings.weights, self.counts.lengths[postings.rows])
+        return postings.summed(shares * weights[postings.positions], len(self.counts), rows)

@@ -3,6 +3,11 @@
 The append-only index takes new rows at once, but it is uncompressed, and a search reads all postings of its terms. So
 when it is full, or when the first build finds many rows, all rows become a base in the form of an index file, whose
 searches skip most postings.
+
+The *size* of a column is the number of its rows plus the number of their entries.
+
+Invariant: a version of the postings never changes, so searches need no lock. Only the newest version may be extended,
+and by one thread at a time.
 """
 
 from __future__ import annotations
@@ -18,14 +23,15 @@ from elanus.index.inverted_index.sparse_interim import PostingChunks, invert_col
 from elanus.model.types import Metric
 
 BASE_SIZE_MIN: Final = 1 << 18
-"""A column's *size* is the number of its rows and entries."""
+"""The fewest rows plus entries for which a build creates a base. A smaller column has only append-only postings."""
 CAPACITY_MIN: Final = 1 << 19
+"""The smallest capacity of the append-only postings, in rows plus entries."""
 CAPACITY_SHARE: Final = 0.25
-"""The capacity of the append-only index is this share of the base's size, and at least `CAPACITY_MIN`."""
+"""The capacity of the append-only postings, as a share of the rows plus entries of the base."""
 INLINE_SIZE_MAX: Final = 20_000
-"""The event loop may append this much."""
+"""The most rows plus entries that a read appends on the event loop."""
 BUILD_ENTRY_BYTES: Final = 32
-"""The peak memory of a base's build."""
+"""The peak memory of building a base, in bytes per row or entry."""
 
 
 def _measure(vectors: SparseVectors) -> int:
@@ -33,9 +39,10 @@ def _measure(vectors: SparseVectors) -> int:
 
 
 class GrowingHead(PostingChunks):
-    """An immutable version of the postings. Extend only the newest, and on one thread at a time.
+    """An immutable version of the postings of a growing sparse column's first rows: a `base`, then `appended` rows.
 
-    It covers a column of this `size`, and can be extended up to `size_max`.
+    `size` is the number of rows plus entries that it covers, and can grow up to `size_max`. Extend only the newest
+    version, and on one thread at a time.
     """
 
     def __init__(self, base: InvertedIndex[Any] | None, appended: GrowingPostings, size: int, size_max: int) -> None:
@@ -46,28 +53,30 @@ class GrowingHead(PostingChunks):
         self._size_max = size_max
 
     def can_extend(self, vectors: SparseVectors, metric: Metric) -> bool:
-        """Return whether `extended` can take all these rows, for searches by this metric."""
+        """Return whether these postings are for `metric`, and have the capacity to cover the whole column `vectors`."""
         return metric is self.metric and _measure(vectors) <= self._size_max
 
     def is_quick_to_extend(self, vectors: SparseVectors) -> bool:
-        """Return whether there are new rows, and the event loop may pass them to `extended`."""
+        """Return whether the column `vectors` has new rows, and few enough to append them on the event loop."""
         return self._size < _measure(vectors) <= min(self._size + INLINE_SIZE_MAX, self._size_max)
 
     def extended(self, vectors: SparseVectors) -> GrowingHead:
-        """Return the next version, which has all these rows."""
+        """Return the next version of the postings, which covers the whole column `vectors`."""
         appended = self.appended.extended(SparseVectors(vectors.values.slice(self.row_count)))
         return GrowingHead(self.base, appended, _measure(vectors), self._size_max)
 
     def limited_to(self, row_count: int) -> GrowingHead | None:
-        """Return the head for a read of this many rows, or None if the base has more."""
+        """Return the postings for a read of the first `row_count` rows, or None if the base alone has more rows."""
         if row_count >= self.row_count:
             return self
         appended_count = self.appended.row_count - (self.row_count - row_count)
-        return None if appended_count < 0 else GrowingHead(self.base, self.appended.prefix(appended_count), 0, 0)
+        if appended_count < 0:
+            return None
+        return GrowingHead(self.base, self.appended.prefix(appended_count), 0, 0)
 
 
 def estimate_build_bytes(vectors: SparseVectors, metric: Metric, before: object) -> int:
-    """Estimate the memory that `build_growing_head` needs."""
+    """Estimate the bytes needed to build postings for the column `vectors`, given its previous postings `before`."""
     if isinstance(before, GrowingHead) and before.can_extend(vectors, metric):
         return POSTING.itemsize * (_measure(vectors) - before._size)
     return BUILD_ENTRY_BYTES * _measure(vectors)
@@ -76,7 +85,7 @@ def estimate_build_bytes(vectors: SparseVectors, metric: Metric, before: object)
 def build_growing_head(
     vectors: SparseVectors, metric: Metric, params: Mapping[str, object], before: object
 ) -> GrowingHead:
-    """Return the head of all these rows, which extends the field's head `before` if it can."""
+    """Return postings for the whole column `vectors`, by extending its previous postings `before` if possible."""
     if isinstance(before, GrowingHead) and before.can_extend(vectors, metric):
         return before.extended(vectors)
     size = _measure(vectors)

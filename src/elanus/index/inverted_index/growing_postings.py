@@ -36,8 +36,11 @@ from elanus.index.inverted_index.posting_search import (
 from elanus.model.types import Metric
 
 APPENDED_AT_ONCE: Final = 1 << 16
+"""The most postings that one kernel call appends."""
 ROW_NS: Final = 0.5
+"""The cost of a search per row of the column, in nanoseconds."""
 POSTING_NS: Final = 4.0
+"""The cost of scoring one posting, in nanoseconds."""
 
 
 class QueryTerms(NamedTuple):
@@ -48,7 +51,7 @@ class QueryTerms(NamedTuple):
 
 
 class _Storage(NamedTuple):
-    """Lists that use their first `block_count` blocks, and for BM25 the rows' `lengths`."""
+    """Posting `lists` that occupy their first `block_count` blocks, and for BM25 each row's token count (`lengths`)."""
 
     lists: BlockLists
     block_count: int
@@ -70,7 +73,7 @@ def _append(lists: BlockLists, block_count: int, entries: Entries, first_row: in
 
 
 class GrowingPostings(InvertedIndex[QueryTerms]):
-    """The postings of consecutive rows. Searches are exact, whatever their parameters allow."""
+    """Append-only postings of consecutive rows. Searches are exact, even if their parameters allow approximation."""
 
     _sorts_hits = True
 
@@ -81,16 +84,17 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
 
     @classmethod
     def allocate(cls, metric: Metric, capacity: int) -> GrowingPostings:
-        """Return empty postings for this many rows and as many entries. Their memory is committed as they come."""
+        """Return empty postings for up to `capacity` rows and `capacity` entries. Memory is committed as it fills."""
         block_count = 1 + capacity // BLOCK + LIST_COUNT  # Block 0, the full ones, and one more for each list.
         newest, sizes = np.zeros((2, LIST_COUNT), np.int32)
         lists = BlockLists(np.empty((block_count, BLOCK), POSTING), np.empty(block_count, np.int32), newest, sizes)
         return cls(metric, 0, _Storage(lists, 1, np.empty(capacity, np.float32)))
 
     def extended(self, added: SparseVectors) -> GrowingPostings:
-        """Return the next version, which also has these rows."""
+        """Return the next version of the postings, with the `added` rows appended."""
         (blocks, previous, newest, sizes), block_count, lengths = self._storage
-        row_count, entries = self.row_count + len(added), added.read_entries()
+        row_count = self.row_count + len(added)
+        entries = added.read_entries()
         check(max(row_count, sizes.sum() + len(entries.weights)) <= len(lengths), "the postings are full")
         if self.metric is Metric.BM25:
             lengths[self.row_count : row_count] = added.lengths
@@ -99,7 +103,7 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
         return GrowingPostings(self.metric, row_count, _Storage(lists, block_count, lengths))
 
     def prefix(self, row_count: int) -> GrowingPostings:
-        """Return the postings of the first rows, for a read that started before the others came. Do not extend them."""
+        """Return a view of the first `row_count` rows, for a read that predates the later rows. Do not extend it."""
         return GrowingPostings(self.metric, row_count, self._storage)
 
     @property
@@ -121,7 +125,7 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
         return compiled_us if score_postings.is_ready else PLAIN_FACTOR * compiled_us
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimate a query with one posting for each row. `queries_cost_us` is more accurate."""
+        """Estimate the microseconds of a query that reads one posting per row. `queries_cost_us` is more accurate."""
         return CALL_US + (POSTING_NS + ROW_NS) * self.row_count / 1000
 
     def lists(self, dimensions: Dimensions, weights: Floats) -> QueryTerms:

@@ -31,9 +31,11 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
 CALL_US: Final = 100.0
+"""The fixed cost of one query, in microseconds. Measured on 100k rows of 128 hash values."""
 POSITION_US: Final = 5.0
+"""The cost of looking up one hash value of a query's signature, in microseconds."""
 ROW_NS: Final = 0.5
-"""Cost per query, per signature position and per row. Measured on 100k rows of 128 hash values."""
+"""The cost of a query per row of the index if it ranks all rows, in nanoseconds."""
 
 
 class SignatureIndex(ExactIndex):
@@ -83,7 +85,7 @@ class SignatureIndex(ExactIndex):
         return [rows[start:stop] for rows, start, stop in zip(self._rows, starts, stops, strict=True)]
 
     def _unlike(self, equal_counts: np.ndarray, k: int, alike: int, mask: RowMask | None) -> Rows:
-        """Return the first k rows that share no hash value with the query; they rank after the `alike` that do."""
+        """Return rows that share no hash value with the query, lowest first, to fill up the `alike` hits to k."""
         first = np.arange(min(k + alike, self.row_count)) if mask is None else mask.rows[: k + alike]
         return np.asarray(first[equal_counts[first] == 0])
 
@@ -102,13 +104,13 @@ def _passing(rows: Rows, mask: RowMask | None) -> Rows:
 def _sharing(postings: Sequence[Rows], band_count: int) -> Rows:
     """Return the rows that match the query in at least one whole band, in ascending order."""
     width = len(postings) // band_count
-    found = [np.empty(0, np.int64)]
+    matches = [np.empty(0, np.int64)]
     for start in range(0, len(postings), width):
         band = postings[start : start + width]
         if all(map(len, band)):
             combined = np.sort(np.concatenate(band))
-            found.append(combined[width - 1 :][combined[width - 1 :] == combined[: len(combined) - width + 1]])
-    return distinct(np.concatenate(found))
+            matches.append(combined[width - 1 :][combined[width - 1 :] == combined[: len(combined) - width + 1]])
+    return distinct(np.concatenate(matches))
 
 
 class MinHashLsh(Declaration):
@@ -140,7 +142,8 @@ class MinHashLsh(Declaration):
         values = np.ascontiguousarray(vectors, np.uint8)
         bits = int(resolved.params[BITS.name])
         by_position = numbers_of(values, bits).T
-        numbers, rows = np.empty(by_position.shape, by_position.dtype), np.empty(by_position.shape, np.int32)
+        numbers = np.empty(by_position.shape, by_position.dtype)
+        rows = np.empty(by_position.shape, np.int32)
 
         def sort(positions: range) -> None:
             for position in positions:

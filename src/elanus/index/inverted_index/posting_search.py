@@ -1,4 +1,8 @@
-"""What the searches of `sparse_index`, `text_postings` and `growing_postings` have in common."""
+"""The base class and scoring parameters of the inverted indexes `sparse_index`, `text_postings` and `growing_postings`.
+
+A search looks up each query's posting lists, takes the best rows from them, and sorts and pads the hits. A subclass
+supplies the lookup (`lists`), its cost, and the top k (`best`).
+"""
 
 from __future__ import annotations
 
@@ -21,11 +25,11 @@ from elanus.model.types import Metric
 L = TypeVar("L")
 
 CANDIDATES_FACTOR: Final = 10
-"""Candidates per requested row when some query terms are excluded from candidate selection."""
+"""The candidates per requested row if `drop_ratio_search` excludes some query terms from candidate selection."""
 CALL_US: Final = 60.0
-"""The fixed cost of a query."""
+"""The fixed cost of one query, in microseconds."""
 PLAIN_FACTOR: Final = 8
-"""The slowdown of a kernel's NumPy fallback."""
+"""The factor by which a kernel's NumPy fallback is slower than the compiled kernel."""
 _UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
 _ALL_PASS: Final = np.empty(0, np.uint8)
 _ALL_PASS.flags.writeable = False
@@ -62,10 +66,10 @@ class SparseScoringParams(NamedTuple):
 
 
 class VisibleCounts(NamedTuple):
-    """The statistics of the rows in `mask` (None: all), whose complement is `hidden`.
+    """The cached BM25 statistics of the rows in `mask` (None: all), whose complement is `hidden`.
 
-    `frequencies` has the document frequency of the dimensions that queries have needed so far. `token_count` is None
-    until the first of them.
+    `frequencies` has the document frequency of each dimension that queries have needed so far. `token_count` is None
+    until the first query.
     """
 
     mask: RowMask | None
@@ -75,7 +79,10 @@ class VisibleCounts(NamedTuple):
 
 
 class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
-    """Posting lists by dimension. `L` is a query's lists. `visible` is a cache that `term_statistics` owns."""
+    """The base class of indexes with a posting list per dimension.
+
+    `L` is the type of one query's looked-up lists. `visible` is a cache that `term_statistics` owns.
+    """
 
     _sorts_hits = False
     """Whether `best` returns the best row first."""
@@ -93,7 +100,7 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
 
     @property
     def term_count(self) -> int:
-        """The number of lists."""
+        """The number of posting lists."""
         return self._term_count
 
     @property
@@ -114,11 +121,14 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         raise NotImplementedError
 
     def count_among(self, positions: Rows, rows: RowMask) -> Rows:
-        """Return the document frequency, within these rows, of the dimension at each position."""
+        """Count the selected `rows` that have each dimension.
+
+        `positions` are the dimensions' positions in the index.
+        """
         raise NotImplementedError
 
     def count_without(self, dimensions: Dimensions, hidden: RowMask | None) -> Rows:
-        """Return each dimension's document frequency outside these rows, by default from the two methods above."""
+        """Return each dimension's document frequency among the rows that are not in `hidden` (None: all rows)."""
         positions, counts = self.holders(dimensions)
         if hidden is not None:
             occurs = positions >= 0
@@ -130,11 +140,11 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         raise NotImplementedError
 
     def lists_cost_us(self, lists: L, mask: RowMask | None) -> float:
-        """Estimate the microseconds that `best` takes on one core."""
+        """Estimate the microseconds that finding the best rows in one query's posting `lists` takes on one core."""
         raise NotImplementedError
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimate a typical query. `queries_cost_us` is more accurate."""
+        """Estimate the microseconds of a typical query. `queries_cost_us` is more accurate."""
         raise NotImplementedError
 
     def best(self, lists: L, k: int, mask: RowMask | None, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
@@ -142,10 +152,10 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         raise NotImplementedError
 
     def _prepare(self, queries: Sequence[L]) -> None:
-        """Verify the lists of several queries, so that they are fetched together."""
+        """Verify the posting lists of several queries at once, so that their parts of the file are fetched together."""
 
     def _rank(self, scores: Floats, rows: Rows, k: int) -> BestRows:
-        """Sort and pad the result of `best`."""
+        """Return one query's hits sorted best first, and padded to k."""
         if not self._sorts_hits:
             return best_of(scores, rows, k, self.metric)
         if len(rows) == k:
@@ -171,7 +181,7 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         )
 
     def find_lists(self, packed: np.ndarray) -> L:
-        """Look up a query's lists. The last result is cached, because a search is costed before it runs."""
+        """Look up a packed query's posting lists. The last result is cached, as a search is costed before it runs."""
         key = packed.tobytes()
         last = self._last
         if last is None or last[0] != key:
@@ -187,12 +197,14 @@ def read_number(params: SearchParams, name: str, default: float) -> float:
 
 
 def _read_bound(params: SearchParams, name: str, default: float) -> float:
-    """Return one end of the range, rounded like a score."""
-    return float(np.float32(read_number(params, name, default))) if name in params else default
+    """Return a bound of a range search, rounded to float32 like a score, or `default` if it is not set."""
+    if name in params:
+        return float(np.float32(read_number(params, name, default)))
+    return default
 
 
 def view_passing(mask: RowMask | None) -> np.ndarray:
-    """Return the mask as the kernels take it: read-only bytes, and none if all rows pass."""
+    """Return a row mask as the kernels take it: read-only 0/1 bytes, or an empty array if all rows pass."""
     if mask is None:
         return _ALL_PASS
     passing = mask.keep.view(np.uint8)

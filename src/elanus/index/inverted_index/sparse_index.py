@@ -6,7 +6,7 @@ float32, and the entries of `block_maxima` float32 from blocks[i] on. A dimensio
 `dense` int32 (d,) holds its number, or -1. It also has `codes` uint8 (dense, n), `steps` float32 (dense,) and `splits`
 int32 (dense, windows + 1), described in `compiled.postings`. For BM25, `weights` are each posting's contribution at the
 column's own average document length, `counts` float32 are the term frequencies, and `lengths` float32 (n,) are the
-document lengths. Only segments of a format before 4 get such a file for BM25; the others get one of `text_format`.
+document lengths. For BM25, only segments of a format before 4 get such a file; later ones use `text_format`.
 
 Every `inverted_index_algo` returns the same rows and scores as a plain dot product: TAAT_NAIVE scores all postings, and
 all others skip rows that cannot reach the top k. As in Milvus, two parameters trade recall for speed.
@@ -68,15 +68,19 @@ ALGORITHMS: Final = (
     "BLOCK_MAX_MAXSCORE",
 )
 DENSE_SHARE: Final = 1 / 12
-"""The fraction of rows from which a dimension is dense. Its codes are then at most 1.5 times its postings' size."""
+"""The smallest share of the rows in which a dimension must occur to be dense.
+
+Its one-byte codes then take at most 1.5 times the size of its postings.
+"""
 
 WINDOW_TERM_NS: Final = 4.0
+"""The cost of a search per query term and 1000 rows of the column, in nanoseconds."""
 POSTING_NS: Final = 1.5
+"""The cost of scoring one posting, in nanoseconds."""
 CODE_NS: Final = 0.12
+"""The cost of a dense term per row of the column, in nanoseconds."""
 LOOKED_UP_NS: Final = 60.0
-"""The cost model, in order: per column row and 1000 terms; per posting; per column row of a dense term; and per row and
-term of a direct lookup.
-"""
+"""The cost of looking up one row in one term's posting list, in nanoseconds."""
 
 
 class TermLists(NamedTuple):
@@ -129,11 +133,11 @@ class PostingsIndex(InvertedIndex[TermLists]):
         return int(self._lists.lengths.sum(dtype=np.float64))
 
     def holders(self, dimensions: Dimensions) -> tuple[Rows, Rows]:
-        at, is_known = self._positions_of(dimensions)
-        counts = self._starts.take(at + 1, mode="clip") - self._starts[at]
-        if is_known.all():
-            return at, counts
-        return np.where(is_known, at, -1), np.where(is_known, counts, 0)
+        positions, is_present = self._positions_of(dimensions)
+        counts = self._starts.take(positions + 1, mode="clip") - self._starts[positions]
+        if is_present.all():
+            return positions, counts
+        return np.where(is_present, positions, -1), np.where(is_present, counts, 0)
 
     def count_among(self, positions: Rows, rows: RowMask) -> Rows:
         counts = np.empty(len(positions), np.int64)
@@ -147,13 +151,13 @@ class PostingsIndex(InvertedIndex[TermLists]):
 
     def _positions_of(self, dimensions: Dimensions) -> tuple[Rows, Bools]:
         """Return each dimension's insertion position in the index, and whether it is present."""
-        at = self._dimensions.searchsorted(dimensions)
+        positions = self._dimensions.searchsorted(dimensions)
         if not self.term_count:
-            return at, np.zeros(len(at), np.bool_)
-        return at, self._dimensions.take(at, mode="clip") == dimensions
+            return positions, np.zeros(len(positions), np.bool_)
+        return positions, self._dimensions.take(positions, mode="clip") == dimensions
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimate a query of ten terms with average list length. `queries_cost_us` is more accurate."""
+        """Estimate the microseconds of a query of ten average terms. `queries_cost_us` is more accurate."""
         retained = 1 - read_number(params, "drop_ratio_search", 0.0)
         return CALL_US + retained * 10 * len(self._lists.rows) / max(1, len(self._dimensions)) * POSTING_NS / 1000
 
@@ -162,17 +166,21 @@ class PostingsIndex(InvertedIndex[TermLists]):
         return compiled_us if best_rows.is_ready else PLAIN_FACTOR * compiled_us
 
     def _rows_ns(self, lists: TermLists, mask: RowMask | None) -> float:
-        return float("inf") if mask is None else mask.count * len(lists.weights) * LOOKED_UP_NS
+        if mask is None:
+            return float("inf")
+        return mask.count * len(lists.weights) * LOOKED_UP_NS
 
     def lists(self, dimensions: Dimensions, weights: Floats) -> TermLists:
-        at, is_known = self._positions_of(dimensions)
-        if not is_known.all():
-            at, weights = at[is_known], weights[is_known]
-        query_weights, dense = weights.astype(np.float64), self._dense[at].astype(np.int64)
+        positions, is_present = self._positions_of(dimensions)
+        if not is_present.all():
+            positions = positions[is_present]
+            weights = weights[is_present]
+        query_weights = weights.astype(np.float64)
+        dense = self._dense[positions].astype(np.int64)
         return TermLists(
-            self._starts[at],
-            self._starts[at + 1],
-            self._blocks[at],
+            self._starts[positions],
+            self._starts[positions + 1],
+            self._blocks[positions],
             dense,
             self._steps[dense] * query_weights,
             query_weights,
@@ -181,13 +189,13 @@ class PostingsIndex(InvertedIndex[TermLists]):
     def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
         if not len(lists.weights) or (mask is not None and not mask.count):
             return np.empty(0, np.float32), np.empty(0, np.int64)
-        dropped = int(scoring.dropped_share * len(lists.weights))
-        heavy = lists.only(mark_heaviest(lists.weights, dropped)) if dropped else lists
-        if len(heavy.weights) < len(lists.weights):
+        dropped_count = int(scoring.dropped_share * len(lists.weights))
+        heavy_lists = lists.only(mark_heaviest(lists.weights, dropped_count)) if dropped_count else lists
+        if len(heavy_lists.weights) < len(lists.weights):
             options = PostingSearchOptions(
                 min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, view_passing(mask)
             )
-            return self._best_among(lists, np.sort(self._run_max_score(heavy, options, scoring)[1]), k, scoring)
+            return self._best_among(lists, np.sort(self._run_max_score(heavy_lists, options, scoring)[1]), k, scoring)
         if mask is not None and self._rows_ns(lists, mask) < lists.cost_ns(self.row_count):
             return self._best_among(lists, mask.rows, k, scoring)
         options = PostingSearchOptions(min(k, self.row_count), scoring.floor, scoring.ceiling, view_passing(mask))
@@ -196,11 +204,13 @@ class PostingsIndex(InvertedIndex[TermLists]):
     def _run_max_score(
         self, lists: TermLists, options: PostingSearchOptions, scoring: SparseScoringParams
     ) -> tuple[Floats, Rows]:
-        """Run the MaxScore kernel with upper bounds for each term.
+        """Run the MaxScore kernel over the terms' `lists`, and return the scores and rows of the top k, unordered.
 
-        A document's BM25 score grows with the average document length, but by at most the ratio of the averages.
+        The stored BM25 bounds assume the file's average document length. A score grows with the average length, but by
+        at most the ratio of the averages, so the bounds are scaled by that ratio.
         """
-        bounds, prunes = lists, self._prunes
+        bounds = lists
+        prunes = self._prunes
         if self.metric is Metric.BM25:
             prunes = prunes and scoring.shape == self._shape
             growth = scoring.mean_length / self._mean_length
@@ -213,18 +223,20 @@ class PostingsIndex(InvertedIndex[TermLists]):
 
     def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
         """Score the given ascending rows on all terms and return the top k."""
-        lists, sums, touched = self._lists, np.zeros(len(rows)), np.zeros(len(rows), np.bool_)
+        lists = self._lists
+        sums = np.zeros(len(rows))
+        touched = np.zeros(len(rows), np.bool_)
         narrow_rows = rows.astype(lists.rows.dtype)  # Otherwise NumPy widens each whole posting list.
         for start, stop, weight in zip(query.starts, query.stops, query.weights, strict=True):
-            own = lists.rows[start:stop]
-            at = np.minimum(own.searchsorted(narrow_rows), len(own) - 1)
-            met = np.flatnonzero(own[at] == narrow_rows)
-            positions = start + at[met]
+            term_rows = lists.rows[start:stop]
+            at = np.minimum(term_rows.searchsorted(narrow_rows), len(term_rows) - 1)
+            hits = np.flatnonzero(term_rows[at] == narrow_rows)
+            positions = start + at[hits]
             if self.metric is Metric.BM25:
-                sums[met] += scoring.saturation.added(lists.counts[positions], lists.lengths[rows[met]]) * weight
+                sums[hits] += scoring.saturation.added(lists.counts[positions], lists.lengths[rows[hits]]) * weight
             else:
-                sums[met] += lists.weights[positions] * weight
-            touched[met] = True
+                sums[hits] += lists.weights[positions] * weight
+            touched[hits] = True
         scores = sums.astype(np.float32)
         chosen = np.flatnonzero(touched & (scores > scoring.floor) & (scores <= scoring.ceiling))
         if len(chosen) <= k:
@@ -235,11 +247,9 @@ class PostingsIndex(InvertedIndex[TermLists]):
 
 def as_scored(vectors: ScoredVectors, metric: Metric, params: SearchParams) -> ScoredVectors:
     """Return the column wrapped for BM25 scoring if the metric requires it."""
-    return (
-        Bm25Column(vectors, Saturation.of(params))
-        if isinstance(vectors, SparseVectors) and metric is Metric.BM25
-        else vectors
-    )
+    if isinstance(vectors, SparseVectors) and metric is Metric.BM25:
+        return Bm25Column(vectors, Saturation.of(params))
+    return vectors
 
 
 _SECTIONS: Final = (
@@ -265,15 +275,16 @@ def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str,
     weights = counts = entries.weights[order]
     if saturation is not None:
         weights = saturation.added(counts, column.lengths[rows[order]]).astype(np.float32)
-    maxima = (
-        np.maximum.reduceat(weights, repeat_in_chunks(starts[:-1], block_counts) + within * BLOCK)
-        if len(weights)
-        else weights
-    )
+    if len(weights):
+        maxima = np.maximum.reduceat(weights, repeat_in_chunks(starts[:-1], block_counts) + within * BLOCK)
+    else:
+        maxima = weights
     rows = rows[order]
     sections = (ordered[first], starts, blocks, rows, weights, maxima, *_dense(starts, rows, weights, len(column)))
-    found = dict(zip(_SECTIONS, sections, strict=True))
-    return found if saturation is None else found | dict(zip(_TEXT_SECTIONS, (counts, column.lengths), strict=True))
+    named_sections = dict(zip(_SECTIONS, sections, strict=True))
+    if saturation is None:
+        return named_sections
+    return named_sections | dict(zip(_TEXT_SECTIONS, (counts, column.lengths), strict=True))
 
 
 def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> tuple[np.ndarray, ...]:
@@ -282,17 +293,18 @@ def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> t
     is_dense = counts >= max(1.0, DENSE_SHARE * row_count)
     if len(weights) and weights.min() < 0:
         is_dense[:] = False
-    chosen = np.flatnonzero(is_dense)
+    dense_terms = np.flatnonzero(is_dense)
     numbers = np.where(is_dense, np.cumsum(is_dense) - 1, -1).astype(np.int32)
-    steps = np.empty(len(chosen), np.float32)
-    codes = np.zeros((len(chosen), row_count), np.uint8)
+    steps = np.empty(len(dense_terms), np.float32)
+    codes = np.zeros((len(dense_terms), row_count), np.uint8)
     windows = np.arange(0, row_count + WINDOW, WINDOW)
-    splits = np.empty((len(chosen), len(windows)), np.int32)
-    for position, one in enumerate(chosen):
-        own, its = rows[starts[one] : starts[one + 1]], weights[starts[one] : starts[one + 1]]
-        steps[position] = np.nextafter(its.max() / np.float32(CODE_MAX), np.float32(np.inf))
-        codes[position, own] = np.clip(np.ceil(its / steps[position]), 1, CODE_MAX)
-        splits[position] = np.searchsorted(own, windows)
+    splits = np.empty((len(dense_terms), len(windows)), np.int32)
+    for position, term in enumerate(dense_terms):
+        term_rows = rows[starts[term] : starts[term + 1]]
+        term_weights = weights[starts[term] : starts[term + 1]]
+        steps[position] = np.nextafter(term_weights.max() / np.float32(CODE_MAX), np.float32(np.inf))
+        codes[position, term_rows] = np.clip(np.ceil(term_weights / steps[position]), 1, CODE_MAX)
+        splits[position] = np.searchsorted(term_rows, windows)
     return numbers, steps, codes, splits
 
 
@@ -327,7 +339,7 @@ class SparseInverted(Declaration):
         return self.resolve_for(Metric(params["metric_type"]), params)
 
     def resolve_for(self, metric: Metric, params: Mapping[str, str]) -> ResolvedIndex:
-        """Resolve like `resolve`, for a given metric."""
+        """Resolve the algorithm and, if `metric` is BM25, the parameters k1 and b."""
         provided = self.built(params)
         built: dict[str, Setting] = {"inverted_index_algo": self.algorithm or provided["inverted_index_algo"]}
         if metric is Metric.BM25:
@@ -336,10 +348,14 @@ class SparseInverted(Declaration):
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Sort all postings on one core, which takes about a second per ten million entries."""
-        column, params = SparseVectors(vectors), dict(resolved.params)
+        column = SparseVectors(vectors)
+        params = dict(resolved.params)
         saturation = None
         if resolved.metric is Metric.BM25:
-            params[MEAN_LENGTH] = max(1.0, float(column.lengths.mean(dtype=np.float64))) if len(column) else 1.0
+            if len(column):
+                params[MEAN_LENGTH] = max(1.0, float(column.lengths.mean(dtype=np.float64)))
+            else:
+                params[MEAN_LENGTH] = 1.0
             saturation = Saturation.of(params)
         sections = _postings(column, saturation)
         params["is_negative"] = bool((sections["weights"] < 0).any())
@@ -351,7 +367,7 @@ class SparseInverted(Declaration):
         return TextPostings(data) if is_compressed(data) else PostingsIndex(data)
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
-        """Implement `contract.BlockIndexType`, for compressed postings."""
+        """Open a file of compressed postings whose `blocks` are verified as reads need them (`BlockIndexType`)."""
         return TextPostings(data, blocks)
 
 

@@ -28,9 +28,9 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 SCAN_US_MIN: Final = 1000.0
-"""A column gets postings once it takes this long to scan."""
+"""The time of one scan from which a column gets postings, in microseconds."""
 TAIL_SCAN_SHARE: Final = 0.2
-"""After that, a build inverts the tail once its scan takes this fraction of `SCAN_US_MIN`."""
+"""The time to scan the rows without postings, as a share of `SCAN_US_MIN`, from which the postings are extended."""
 
 
 class PostingChunks:
@@ -53,32 +53,37 @@ def _as_chunks(head: SparseHead) -> PostingChunks:
 
 
 def invert_column(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex | TextPostings:
-    """Return immutable postings of these rows, in the form of an index file."""
+    """Return immutable postings of the column `vectors`, in the form of an index file.
+
+    BM25 gets compressed postings.
+    """
     if metric is Metric.BM25:
         return TextPostings(memoryview(b"".join(encode_term_vectors(SparseInverted.name, vectors))))
     return build_postings(vectors, metric, params)
 
 
 def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex:
-    """Build in-memory postings for these rows. `params` holds the BM25 parameters, if any."""
+    """Build uncompressed postings of the column `vectors` in memory. `params` holds the BM25 parameters, if any."""
     kind = SparseInverted()
-    provided = {name: str(params[name]) for name in (one.name for one in kind.build_parameters) if name in params}
+    provided = {
+        name: str(params[name]) for name in (parameter.name for parameter in kind.build_parameters) if name in params
+    }
     resolved: ResolvedIndex = kind.resolve_for(metric, provided)
     return PostingsIndex(memoryview(b"".join(kind.build(resolved, vectors.values, 1))))
 
 
 def is_worth_postings(vectors: SparseVectors, head: SparseHead | None, metric: Metric) -> bool:
-    """Return whether to extend `head` to all these rows."""
-    known = 0 if head is None or head.metric is not metric else head.row_count
-    tail = len(vectors) - known
-    if tail < 1:
+    """Return whether the rows that the postings `head` (None: no postings) lack are slow enough to scan for a build."""
+    head_rows = 0 if head is None or head.metric is not metric else head.row_count
+    tail_rows = len(vectors) - head_rows
+    if tail_rows < 1:
         return False
-    scan_us = vectors.cost_us(np.empty(1)) * tail / len(vectors)
-    return scan_us >= SCAN_US_MIN * (TAIL_SCAN_SHARE if known else 1)
+    scan_us = vectors.cost_us(np.empty(1)) * tail_rows / len(vectors)
+    return scan_us >= SCAN_US_MIN * (TAIL_SCAN_SHARE if head_rows else 1)
 
 
 class SparsePart(NamedTuple):
-    """A column's rows from `start` on: a chunk with its postings, or the tail."""
+    """A run of a column's rows from `start` on, with its `postings`, or with None if the rows must be scanned."""
 
     start: int
     vectors: SparseVectors
@@ -91,8 +96,8 @@ _MaskedParts: TypeAlias = list[tuple[SparsePart, RowMask | None]]
 def _slice_mask(mask: RowMask | None, part: SparsePart) -> RowMask | None:
     if mask is None:
         return None
-    own = RowMask.of(mask.keep[part.start : part.start + len(part.vectors)])
-    return None if own.count == own.row_count else own
+    part_mask = RowMask.of(mask.keep[part.start : part.start + len(part.vectors)])
+    return None if part_mask.count == part_mask.row_count else part_mask
 
 
 class SparseInterim(ExactIndex, PlanningIndex):
@@ -113,7 +118,7 @@ class SparseInterim(ExactIndex, PlanningIndex):
 
     @cached_property
     def tail(self) -> SparseVectors:
-        """The rows that are not in the head."""
+        """The column's last rows, which have no postings yet."""
         return SparseVectors(self.vectors.values[self.head.row_count :])
 
     @cached_property
@@ -126,9 +131,10 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return parts
 
     def split(self, mask: RowMask | None) -> _MaskedParts:
-        """Return each chunk, and the tail unless it is empty, with its part of the mask, or None if all its rows pass.
+        """Return the column's chunks and its non-empty tail, each with its slice of `mask` (None if all its rows pass).
 
-        The last result is cached: a BM25 search needs it for its statistics and its scores, and so does the next.
+        The last result is cached: a BM25 search needs it for its statistics and for its scores, and so does the next
+        search.
         """
         last = self._last_split
         if last is None or last[0] is not mask:
@@ -140,7 +146,8 @@ class SparseInterim(ExactIndex, PlanningIndex):
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the chunks and the tail, and merge the results."""
-        parts, scoring = self.split(mask), SparseScoringParams.of(params, self.metric)
+        parts = self.split(mask)
+        scoring = SparseScoringParams.of(params, self.metric)
         if len(queries) == 1:
             return self._search_one(queries[0], k, parts, scoring)
         hits = [empty_best_rows(0, k, self.metric), *(self._search_one(query, k, parts, scoring) for query in queries)]
@@ -148,7 +155,8 @@ class SparseInterim(ExactIndex, PlanningIndex):
 
     def _search_one(self, query: np.ndarray, k: int, parts: _MaskedParts, scoring: SparseScoringParams) -> BestRows:
         """Search the parts in row order. A later row must beat the k-th best so far, since it loses a tie."""
-        all_scores, all_rows = [], []
+        all_scores = []
+        all_rows = []
         for part, mask in parts:
             if part.postings is None:
                 scores, rows = self._scan(part.vectors, query, mask, scoring)
@@ -163,7 +171,7 @@ class SparseInterim(ExactIndex, PlanningIndex):
     def _scan(
         self, vectors: SparseVectors, query: np.ndarray, mask: RowMask | None, scoring: SparseScoringParams
     ) -> tuple[Floats, Rows]:
-        """Return the scores and rows of all hits within the range."""
+        """Scan `vectors` for one query, and return the scores and rows of all hits within the search's score range."""
         column = Bm25Column(vectors, scoring.saturation) if self.metric is Metric.BM25 else vectors
         rows, scores = column.scored(query, self.metric, None if mask is None else mask.rows)
         is_hit = scores <= scoring.ceiling
@@ -172,10 +180,10 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return scores[is_hit], rows[is_hit]
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimate a typical query. `queries_cost_us` is more accurate."""
+        """Estimate the microseconds of a typical query. `queries_cost_us` is more accurate."""
         return sum(chunk.cost_us(k, params) for chunk in self._chunks.chunks) + scored_cost_us(self.tail, np.empty(1))
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        """Estimate the cost, ignoring the mask to avoid splitting it."""
+        """Estimate the microseconds of the queries. The mask is ignored, since splitting it would take time."""
         chunks_us = sum(chunk.queries_cost_us(queries, None) for chunk in self._chunks.chunks)
         return chunks_us + scored_cost_us(self.tail, queries)

@@ -1,8 +1,8 @@
 """Exact BM25 statistics (document frequencies and lengths) over the rows visible to a search.
 
 With postings, a term's document frequency is its list's length minus the hidden rows in it: those deleted, or newer
-than the read timestamp. They are counted in the list when a query has the term, and again only after the visible set
-has changed. So the term vectors are not read. Without postings the column is scanned.
+than the read timestamp. The hidden rows in a list are counted when a query first has the term, and again only after
+the set of visible rows has changed. So the term vectors are not read. Without postings the column is scanned.
 """
 
 from __future__ import annotations
@@ -19,26 +19,31 @@ from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.model.reads import TermStatistics
 
 ROW_US: Final = 0.0005
+"""The cost of comparing one row's visibility with the cached mask, in microseconds."""
 HIDDEN_ROW_US: Final = 0.005
-"""Cost of comparing one row's visibility with the cached mask, and of looking up a query's terms in a hidden row."""
+"""The cost of looking up a query's terms in one hidden row, in microseconds."""
 COUNTING_SHARE: Final = 0.3
-"""Counting growing postings costs this share of scoring them."""
+"""The cost of counting a growing column's postings, as a share of the cost of scoring them."""
 CACHED_TERMS_MIN: Final = 256
+"""The number of terms whose document frequencies even the smallest index may cache."""
 ROWS_PER_CACHED_TERM: Final = 16
-"""An index caches the frequencies of `CACHED_TERMS_MIN` terms, and of one more for this many rows."""
+"""The number of an index's rows for which it may cache the document frequency of one more term."""
 _NO_TERMS: Final[Dimensions] = np.empty(0, np.uint32)
 
 
 def statistics_cost_us(
     index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None, terms: Dimensions = _NO_TERMS
 ) -> float:
-    """Estimate the microseconds that `term_statistics` takes."""
+    """Estimate the microseconds of computing the BM25 statistics of `terms` over the rows in `mask`."""
     if isinstance(index, SparseInterim):
         parts = index.split(mask)
         return sum(statistics_cost_us(part.postings, part.vectors, visible, terms) for part, visible in parts)
     if not isinstance(index, InvertedIndex):
         return texts.cost_us(np.empty(1))
-    mask_us = 0.0 if mask is None else ROW_US * index.row_count + HIDDEN_ROW_US * (index.row_count - mask.count)
+    if mask is None:
+        mask_us = 0.0
+    else:
+        mask_us = ROW_US * index.row_count + HIDDEN_ROW_US * (index.row_count - mask.count)
     return mask_us + (COUNTING_SHARE * index.estimate_scoring_us(terms) if isinstance(index, GrowingPostings) else 0.0)
 
 
@@ -64,16 +69,20 @@ def term_statistics(
 
 
 def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> TermStatistics:
-    found, lengths, positions = texts.holders(terms), texts.lengths, None
+    postings = texts.holders(terms)
+    lengths = texts.lengths
+    positions = None
     if mask is not None:
-        positions, lengths = found.positions[mask.keep[found.rows]], lengths[mask.keep]
-    document_counts = np.bincount(found.positions if positions is None else positions, minlength=len(terms))
+        positions = postings.positions[mask.keep[postings.rows]]
+        lengths = lengths[mask.keep]
+    document_counts = np.bincount(postings.positions if positions is None else positions, minlength=len(terms))
     return TermStatistics(len(lengths), int(lengths.sum(dtype=np.float64)), document_counts)
 
 
 def _by_postings(index: InvertedIndex[Any], terms: Dimensions, mask: RowMask | None) -> TermStatistics:
     visible = _find_counts(index, mask)
-    frequencies, dimensions = visible.frequencies, terms.tolist()
+    frequencies = visible.frequencies
+    dimensions = terms.tolist()
     if uncounted := [dimension for dimension in dimensions if dimension not in frequencies]:
         counts = index.count_without(np.array(uncounted, np.uint32), visible.hidden)
         frequencies.update(zip(uncounted, counts.tolist(), strict=True))
@@ -87,7 +96,7 @@ def _by_postings(index: InvertedIndex[Any], terms: Dimensions, mask: RowMask | N
 
 
 def _find_counts(index: InvertedIndex[Any], mask: RowMask | None) -> VisibleCounts:
-    """Return the cached counts if they are of exactly these rows, and otherwise new ones."""
+    """Return the index's cached statistics if they cover exactly the rows in `mask`, and otherwise empty ones."""
     cached = index.visible
     if cached is not None and _are_same_rows(cached.mask, mask):
         return cached

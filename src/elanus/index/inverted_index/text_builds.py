@@ -1,9 +1,10 @@
 """Decides which of a segment's indexes get compressed postings (`text_format`), and which two share one file.
 
-The BM25 index of a text with `enable_match` is built from the text, with positions, so the segment needs no file for
-its match index. If the BM25 index is dropped, fails, or has the terms of an earlier analyzer, that file is built.
+If a text field has `enable_match`, its BM25 index is built from the text, with positions, and also serves as the
+field's match index. The match index gets a file of its own only if the BM25 index is dropped, fails, or has the terms
+of an earlier analyzer.
 
-A merge takes the terms and positions of its rows from the postings of its inputs, if today's analyzer has made those.
+A merge takes the terms and positions of its rows from the postings of its inputs, if the current analyzer built them.
 Rows are matched by their text, which needs no record of the merge. Terms that no remaining row has are left out.
 """
 
@@ -39,7 +40,10 @@ from elanus.text.hashing import hash_terms
 from elanus.text.positions import Occurrences
 
 INPUT_RATIO_MAX: Final = 1.5
-"""With more input rows for each of its own, as after a split, a segment analyzes its texts: that takes less memory."""
+"""The most input rows per row of a new segment for which the inputs' postings are reused.
+
+With more, as after a split, analyzing the segment's texts again takes less memory.
+"""
 
 
 class InputPostings(NamedTuple):
@@ -50,12 +54,15 @@ class InputPostings(NamedTuple):
 
 
 def has_full_text(schema: CollectionSchema) -> bool:
-    """Return whether a field can have a BM25 or a match index."""
+    """Return whether any field of the schema can have a BM25 index or a text match index."""
     return any(field.holds_terms or is_matched(field) for field in schema.fields)
 
 
 def gets_compressed_postings(entry: SegmentEntry, definition: IndexDefinition) -> bool:
-    """Return whether this is a built-in full-text index, and every node that reads the segment knows the format."""
+    """Return whether an index of the segment is stored as compressed postings.
+
+    It must be a built-in full-text index, and the segment's format must be so new that all its readers know them.
+    """
     is_built_in = definition.index_type in (Auto.name, SparseInverted.name, SparseWand.name)
     is_full_text = definition.index_type == WORDS or (is_built_in and definition.metric_type == Metric.BM25)
     return is_full_text and entry.format_version >= ROW_ADDRESSED_FORMAT
@@ -64,7 +71,7 @@ def gets_compressed_postings(entry: SegmentEntry, definition: IndexDefinition) -
 def find_shared_match_index(
     entry: SegmentEntry, definition: IndexDefinition, schema: CollectionSchema
 ) -> IndexDefinition | None:
-    """Return the match index that a new file of this index would serve too."""
+    """Return the text match index that a new file of the BM25 index `definition` would also serve, or None."""
     field_id = definition.field_id
     if not gets_compressed_postings(entry, definition) or entry.lacks_output(field_id) or field_id in entry.skipped:
         return None
@@ -76,7 +83,7 @@ def find_shared_match_index(
 def without_shared(
     builds: Sequence[tuple[SegmentEntry, IndexDefinition]], schema: CollectionSchema
 ) -> list[tuple[SegmentEntry, IndexDefinition]]:
-    """Leave out the match indexes that another of these builds provides."""
+    """Return `builds` without the text match indexes that will share the file of another of the builds."""
     provided = {
         (entry.segment_id, shared.index_id)
         for entry, definition in builds
@@ -90,7 +97,10 @@ def without_shared(
 def find_reusable_postings(
     entry: SegmentEntry, inputs: Sequence[SegmentEntry], match_index_id: int
 ) -> list[tuple[SegmentEntry, IndexFile]]:
-    """Return the files of this match index, whose id stands for its analyzer, in the inputs that `entry` replaces."""
+    """Return the compressed postings of a text match index in the `inputs` that the segment `entry` replaces.
+
+    `match_index_id` identifies the analyzer too. The result is empty if the inputs have far more rows than `entry`.
+    """
     if sum(source.row_count for source in inputs) > INPUT_RATIO_MAX * entry.row_count:
         return []
     return [
@@ -104,7 +114,10 @@ def find_reusable_postings(
 def build_compressed_postings(
     index_type: str, field: FieldSchema, column: Column, inputs: Sequence[InputPostings] = ()
 ) -> Sequence[memoryview]:
-    """Build the file from term vectors or, with positions, from texts. Raises IndexBuildError."""
+    """Build a file of compressed postings from a column of term vectors or, with positions, from a column of texts.
+
+    Texts that occur in `inputs` are not analyzed again. Raises IndexBuildError if the build fails.
+    """
     with as_build_error(index_type):
         if field.data_type.is_vector:
             return encode_term_vectors(index_type, SparseVectors(column.values))
@@ -115,10 +128,11 @@ def build_compressed_postings(
 def build_shared_postings(
     index_type: str, field: FieldSchema, stored: Column, texts: Column, inputs: Sequence[InputPostings] = ()
 ) -> Sequence[memoryview]:
-    """Build the file from the texts, or return no buffers unless their terms are the `stored` term vectors.
+    """Build one postings file for both BM25 and text matching from the `texts`.
 
-    They differ if the writer had another version of the analyzer. A BM25 index must agree with the stored terms, since
-    only those are checked after an upgrade. Raises IndexBuildError.
+    Returns no buffers if the texts' terms differ from the `stored` term vectors, as they do if the writer had another
+    version of the analyzer. A BM25 index must agree with the stored terms, since only those are checked after an
+    upgrade. Raises IndexBuildError if the build fails.
     """
     with as_build_error(index_type):
         occurrences = _invert(field, texts, inputs)
@@ -131,15 +145,17 @@ def _invert(field: FieldSchema, column: Column, inputs: Sequence[InputPostings])
     """Return the occurrences of a column's terms. Only the texts that none of the `inputs` has are analyzed."""
     if not inputs:
         return invert_texts(field, column)
-    texts, parts, known_texts = blank_nulls(column), [], []
+    texts = blank_nulls(column)
+    parts = []
+    input_chunks = []
     for postings, read_texts in inputs:
         if (occurrences := decode_occurrences(postings, field_analyzer(field).version)) is not None:
             parts.append(occurrences)
-            known_texts.append(blank_nulls(read_texts()))
-    known = pa.chunked_array(known_texts, texts.type)
-    sources = np.array(pc.index_in(texts, value_set=known).fill_null(-1), np.int64)  # Each row's text in the parts.
-    text_count = len(known)
-    del known, known_texts
+            input_chunks.append(blank_nulls(read_texts()))
+    input_texts = pa.chunked_array(input_chunks, texts.type)
+    sources = np.array(pc.index_in(texts, value_set=input_texts).fill_null(-1), np.int64)  # Positions in `parts`.
+    text_count = len(input_texts)
+    del input_texts, input_chunks
     new_rows = np.flatnonzero(sources < 0)
     sources[new_rows] = text_count + np.arange(len(new_rows))
     if len(new_rows):
@@ -151,7 +167,8 @@ def _invert(field: FieldSchema, column: Column, inputs: Sequence[InputPostings])
 
 def _sum_token_hashes(occurrences: Occurrences) -> Uints32:
     """Return each row's checksum: the sum of its tokens' dimensions, modulo 2**32."""
-    sums, dimensions = np.zeros(occurrences.text_count, np.uint32), hash_terms(occurrences.terms) % np.uint32(PADDING)
+    sums = np.zeros(occurrences.text_count, np.uint32)
+    dimensions = hash_terms(occurrences.terms) % np.uint32(PADDING)
     np.add.at(sums, occurrences.texts, repeat_in_chunks(dimensions, np.diff(occurrences.starts).astype(np.int64)))
     return sums
 

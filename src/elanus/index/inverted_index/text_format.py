@@ -11,8 +11,10 @@ Its arrays (`file.write_arrays`):
 - `dense`: uint8 (dense terms, rows); see `compiled.text_postings`.
 - `terms_offsets`, `terms_bytes`, `valid`: for matching, the sorted terms and the bitmap of non-null rows.
 
-BM25 takes terms with the same hash for one, whereas matching tells them apart. So their entries are preceded by one
-more, with the sum of their lists and no positions. No score is stored, so the file holds for any BM25 parameters.
+BM25 treats terms with the same hash as one term, whereas matching tells them apart. So the entries of such terms are
+preceded by an extra entry, with the sum of their lists and no positions.
+
+No score is stored, so the file is valid for any BM25 parameters.
 """
 
 from __future__ import annotations
@@ -41,20 +43,33 @@ from elanus.text.native import KERNEL, request_kernel
 from elanus.text.positions import Occurrences
 
 COMPRESSED_VERSION: Final = 4
-"""The `IndexFile.version` of such a file, whichever index type it serves."""
+"""The file format version (`IndexFile.version`) of compressed postings, whichever index type they serve."""
 PAGE_ENTRIES: Final = 256
+"""The number of entries in one page of the term dictionary."""
 DENSE_SHARE: Final = 1 / 12
-"""A term in this share of the rows is dense: a byte per row then takes less time to score than its packed list."""
+"""The smallest share of the rows in which a term must occur to be stored densely, as one byte per row.
+
+From this share on, the bytes take less time to score than a packed list.
+"""
 DENSE_COUNT_MAX: Final = 255
+"""The largest term frequency that a dense list stores. A row with a larger one goes into the term's packed list."""
 PACKED_AT_ONCE: Final = 1 << 15
+"""The most values that the NumPy fallback packs or unpacks at a time."""
 PAGES: Final = "pages"
+"""The trailer parameter with the first dimension of each page of the term dictionary."""
 TOKEN_COUNT: Final = "token_count"
+"""The trailer parameter with the number of tokens in all rows."""
 ANALYZER: Final = "analyzer"
-"""Trailer parameters. Only a file with positions names the version of its analyzer."""
+"""The trailer parameter with the analyzer's version. Only a file with positions has it."""
 
 
 class TermEntry(NamedTuple):
-    """A term in `frequency` rows. `dense` is the number of its dense list, or -1. Bits are counted within `words`."""
+    """One entry of the term dictionary: where the postings and positions of a term in `frequency` rows are stored.
+
+    `dense` is the number of the term's dense list, or -1. Its `packed_count` packed postings start at `first_bit` of
+    the file's `words`, and its `position_count` positions at `position_bit`. The `*_bits` fields are the widths of one
+    value. The term's text is `terms_bytes[term_start:term_stop]`.
+    """
 
     dimension: int
     frequency: int
@@ -86,12 +101,12 @@ class _Lists(NamedTuple):
 
 
 def is_compressed(data: memoryview) -> bool:
-    """Return whether an index file has this format."""
+    """Return whether an index file holds compressed postings."""
     return bytes(data[-len(MAGIC) :]) == MAGIC and PAGES in read_trailer(data).params
 
 
 def encode_term_vectors(index_type: str, vectors: SparseVectors) -> Sequence[memoryview]:
-    """Build a file without positions from the output of a BM25 function."""
+    """Build a file of compressed postings, without positions, from the term vectors of a BM25 function."""
     dimensions, counts, offsets = vectors.read_entries()
     rows = repeat_in_chunks(np.arange(len(vectors), dtype=np.uint32), np.diff(offsets))
     keys = dimensions.astype("<u8")  # Sorting these with their ordinals is several times faster than an argsort.
@@ -110,9 +125,10 @@ def encode_term_vectors(index_type: str, vectors: SparseVectors) -> Sequence[mem
 def encode_occurrences(
     index_type: str, occurrences: Occurrences, valid: Mask | None, analyzer_version: str
 ) -> Sequence[memoryview]:
-    """Build a file with positions."""
+    """Build a file of compressed postings with positions. `valid` marks the non-null rows (None: all)."""
     used = np.flatnonzero(np.diff(occurrences.starts))
-    terms, row_count = occurrences.terms.take(used), occurrences.text_count
+    terms = occurrences.terms.take(used)
+    row_count = occurrences.text_count
     starts = np.append(occurrences.starts[used], len(occurrences.texts)).astype(np.int64)
     lists = _count_occurrences(hash_terms(terms) % np.uint32(PADDING), starts, occurrences.texts)
     lengths = np.zeros(row_count, np.uint32)
@@ -140,12 +156,16 @@ def encode_occurrences(
 
 
 def decode_occurrences(data: memoryview, analyzer_version: str) -> Occurrences | None:
-    """Return what `encode_occurrences` was given, or None unless the file has the positions of this analyzer."""
+    """Decode a file of compressed postings back into its terms' occurrences.
+
+    Returns None if the file has no positions, or was built by another version of the analyzer.
+    """
     trailer = read_trailer(data)
     if trailer.params.get(ANALYZER) != analyzer_version:
         return None
     file = SectionReader(data, trailer)
-    entries, words = file.view("entries").view(ENTRY), file.view("words")
+    entries = file.view("entries").view(ENTRY)
+    words = file.view("words")
     entries = entries[entries["position_count"] > 0]
     entries = entries[np.lexsort((entries["term_stop"], entries["term_start"]))]
     starts = _accumulate(entries["position_count"].astype(np.int64))
@@ -155,7 +175,7 @@ def decode_occurrences(data: memoryview, analyzer_version: str) -> Occurrences |
 
 
 def _decode_texts(entries: TermEntries, words: Uints32, dense: Uints8) -> Uints32:
-    """Return the rows of all these lists, each as often as it has the term."""
+    """Return the rows of each entry's list, concatenated. A row is repeated for each occurrence of the term in it."""
     sizes = entries["packed_count"].astype(np.int64)
     bounds = _accumulate(sizes)
     gaps = _unpack(words, bounds, entries["first_bit"], entries["gap_bits"])
@@ -163,7 +183,8 @@ def _decode_texts(entries: TermEntries, words: Uints32, dense: Uints8) -> Uints3
     totals = np.zeros(len(gaps) + 1, np.uint32)  # They may wrap around, which their differences undo.
     np.cumsum(gaps, out=totals[1:])
     rows = totals[1:] - repeat_in_chunks(totals[bounds[:-1]], sizes)
-    chunks, done = [], 0
+    chunks = []
+    done = 0
     for term in np.flatnonzero(entries["dense"] >= 0).tolist():
         start, stop = bounds[term : term + 2]
         chunks.append(repeat_in_chunks(rows[done:start], counts[done:start]))
@@ -186,9 +207,10 @@ def _count_occurrences(dimensions: Dimensions, starts: Ints64, texts: Uints32) -
 
 
 def _prepend_collisions(lists: _Lists) -> _Lists:
-    """Put a list in front for each dimension that several terms share."""
+    """Return the lists, preceded by one summed list for each dimension to which several terms hash."""
     _, numbers, term_counts = np.unique(lists.dimensions, return_inverse=True, return_counts=True)
-    collides, sizes = term_counts[numbers] > 1, np.diff(lists.bounds)
+    collides = term_counts[numbers] > 1
+    sizes = np.diff(lists.bounds)
     if not collides.any():
         return lists
     is_chosen = repeat_in_chunks(collides, sizes)
@@ -206,20 +228,25 @@ def _prepend_collisions(lists: _Lists) -> _Lists:
 
 def _encode_lists(lists: _Lists, row_count: int) -> tuple[TermEntries, Uints32, Uints8]:
     """Return the lists' entries, in their order, and the arrays `words` and `dense`."""
-    entries, sizes = np.zeros(len(lists.dimensions), ENTRY), np.diff(lists.bounds)
+    entries = np.zeros(len(lists.dimensions), ENTRY)
+    sizes = np.diff(lists.bounds)
     entries["dimension"] = lists.dimensions
     entries["frequency"] = sizes
     entries["dense"] = -1
     dense_terms = np.flatnonzero(sizes >= DENSE_SHARE * row_count)
-    dense, is_packed = np.zeros((len(dense_terms), row_count), np.uint8), np.ones(len(lists.rows), np.bool_)
+    dense = np.zeros((len(dense_terms), row_count), np.uint8)
+    is_packed = np.ones(len(lists.rows), np.bool_)
     entries["dense"][dense_terms] = np.arange(len(dense_terms))
     for by_row, term in zip(dense, dense_terms.tolist(), strict=True):
         span = slice(lists.bounds[term], lists.bounds[term + 1])
         is_packed[span] = lists.counts[span] > DENSE_COUNT_MAX
         by_row[lists.rows[span]] = np.where(is_packed[span], 0, lists.counts[span])
         sizes[term] = np.count_nonzero(is_packed[span])
-    bounds, rows, counts = _accumulate(sizes), lists.rows[is_packed], lists.counts[is_packed] - np.uint32(1)
-    gaps, firsts = np.diff(rows, prepend=np.uint32(0)), bounds[:-1][sizes > 0]
+    bounds = _accumulate(sizes)
+    rows = lists.rows[is_packed]
+    counts = lists.counts[is_packed] - np.uint32(1)
+    gaps = np.diff(rows, prepend=np.uint32(0))
+    firsts = bounds[:-1][sizes > 0]
     gaps[firsts] = rows[firsts]
     gap_bits, count_bits = _measure_widths(gaps, bounds), _measure_widths(counts, bounds)
     first_bits = _accumulate(sizes * (gap_bits + count_bits))
@@ -245,7 +272,7 @@ def _write(
 
 
 def _mark_changes(values: npt.NDArray[Any]) -> Mask:
-    """Return which values differ from their predecessor. The first does."""
+    """Return a mask of the values that differ from their predecessor. The first value is always marked."""
     is_new = np.ones(len(values), np.bool_)
     np.not_equal(values[1:], values[:-1], out=is_new[1:])
     return is_new
@@ -256,13 +283,14 @@ def _accumulate(sizes: Ints64) -> Ints64:
 
 
 def _count_words(bit_count: int) -> int:
-    """Return the length of `words`. A reader loads two words for any value, even for one of no bits."""
+    """Return the number of uint32 words for `bit_count` bits, with padding: a reader always loads two words."""
     return int(bit_count) // 32 + 2
 
 
 def _measure_widths(values: npt.NDArray[Any], bounds: Ints64) -> Ints64:
-    """Return the bits that each sequence's largest value needs."""
-    widths, has_values = np.zeros(len(bounds) - 1, np.int64), np.diff(bounds) > 0
+    """Return the bit width of the largest value in each sequence `values[bounds[i]:bounds[i + 1]]`."""
+    widths = np.zeros(len(bounds) - 1, np.int64)
+    has_values = np.diff(bounds) > 0
     widths[has_values] = np.frexp(np.maximum.reduceat(values, bounds[:-1][has_values]).astype(np.float64))[1]
     return widths
 
@@ -272,7 +300,11 @@ def _as_contiguous(*arrays: npt.NDArray[Any]) -> list[Ints64]:
 
 
 def _unpack(words: Uints32, bounds: Ints64, first_bits: Ints64, widths: npt.NDArray[Any]) -> Uints32:
-    """Return the values that `_pack` has written."""
+    """Decode bit-packed sequences into one array.
+
+    Sequence i starts at `first_bits[i]` of `words`, has `widths[i]` bits per value, and fills `bounds[i]:bounds[i + 1]`
+    of the result.
+    """
     bounds, first_bits, widths = _as_contiguous(bounds, first_bits, widths)
     values = np.empty(bounds[-1], np.uint32)
     if request_kernel(values.nbytes):
@@ -288,7 +320,10 @@ def _unpack(words: Uints32, bounds: Ints64, first_bits: Ints64, widths: npt.NDAr
 
 
 def _pack(words: Uints32, values: npt.NDArray[Any], bounds: Ints64, first_bits: Ints64, widths: Ints64) -> None:
-    """Write sequence i, values[bounds[i]:bounds[i + 1]], at first_bits[i]. These ascend, and the values are < 2**31."""
+    """Write each sequence `values[bounds[i]:bounds[i + 1]]` into `words` at `first_bits[i]`, in `widths[i]` bits each.
+
+    `first_bits` must ascend, and all values must be below 2**31.
+    """
     if request_kernel(values.nbytes):
         numbers = np.ascontiguousarray(values, np.uint32)
         KERNEL.entries["pack"](words, numbers, *_as_contiguous(bounds, first_bits, widths), len(widths))

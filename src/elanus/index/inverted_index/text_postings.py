@@ -1,7 +1,7 @@
-"""BM25 search and text matching on a mapped file of `text_format`.
+"""BM25 search and text matching on a memory-mapped file of compressed postings (`text_format`).
 
-Opening the file reads only its trailer. A read verifies, and so fetches, the dictionary pages of all its terms at once,
-and then their lists.
+Opening the file reads only its trailer. A read first verifies the dictionary pages of all its terms at once, and then
+their posting lists. Verifying a range also fetches it if it is not cached.
 """
 
 from __future__ import annotations
@@ -61,21 +61,24 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 CACHED_TERMS_MAX: Final = 1 << 12
+"""The most dictionary lookups that an index caches. A fuller cache is cleared."""
 LISTED_SHARE_MAX: Final = 1 / 32
-"""If at most this share of the rows passes a filter, dense lists are read only at those rows."""
+"""The largest share of rows passing a filter at which dense lists are read only at the passing rows."""
 ROW_NS: Final = 0.1
+"""The cost of a search per row of the column, in nanoseconds."""
 DENSE_NS: Final = 0.15
+"""The cost of a dense term per row of the column, in nanoseconds."""
 PACKED_NS: Final = 3.0
-"""The cost of a search per row, per row and dense term, and per packed posting."""
+"""The cost of scoring one packed posting, in nanoseconds."""
 PHRASE_COST: Final = 30.0
-"""The cost of a phrase per word and row of its rarest term, in numeric comparisons."""
+"""The cost of matching a phrase, per word and per row that has its rarest term, in numeric comparisons."""
 WEIGHT_MIN: Final = 1e-20
-"""A smaller weight could vanish in the kernel's float32 sums."""
+"""The smallest term weight that the compiled kernel takes. A smaller one could vanish in its float32 sums."""
 _NO_ROWS: Final[Rows] = np.empty(0, np.int64)
 
 
 class _Term(NamedTuple):
-    """The number of a dimension's first entry (-1 if it has none), its document frequency, and its cost in a search."""
+    """A dictionary lookup: a dimension's first entry (-1: absent), its document frequency, and the cost to score it."""
 
     number: int
     frequency: int
@@ -86,7 +89,7 @@ _ABSENT: Final = _Term(-1, 0, 0.0)
 
 
 class WeightedEntries(NamedTuple):
-    """The query terms that the file has: the numbers of their entries, and their weights."""
+    """The query terms that occur in a file: the numbers of their dictionary entries, their weights, and their cost."""
 
     numbers: list[int]
     weights: Floats64
@@ -94,7 +97,10 @@ class WeightedEntries(NamedTuple):
 
 
 class TextPostings(InvertedIndex[WeightedEntries]):
-    """Implements `contract.VectorIndex` and `scalars.contract.ScalarIndex`. Threads may share it."""
+    """An open file of compressed postings, which serves BM25 searches and text matches. Threads may share it.
+
+    Implements `contract.VectorIndex` and `scalars.contract.ScalarIndex`.
+    """
 
     _sorts_hits = True
 
@@ -104,7 +110,8 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         self._entry_bytes = file.view("entries")
         self._entries: TermEntries = self._entry_bytes.view(ENTRY)
         self._dimensions = self._entry_bytes.view(np.uint32)[:: ENTRY.itemsize // 4].data
-        self._words, self._dense = file.view("words"), file.view("dense")
+        self._words = file.view("words")
+        self._dense = file.view("dense")
         self._page_firsts = np.frombuffer(bytes.fromhex(str(trailer.params[PAGES])), np.uint32).data
         self._analyzer_version = trailer.params.get(ANALYZER)
         self._cached_terms: dict[int, _Term] = {}
@@ -114,7 +121,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
 
     # --- the dictionary ---------------------------------------------------------------------------------------------
     def _find_entries(self, dimensions: Sequence[int]) -> list[range]:
-        """Return the numbers of each dimension's entries."""
+        """Return the range of each dimension's entries in the term dictionary. An absent dimension's range is empty."""
         spans = []
         for dimension in dimensions:
             first_page = max(0, bisect_left(self._page_firsts, dimension) - 1)
@@ -134,8 +141,8 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         cached = self._cached_terms
         if len(cached) > CACHED_TERMS_MAX:
             cached = self._cached_terms = {}
-        if unknown := [dimension for dimension in dimensions if dimension not in cached]:
-            for dimension, numbers in zip(unknown, self._find_entries(unknown), strict=True):
+        if uncached := [dimension for dimension in dimensions if dimension not in cached]:
+            for dimension, numbers in zip(uncached, self._find_entries(uncached), strict=True):
                 cached[dimension] = self._describe_term(numbers.start) if numbers else _ABSENT
         return [cached[dimension] for dimension in dimensions]
 
@@ -145,11 +152,14 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         return _Term(number, entry.frequency, PACKED_NS * entry.packed_count + dense_ns)
 
     def _locate_bits(self, first_bit: int, bit_count: int) -> ByteRange:
-        """Return the words that hold these bits. A reader may load one more, whose bits it discards."""
+        """Return the file's byte range that holds `bit_count` bits of `words` from `first_bit` on.
+
+        A reader may load one more word, whose bits it discards.
+        """
         return self._file.locate("words", first_bit // 32, -(-(first_bit + bit_count) // 32))
 
     def _verify_lists(self, numbers: Sequence[int], ranges: Sequence[ByteRange] = ()) -> None:
-        """Verify the rows and frequencies of these entries, together with other ranges."""
+        """Verify the posting lists of the dictionary entries `numbers`, together with the further byte `ranges`."""
         pending = [number for number in numbers if not self._is_list_verified[number]]
         ranges = list(ranges)
         for entry in map(self._read_entry, pending):
@@ -161,8 +171,10 @@ class TextPostings(InvertedIndex[WeightedEntries]):
             self._is_list_verified[number] = True
 
     def _run(self, kernel: Kernel[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run a kernel, for which a small file does not load numba."""
-        return kernel.soon(*args, **kwargs) if self.token_count >= COMPILED_MIN else kernel.now(*args, **kwargs)
+        """Run a kernel. A large file starts loading numba; a small one uses compiled code only if it is loaded."""
+        if self.token_count >= COMPILED_MIN:
+            return kernel.soon(*args, **kwargs)
+        return kernel.now(*args, **kwargs)
 
     # --- BM25 -------------------------------------------------------------------------------------------------------
     @property
@@ -188,7 +200,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         return self._run(count_documents, self._words, self._dense, entries, view_passing(rows), rows.rows)
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimate a query of ten frequent terms. `queries_cost_us` is more accurate."""
+        """Estimate the microseconds of a query of ten frequent terms. `queries_cost_us` is more accurate."""
         return CALL_US + 10 * DENSE_NS * self.row_count / 1000
 
     def lists(self, dimensions: Dimensions, weights: Floats) -> WeightedEntries:
@@ -211,7 +223,8 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         if not lists.numbers:
             return np.empty(0, np.float32), _NO_ROWS
         self._verify_for_scoring(lists.numbers)
-        entries, weights = self._entries.take(lists.numbers), lists.weights
+        entries = self._entries.take(lists.numbers)
+        weights = lists.weights
         options = Bm25Options(*scoring.saturation, scoring.floor, scoring.ceiling, scoring.ratio)
         dropped_count = int(scoring.dropped_share * len(weights))
         if dropped_count and not (is_heavy := mark_heaviest(weights, dropped_count)).all():
@@ -227,7 +240,8 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         if mask is not None and mask.count <= LISTED_SHARE_MAX * self.row_count:
             if not mask.count:
                 return np.empty(0, np.float32), _NO_ROWS
-            listed, mask = np.array(mask.rows), None  # A copy is writable, so numba compiles only one signature.
+            listed = np.array(mask.rows)  # A copy is writable, so numba compiles only one signature.
+            mask = None
         run = best_documents.soon if min(weights.tolist()) >= WEIGHT_MIN else best_documents.reference
         k = min(k, self.row_count)
         return run(self._words, self._dense, self.lengths, entries, weights, options, view_passing(mask), listed, k)
@@ -257,10 +271,12 @@ class TextPostings(InvertedIndex[WeightedEntries]):
 
     @cached_property
     def _valid(self) -> Bools | None:
-        return unpack_bits(self._file.read(VALID), self.row_count) if self._file.has(VALID) else None
+        if self._file.has(VALID):
+            return unpack_bits(self._file.read(VALID), self.row_count)
+        return None
 
     def _open_terms(self, terms: Sequence[str], *, with_positions: bool = False) -> TermEntries:
-        """Return the entries of the terms that occur, with their lists verified."""
+        """Return the dictionary entries of the `terms` that occur in the file, after verifying their posting lists."""
         candidates = self._find_entries(list(map(hash_term, terms)))
         candidates = [numbers[1:] or numbers for numbers in candidates]  # The first of several is their sum.
         ranges = []
@@ -285,7 +301,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         return self._file.view("terms_bytes")[entry.term_start : entry.term_stop].tobytes()
 
     def _mark_rows(self, entries: TermEntries) -> Bools:
-        """Return the rows that have any of these terms."""
+        """Return a mask of the rows that have any of the terms in `entries`."""
         mask = np.zeros(self.row_count, np.bool_)
         mask.put(self._run(unpack_lists, self._words, entries)[1], True)
         for dense in entries["dense"].tolist():

@@ -1,9 +1,11 @@
-"""The candidates of a search, which are scores and locations, and the choice of its hits among them.
+"""The candidates of a search, which are scores and row locations, and the choice of the hits among them.
 
-The k-th best score of all candidates is the *cutoff*, and only those within it need their keys. Of equal keys the best
-counts, and equal scores are ordered by key. A segment in key order has no repeated key, so its k nearest rows settle
-both. Any other source, and one that was searched for its share of k (`shares`), states a *frontier*. It is searched
-deeper for the queries whose hits its unseen rows could change.
+The k-th best score of all candidates is the *cutoff*. Primary keys are read only for candidates that reach it. Of
+candidates with equal keys the best counts, and equal scores are ordered by key.
+
+A segment in key order has no repeated key, so its k nearest rows are all that it can contribute. Any other segment, and
+one that was searched only for its share of k (`shares`), states a *frontier*: a score that none of its unseen rows
+beats. Such a segment is searched deeper for the queries whose frontier reaches the cutoff.
 """
 
 from __future__ import annotations
@@ -33,7 +35,11 @@ _WORST: Final = np.float32(np.inf)
 
 
 class Source(msgspec.Struct, frozen=True):
-    """The `passing` rows in `mask` (None: all) of the segment at `position`."""
+    """The rows of one segment that a search may return.
+
+    `position` is the segment's index among the read's readers. `mask` selects the rows (None: all), `passing` is their
+    number, and `scorer` searches them.
+    """
 
     position: int
     scorer: SegmentScorer
@@ -42,10 +48,11 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Candidates(msgspec.Struct, frozen=True):
-    """The `depth` nearest rows of each query, as matrices with a line for each. The location -1 is padding.
+    """The `depth` nearest rows of each query, as matrices of shape (queries, candidates). The location -1 is padding.
 
-    If `sources` have more rows that might count, none of them has a better score than the query's `frontier`, which is
-    NaN where no row is left. `are_rescored` marks the candidates of `rescore_sources`, which are in no order.
+    `frontier` is set if the searched segments (`sources`) have unseen rows that might be hits. It holds, for each
+    query, a score that no unseen row beats, or NaN if no row is left. `are_rescored` means that the scores were first
+    estimated and then computed exactly, which leaves the candidates unsorted.
     """
 
     depth: int
@@ -67,18 +74,18 @@ class Candidates(msgspec.Struct, frozen=True):
         )
 
     def replace_queries(self, queries: Rows, deeper: Candidates) -> Candidates:
-        """Return these candidates, which have a frontier, with the `deeper` ones for some of the queries."""
+        """Return a copy in which the `deeper` candidates replace those of `queries`. `self` must have a frontier."""
         if len(queries) == len(self.scores):
             return deeper
         assert self.frontier is not None
         width = max(self.scores.shape[1], deeper.scores.shape[1])
 
         def combine(own: np.ndarray, other: np.ndarray | None) -> np.ndarray:
-            both = np.full((len(own), width), -1, own.dtype)
-            both[:, : own.shape[1]] = own
-            both[queries] = -1
-            both[queries, : deeper.scores.shape[1]] = other
-            return both
+            combined = np.full((len(own), width), -1, own.dtype)
+            combined[:, : own.shape[1]] = own
+            combined[queries] = -1
+            combined[queries, : deeper.scores.shape[1]] = other
+            return combined
 
         frontier = self.frontier.copy()
         frontier[queries] = np.nan if deeper.frontier is None else deeper.frontier
@@ -93,9 +100,14 @@ class Candidates(msgspec.Struct, frozen=True):
 
 
 def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: int = 0) -> Candidates:
-    """Convert a segment's nearest rows, or elements, to candidates for the top k."""
+    """Convert a segment's nearest rows, or struct elements, to candidates.
+
+    The candidates get a frontier if rows are left unseen, and either fewer than `k` were fetched or keys may repeat.
+    """
     scores, rows = nearest
-    elements, lists, depth = None, source.scorer.lists, rows.shape[1]
+    elements = None
+    lists = source.scorer.lists
+    depth = rows.shape[1]
     if lists is not None:
         owners = lists.rows_of(rows.clip(0).ravel()).reshape(rows.shape)
         rows, elements = np.where(rows < 0, -1, owners), rows - lists.bounds[owners]
@@ -108,8 +120,12 @@ def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: 
 
 
 def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch) -> Candidates:
-    """Return the nearest `request.k` rows of all these sources, and their ties, by exact scores. Runs on any thread."""
-    depth, metric = request.k, request.metric
+    """Return the `request.k` nearest rows of all sources, and their ties, by exact scores.
+
+    `estimates` has each source's rows with approximate scores. Runs on any thread.
+    """
+    depth = request.k
+    metric = request.metric
     rescored = rescore_queries(estimates, request.queries, depth, metric)
     scores, locations = empty_best_rows(len(rescored), max(1, *(len(line.rows) for line in rescored)), metric)
     positions = np.array([source.position for source in sources], np.int64)
@@ -125,10 +141,14 @@ def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows
 
 
 def estimate_choice_us(readers: Sequence[SegmentReader], found: Sequence[Candidates], k: int) -> float:
-    """Estimate the cost of `choose_hits`. The first segment stands for all in what keys cost."""
-    hit_count, count = k * len(found[0].scores), 0
-    for one in found:
-        count += one.scores.size
+    """Estimate the cost of choosing each query's top k among the candidates `found`, in microseconds.
+
+    Reading keys is assumed to cost as much in every segment as in the first.
+    """
+    hit_count = k * len(found[0].scores)
+    count = 0
+    for candidates in found:
+        count += candidates.scores.size
     key_us = readers[0].decode_us((readers[0].primary_id,), min(count, hit_count))
     return HIT_US * count + (VISIT_US + key_us) * min(len(found), hit_count)
 
@@ -136,13 +156,18 @@ def estimate_choice_us(readers: Sequence[SegmentReader], found: Sequence[Candida
 def choose_hits(
     readers: Sequence[SegmentReader], found: Sequence[Candidates], k: int, larger_is_better: bool
 ) -> tuple[Hits, list[int]]:
-    """Return each query's top k with their locations, and the indexes of the candidates that must be deeper for them
-    to be final. They are in the order of their segments, with the rescored ones last. Runs on any thread."""
-    scores, locations, elements = found[0].scores, found[0].locations, found[0].elements
+    """Return each query's top k hits with their locations, and the indexes into `found` that need a deeper search.
+
+    The hits are final if no index is returned. `found` must be in segment order, with the rescored candidates last.
+    Runs on any thread.
+    """
+    scores = found[0].scores
+    locations = found[0].locations
+    elements = found[0].elements
     if len(found) > 1:
         scores = np.concatenate(list(map(_SCORES, found)), axis=1)
         locations = np.concatenate(list(map(_LOCATIONS, found)), axis=1)
-        elements = None if elements is None else np.concatenate([one.elements for one in found], axis=1)
+        elements = None if elements is None else np.concatenate([candidates.elements for candidates in found], axis=1)
     is_row = locations >= 0
     costs = -scores if larger_is_better else scores.copy()
     costs[~is_row] = _WORST
@@ -151,7 +176,8 @@ def choose_hits(
         ordered = costs.copy()
         ordered.partition(k - 1, axis=1)
         is_near = is_row & ~(costs > ordered[:, k - 1 : k])  # Ties stay, since their keys decide.
-    key_ids, is_grouped = (readers[0].primary_id,), len(costs) == 1 and not found[-1].are_rescored
+    key_ids = (readers[0].primary_id,)
+    is_grouped = len(costs) == 1 and not found[-1].are_rescored
     while True:
         near = locations[is_near]
         (keys,) = LocatedRows(readers, near, is_grouped=is_grouped).take(key_ids).values()
@@ -177,7 +203,7 @@ def choose_hits(
 
 
 def find_open_queries(found: Sequence[Candidates], hits: Hits, k: int, larger_is_better: bool) -> dict[int, Rows]:
-    """Return, by the index of the candidates, the queries for which their unseen rows could be among these hits."""
+    """Return, by index into `found`, the queries for which an unseen row could still be among the top k `hits`."""
     frontiers = {
         number: candidates.frontier for number, candidates in enumerate(found) if candidates.frontier is not None
     }

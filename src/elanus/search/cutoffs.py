@@ -1,7 +1,8 @@
-"""What the segments that have been searched tell the others: a row that scores worse than k known rows is no hit.
+"""Score bounds that the segments of one search share: a row that scores worse than k rows already found is no hit.
 
-Both bounds only save work, and never change the hits, so it does not matter in which order segments finish. Only a
-segment without repeated keys can set one, because k of its rows are k distinct hits.
+`Cutoffs` drops a segment's results after its search, and `ScoreFloor` lets a sparse search skip rows. Both only save
+work and never change the hits, so the order in which segments finish does not matter. Only a segment without repeated
+keys may tighten a bound, because only there are k rows sure to be k distinct hits.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from elanus.index.contract import BestRows
 
 
 class Cutoffs:
-    """The k-th best score of each query in any one segment so far. It drops segments whose best rows are worse."""
+    """For each query, the best k-th score that any one segment has reached so far. No worse row can be a hit."""
 
     __slots__ = ("_k", "_larger_is_better", "_scores")
 
@@ -46,7 +47,10 @@ class ScoreFloor:
         self.score = -np.inf
 
     def raise_by(self, nearest: BestRows) -> None:
-        """Raise the floor by the nearest rows of a segment without repeated keys, if those are k rows of one query."""
+        """Raise the floor to just below the k-th score, if `nearest` has k rows of one query.
+
+        The rows must come from a segment without repeated keys.
+        """
         if nearest.rows.shape == (1, self._k) and nearest.is_full:
             # Just below the worst score, because a row that ties with it may have a smaller key.
             self.score = max(self.score, float(np.nextafter(nearest.scores[0, -1], np.float32(-np.inf))))

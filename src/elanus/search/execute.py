@@ -1,4 +1,8 @@
-"""Plans and runs a read of the segments in one process: growing ones, bundles and sealed ones alike."""
+"""Plans and runs a read of the segments in one process: growing ones, bundles and sealed ones alike.
+
+A read runs on the event loop while its estimated cost fits the request's budget, and continues on threads from there
+(`plan.drivers`). The filter is restricted by the read's row policies here, when the plan is made.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +36,11 @@ from elanus.segment.sealed import SealedSegment, is_on_disk
 
 
 class SegmentExecutor:
-    """Reads segments on at most `threads` threads, and owns the cache of derived data (`masks`) and the `graphs`.
+    """Plans reads of segments, and runs them on the event loop or on at most `threads` threads.
 
-    A request may spend `inline_us_max` of estimated work on the event loop. With `checks_plans`, each cached plan is
-    compared with a fresh one.
+    The executor owns the cache of filter results and other derived data (`masks`), and the interim graph indexes
+    (`graphs`). A request may spend `inline_us_max` microseconds of estimated work on the event loop. With
+    `checks_plans`, each cached plan is compared with a fresh one.
     """
 
     def __init__(
@@ -69,15 +74,17 @@ class SegmentExecutor:
     ) -> FilteredPlan[Any]:
         """Return the plan of a read, whose result is `Hits` for a search and otherwise a `QueryResult`.
 
-        `filter_` is the read's, bound against `schema`. `visibility` replaces its timestamp, partitions and TTL.
-        The read's row policies join its filter here. If it has a `corpus`, the readers must have all its documents.
+        `filter_` is the read's filter, bound against `schema`; the read's row policies are added to it here.
+        `visibility` overrides the read's timestamp, partitions and TTL. If `read.corpus` is set, the plan computes BM25
+        statistics itself, so the readers must hold all documents of the corpus.
         """
         if schema.is_protected or read.policy:
             filter_ = restrict(filter_, read.policy, schema)
-        masking, vector = self.masking, read.vector
+        masking = self.masking
+        vector = read.vector
         if vector is None:
-            kind = SegmentQueryPlan if read.terms is None else TermCountPlan
-            return kind(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=masking)
+            plan_class = SegmentQueryPlan if read.terms is None else TermCountPlan
+            return plan_class(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=masking)
         plan = SegmentSearchPlan(
             readers,
             read=read,
@@ -98,7 +105,11 @@ class SegmentExecutor:
         return plan
 
     def start(self, plan: FilteredPlan[Any], budget: LoopBudget, stage_name: str) -> StartedRead:
-        """Run the plan's steps while the budget covers them, and leave the others to threads."""
+        """Run the plan's steps on the event loop while the budget covers them.
+
+        Return the result, or a pending read that runs the remaining steps on threads. A profile shows the work as
+        `stage_name`.
+        """
         span = new_stage(stage_name)
         if span is not None:
             plan.record(span)

@@ -23,13 +23,13 @@ from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 
 SCANNED_SHARE: Final = 8
-"""The scan gives up rather than read more than one block in this many."""
+"""The divisor that limits an ordered scan: it reads at most a segment's block count divided by this number."""
 _ROW_COST: Final = 20
 """Cost of gathering and ranking one row, in numeric comparisons."""
 
 
 def first_value(statistics: ValueRange | None, key: OrderKey) -> Any:
-    """Return a value that no row with these statistics precedes in the order, or None if none is known."""
+    """Return a value that no row with these min/max statistics precedes in the order of `key`; None if unknown."""
     if statistics is None or key.path or (statistics.has_null and key.nulls_first):
         return None
     if key.descending:  # The highest string is truncated, so it is no upper bound.
@@ -38,19 +38,22 @@ def first_value(statistics: ValueRange | None, key: OrderKey) -> Any:
 
 
 def comes_after(value: Any, cutoff: Any, key: OrderKey) -> bool:
-    """Return whether the value is known to come strictly after the cutoff. Either is None if it is unknown."""
+    """Return whether `value` comes strictly after `cutoff` in the key's order; False if either is None (unknown)."""
     return value is not None and cutoff is not None and bool(value < cutoff if key.descending else value > cutoff)
 
 
 def last_value(column: Column, key: OrderKey) -> Any:
-    """Return the last value of a column that is in the key's order, as a cutoff; None if it cannot be one."""
+    """Return the last value of a column that is sorted by `key`; None if it is null or the key is a JSON path."""
     if key.path or (column.valid is not None and not column.valid[-1]):
         return None
     return column.values[-1].item() if isinstance(column.values, np.ndarray) else column.values[-1].as_py()
 
 
 def scans_in_field_order(segment: SealedSegment, read: ShardRead, filter_: Filter, cache: DerivedCache) -> bool:
-    """Return whether the read wants the first rows by a field, of a segment with many blocks and many candidates."""
+    """Return whether an ORDER BY query with a limit should read the segment's blocks best first and stop early.
+
+    That pays if the segment has many blocks and no repeated keys, and the filter matches many rows or is costly.
+    """
     if not read.order or not read.wants_first_rows or filter_.sample is not None:
         return False
     if len(segment.block_bounds) <= SCANNED_SHARE or segment.may_repeat_keys:
@@ -73,14 +76,15 @@ def scan_in_field_order(
 
     Rows whose first sort key comes after `last` may be missing. Returns None if the statistics do not narrow the
     segment down to a few blocks."""
-    leading, bounds = read.order[0], segment.block_bounds
-    firsts = [first_value(one, leading) for one in segment.block_ranges(leading.field_id)]
+    leading = read.order[0]
+    bounds = segment.block_bounds
+    firsts = [first_value(statistics, leading) for statistics in segment.block_ranges(leading.field_id)]
     if None in firsts:
         return None
     blocks = sorted(range(len(firsts)), key=firsts.__getitem__, reverse=leading.descending)
 
     def scan(best: Rows, window: list[int]) -> tuple[Rows, Any]:
-        rows = np.concatenate([np.arange(bounds[one], bounds[one + 1]) for one in sorted(window)])
+        rows = np.concatenate([np.arange(bounds[block], bounds[block + 1]) for block in sorted(window)])
         rows = np.concatenate([best, matching_among(segment, rows, filter_, visibility, masking)])
         columns = [segment.column(key.field_id).take(rows) for key in read.order]
         first = ordered_rows(columns, read.order, rows, read.limit)
@@ -88,12 +92,14 @@ def scan_in_field_order(
 
     row_us = COMPARISON_US * _ROW_COST + filter_row_us(segment, filter_)
     field_ids = tuple({key.field_id for key in read.order} | filter_.field_ids)
-    best, start, stop = np.empty(0, np.int64), 0, 1
+    best = np.empty(0, np.int64)
+    start = 0
+    stop = 1
     while stop * SCANNED_SHARE <= len(blocks):
         row_count = (stop - start) * segment.row_count // len(blocks)
         cost_us = row_us * row_count + segment.decode_us(field_ids, stop - start)
         best, cutoff = yield cost_us, partial(scan, best, blocks[start:stop])
-        if any(comes_after(firsts[blocks[stop]], one, leading) for one in (cutoff, last)):
+        if any(comes_after(firsts[blocks[stop]], bound, leading) for bound in (cutoff, last)):
             return np.sort(best)
         start, stop = stop, 2 * stop
     return None

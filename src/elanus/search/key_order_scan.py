@@ -31,12 +31,13 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 WINDOW_GROWTH: Final = 2
+"""The factor by which each window of a key order scan has more rows than the one before."""
 FIRST_WINDOW_ROWS: Final = 128
-"""A smaller window costs as much as this one."""
+"""The size of a scan's window, in rows, below which a window gets no cheaper."""
 PROBED_ROWS_PER_MATCH: Final = 128
-"""Without a cursor, the scan gives up if the filter passes fewer rows than one in this many."""
+"""The most rows that a key order scan without a cursor examines for each requested row before it gives up."""
 GATHER_COST: Final = 4
-"""How much more a row costs in a window, where it is gathered, than in a whole column."""
+"""The cost of testing a row that is gathered by its number, as a multiple of testing it in a whole column."""
 REPLANNING_COST: Final = 400_000
 """Cost of planning a filter's index lookups again for the first windows, in numeric comparisons."""
 _CHEAP_LOOKUPS: Final = (key_lookup.INDEX_TYPE, access_paths.INDEX_TYPE)
@@ -54,7 +55,10 @@ def probes_in_key_order(
     cache: DerivedCache,
     rows_min: int = DEFAULT_THRESHOLDS.probed_rows_min,
 ) -> bool:
-    """Return whether the read wants the first rows by key of a large segment, for whose filter no mask is cached."""
+    """Return whether a query should try to find its first rows by scanning the segment in primary key order.
+
+    It should if it has a limit and no ORDER BY, the segment is sealed and large, and the filter's result is not cached.
+    """
     if not isinstance(reader, SealedSegment) or reader.row_count < rows_min:
         return False
     return _wants_first_keys(read, filter_) and cached_mask(reader, filter_, cache) is None
@@ -73,10 +77,11 @@ def scan_in_key_order(
     key_max: Key | None = None,
     lookups: PlannedLookups | None = None,
 ) -> Steps[Rows | None]:
-    """Return, in ascending order, all visible matching rows of at least the first `limit` keys that have any.
+    """Scan a segment in primary key order until `limit` keys have visible matching rows. Return those rows, ascending.
 
-    Rows whose key is above `key_max` may be missing. Returns None if masking the whole segment is cheaper, for which
-    `lookups` receives the index lookups that were planned."""
+    More rows may be returned, and rows whose key is above `key_max` may be missing. Returns None if evaluating the
+    filter on the whole segment is cheaper; the index lookups planned here are left in `lookups` for that evaluation.
+    """
     row_cost = 1 if filter_.root is None else cost(filter_.root)
     lookups = {} if lookups is None else lookups
     cursor = lowest_key(filter_)
@@ -87,7 +92,8 @@ def scan_in_key_order(
     start = None if cursor is None else KeyBound(*cursor)
     count = limit if key_max is None else min(limit, FIRST_WINDOW_ROWS)
     if cursor is None and filter_.root is not None:
-        budget, count = min(budget, PROBED_ROWS_PER_MATCH * max(limit, 16)), max(count, FIRST_WINDOW_ROWS)
+        budget = min(budget, PROBED_ROWS_PER_MATCH * max(limit, 16))
+        count = max(count, FIRST_WINDOW_ROWS)
 
     def scan(start: KeyBound | None, count: int) -> tuple[Rows, int, Key | None]:
         rows, last = reader.rows_by_key(start, count)
@@ -96,13 +102,16 @@ def scan_in_key_order(
             return rows, len(rows), last
         return rows, len(np.unique(key_ranks(reader.key_column.take(rows).values))), last
 
-    found, missing, field_ids = list[Rows](), limit, tuple(filter_.field_ids)
+    matches = list[Rows]()
+    missing = limit
+    field_ids = tuple(filter_.field_ids)
     while (budget := budget - count) >= 0:
         cost_us = count * (HIT_US + filter_row_us(reader, filter_)) + reader.decode_us(field_ids, 1)
         rows, key_count, last = yield cost_us, partial(scan, start, count)
-        found.append(rows)
+        matches.append(rows)
         missing -= key_count
         if missing <= 0 or last is None or (key_max is not None and last >= key_max):
-            return np.sort(np.concatenate(found))
-        start, count = KeyBound(last, is_inclusive=False), WINDOW_GROWTH * count
+            return np.sort(np.concatenate(matches))
+        start = KeyBound(last, is_inclusive=False)
+        count = WINDOW_GROWTH * count
     return None

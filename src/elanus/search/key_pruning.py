@@ -19,12 +19,13 @@ from elanus.segment.growing_columns import GrowingArray
 from elanus.segment.key_filter import Words, probe_of, probes_of
 
 UNFILTERED_SEGMENTS_MAX: Final = 4
-"""A key in the ranges of more segments than this makes their filters worth loading."""
+"""The most segments whose key ranges may contain a key before a lookup also uses their Bloom filters."""
 KEYS_PER_SEGMENT_MAX: Final = 2
+"""The most keys per segment for which a lookup prunes segments. More keys would hit most segments anyway."""
 TESTS_MAX: Final = 1 << 17
-"""More keys for each segment would hit most of them, and more keys times segments would hold the event loop."""
+"""The most pairs of a key and a segment that pruning tests. More would block the event loop."""
 _PASS_ALL: Final = (0, 1)
-"""The span of a segment whose filter is not loaded: one word with all bits set."""
+"""The (offset, length) used for a Bloom filter that is not loaded: the first word, which has all bits set."""
 
 
 class KeyFilters:
@@ -32,38 +33,41 @@ class KeyFilters:
 
     def __init__(self) -> None:
         self.spans: dict[int, tuple[int, int]] = {}
-        """Each filter's offset and length, by segment id."""
+        """The (offset, length) of each segment's Bloom filter within `words`, by segment id."""
         self.missing: set[int] = set()
-        """The segments whose filters a lookup would have used."""
+        """The ids of the segments whose Bloom filters a lookup needed but found not loaded."""
         self.clear()
 
     def clear(self) -> None:
         """Forget all filters."""
         self.words: Words = np.array([np.iinfo(np.uint64).max], np.uint64)
-        self._buffer, self.spans = GrowingArray(self.words), {}
+        self._buffer = GrowingArray(self.words)
+        self.spans = {}
         self._buffer.write(0, self.words)
 
     def add(self, segment_id: int, words: Words) -> None:
-        """Add a segment's filter. This replaces `words`."""
+        """Append a segment's Bloom filter. `self.words` becomes a new array."""
         start = len(self.words)
         self.words = self._buffer.view(self._buffer.write(start, words))
         self.spans[segment_id] = start, len(words)
 
     def retain(self, segment_ids: Collection[int]) -> None:
-        """Free all filters once most of their memory belongs to other segments than these. Lookups load them again."""
-        if self.spans and 2 * sum(self.spans[one][1] for one in segment_ids if one in self.spans) < len(self.words):
+        """Free all filters if most of their memory belongs to segments outside `segment_ids`. Lookups reload them."""
+        if self.spans and 2 * sum(
+            self.spans[segment_id][1] for segment_id in segment_ids if segment_id in self.spans
+        ) < len(self.words):
             self.clear()
 
 
 class SegmentKeys:
-    """The key ranges and filters of the segments of one view."""
+    """The primary key ranges and Bloom filters of a fixed list of sealed segments."""
 
     def __init__(self, entries: Sequence[SegmentEntry], primary_id: int, filters: KeyFilters) -> None:
         self._entries = entries
         self._filters = filters
         ranges = [entry.ranges.get(primary_id) for entry in entries]
-        self._lows, self._low_ranks = _ranked([one and one.lowest for one in ranges], unknown=-1)
-        self._highs, self._high_ranks = _ranked([one and one.highest for one in ranges], unknown=len(entries))
+        self._lows, self._low_ranks = _ranked([bounds and bounds.lowest for bounds in ranges], unknown=-1)
+        self._highs, self._high_ranks = _ranked([bounds and bounds.highest for bounds in ranges], unknown=len(entries))
         self._unknown_count = len(entries) - len(self._lows)
         self._index_filters()
 
@@ -92,7 +96,7 @@ class SegmentKeys:
             if self._lacks_filter is not None:
                 lacking = np.flatnonzero(self._lacks_filter & (may_hold if is_single else may_hold.any(0))).tolist()
                 self._filters.missing.update(self._entries[position].segment_id for position in lacking)
-            slot, pattern = probe_of(listed[0]) if is_single else (one[:, None] for one in probes_of(keys))
+            slot, pattern = probe_of(listed[0]) if is_single else (probes[:, None] for probes in probes_of(keys))
             may_hold &= self._words.take(self._offsets + (self._lengths * slot >> 32)) & pattern == pattern
         (positions,) = (may_hold if is_single else may_hold.any(0)).nonzero()
         if len(positions) == count:
@@ -101,7 +105,7 @@ class SegmentKeys:
 
 
 def _ranked(bounds: Sequence[Any], unknown: int) -> tuple[list[Any], np.ndarray]:
-    """Return the bounds that are not None in ascending order, and the position of each among them, or `unknown`."""
+    """Return the sorted bounds without None, and each bound's rank among them. A None gets the rank `unknown`."""
     order = sorted((position for position, bound in enumerate(bounds) if bound is not None), key=bounds.__getitem__)
     ranks = np.full(len(bounds), unknown)
     ranks[order] = np.arange(len(order))

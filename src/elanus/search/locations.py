@@ -19,21 +19,23 @@ from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import is_on_disk
 
 LOCATIONS_ID: Final = -2
-"""The id under which a partial result has its rows' locations among its fields."""
+"""The pseudo field id under which a partial result stores the locations (segment and row number) of its rows."""
 ROW_BITS: Final = 32
+"""The number of low bits of a location that hold the row number. The higher bits hold the segment's position."""
 ROW_MASK: Final = (1 << ROW_BITS) - 1
 VISIT_US: Final = 5.0
-"""The fixed cost of taking rows from one segment."""
+"""The fixed cost of taking rows from one segment, in microseconds."""
 
 
 def encode_locations(position: int, rows: Rows) -> dict[int, Column]:
-    """Return the column that stands in for the output fields of these rows of the segment at `position`."""
+    """Return the locations of `rows` in the segment at `position`, as the only field of a partial result."""
     return {LOCATIONS_ID: Column(rows.astype(np.int64) | position << ROW_BITS)}
 
 
 def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> dict[int, Column]:
-    """Return these fields of these rows. One CacheMissError names all that is absent."""
-    prepared, fields = reader.prepared, {}
+    """Return the values of `rows` by field id. Raises one CacheMissError that names the uncached data of all fields."""
+    prepared = reader.prepared
+    fields = {}
     try:
         for field_id in field_ids:
             if field_id not in fields:
@@ -46,37 +48,46 @@ def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> 
 
 
 class LocatedRows:
-    """The rows at some locations, as `groups` by segment. Any thread may read them."""
+    """Reads the rows at `locations`, each a segment's position in `readers` and a row number, from any thread.
+
+    `groups` has a (reader, rows) pair for each segment involved.
+    """
 
     __slots__ = ("_order", "count", "groups")
 
     def __init__(self, readers: Sequence[SegmentReader], locations: Rows, *, is_grouped: bool = False) -> None:
-        """`is_grouped` says that the positions of the segments ascend."""
+        """Pass `is_grouped` if the locations are already sorted by segment, which saves a sort."""
         self.count = len(locations)
         self._order: Rows | None = None
-        """Where each location is among the rows of all groups; None if in its own place."""
+        """Each location's index in the concatenated rows of `groups`; None if the orders are the same."""
         counts = np.bincount(locations >> ROW_BITS, minlength=1)
         if counts.item(-1) == self.count:
             self.groups = [(readers[len(counts) - 1], locations & ROW_MASK)]
             return
         if not is_grouped:
             order = locations.argsort()
-            locations, self._order = locations[order], order.argsort()
-        rows, self.groups, start = locations & ROW_MASK, [], 0
+            locations = locations[order]
+            self._order = order.argsort()
+        rows = locations & ROW_MASK
+        self.groups = []
+        start = 0
         for position in counts.nonzero()[0].tolist():
             stop = start + counts.item(position)
             self.groups.append((readers[position], rows[start:stop]))
             start = stop
 
     def estimate_us(self, field_ids: tuple[int, ...]) -> float:
-        """Estimate the cost of `take`."""
+        """Estimate the cost of reading these fields of all rows, in microseconds."""
         cost_us = 0.0
         for reader, rows in self.groups:
             cost_us += VISIT_US + reader.fetch_us(field_ids, len(rows))
         return cost_us
 
     def take(self, field_ids: Sequence[int], read: ShardRead | None = None) -> dict[int, Column]:
-        """Return these fields, in the order of the locations. With `read`, check the size of its output first."""
+        """Return the fields, in the order of the locations.
+
+        If `read` is given, first raise RequestError if its output fields would exceed its size limit.
+        """
         if read is not None and self.count > SMALL_ROWS:
             self.check_size(read)
         if len(self.groups) == 1:
@@ -90,7 +101,7 @@ class LocatedRows:
         return fields
 
     def prefetch_and_take(self, field_ids: Sequence[int], read: ShardRead | None = None) -> dict[int, Column]:
-        """Like `take`, with overlapping reads of the rows that are on disk."""
+        """Return the fields as `take` does, after prefetching the rows that are on disk so that their reads overlap."""
         on_disk = [(reader, rows) for reader, rows in self.groups if is_on_disk(reader)]
         map_gathering_misses(lambda group: group[0].prefetch(field_ids, group[1]), on_disk)
         return self.take(field_ids, read)

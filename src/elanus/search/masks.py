@@ -1,4 +1,7 @@
-"""Evaluates a filter, and a read's visibility, on all rows of a segment or on some. `selection` decides which."""
+"""Evaluates a filter, and a read's visibility, on all rows of a segment or on given rows, and estimates the cost.
+
+A mask of None means all rows. The module `selection` chooses among these evaluations, and caches their results.
+"""
 
 from __future__ import annotations
 
@@ -27,13 +30,14 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 COMPARISON_US: Final = 0.001
-"""Cost per row of one numeric comparison."""
+"""The cost per row of one numeric comparison, in microseconds."""
 _VARIABLE_SIZE_TYPES: Final = (DataType.VARCHAR, DataType.TEXT, DataType.JSON, DataType.ARRAY, DataType.GEOMETRY)
 _USUAL_VALUE_BYTES: Final = 256
-"""`bound_tree.cost` holds for values up to this size. Each further byte costs `_EXCESS_BYTE_US`."""
+"""The largest mean size of a variable-size value, in bytes, that a filter's base cost estimate covers."""
 _EXCESS_BYTE_US: Final = 0.005
+"""The cost of filtering each byte by which a value exceeds the usual size, in microseconds."""
 CANDIDATE_SHARE: Final = 16
-"""A filter is evaluated on single blocks if their statistics leave at most one in this many."""
+"""The least ratio of all blocks to those whose min/max statistics allow a match, for a filter to read only those."""
 _BLOCK_STATISTICS_BYTES: Final = 64
 
 
@@ -48,17 +52,22 @@ class MaskContext:
 
 def find_visible(reader: SegmentReader, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
     """Return the mask of visible, unexpired rows among all rows or `rows`. None means all. Runs on any thread."""
-    mask, expiry = reader.visible(visibility, rows), visibility.expiry
+    mask = reader.visible(visibility, rows)
+    expiry = visibility.expiry
     if expiry is None:
         return mask
     times = reader.column(expiry.field_id) if rows is None else reader.field_reader(expiry.field_id).take(rows)
-    return unexpired_mask(times, expiry.now_us) if mask is None else mask & unexpired_mask(times, expiry.now_us)
+    if mask is None:
+        return unexpired_mask(times, expiry.now_us)
+    return mask & unexpired_mask(times, expiry.now_us)
 
 
 def without_nulls(reader: SegmentReader, field_id: int, mask: RowMask | None) -> RowMask | None:
     """Return the rows in `mask` (None: all) that have a value in the field."""
     valid = reader.column(field_id).valid
-    return mask if valid is None else RowMask.of(valid) if mask is None else mask.intersect(valid)
+    if valid is None:
+        return mask
+    return RowMask.of(valid) if mask is None else mask.intersect(valid)
 
 
 class GrowingTail:
@@ -79,13 +88,13 @@ class GrowingTail:
 
 
 def cached_mask(segment: SealedSegment, filter_: Filter, cache: DerivedCache) -> RowMask | None:
-    """Return the rows that match the filter, whether visible or not, if they are cached."""
+    """Return the cached mask of the rows that match the filter, visible or not; None if it is not cached."""
     mask: RowMask | None = cache.get((segment.cache_owner, filter_.cache_key))
     return mask
 
 
 def filter_mask(segment: SealedSegment, filter_: Filter, lookups: PlannedLookups | None = None) -> RowMask:
-    """Return the rows that match the filter, whether visible or not. If they are few, the mask is a list."""
+    """Return the rows that match the filter, visible or not. Few rows are stored as row numbers, many as flags."""
     lookups = {} if lookups is None else lookups
     rows = None if lookups.get(filter_.root) is not None else _rows_of_candidate_blocks(segment, filter_)
     if rows is None:
@@ -100,7 +109,7 @@ def _as_row_mask(keep: Mask) -> RowMask:
 
 
 class _BlockStatistics(RangeStatistics):
-    """The statistics of a segment's blocks, as an entry of its `shreds`."""
+    """The min/max statistics of a segment's blocks, in a form that the segment's cache (`shreds`) can hold."""
 
     def __init__(self, segment: SealedSegment) -> None:
         owner = weakref.proxy(segment)  # A cycle would keep a released segment's files mapped.
@@ -119,11 +128,11 @@ def _rows_of_candidate_blocks(segment: SealedSegment, filter_: Filter) -> Rows |
     blocks = np.flatnonzero(statistics.may_be_true(filter_.root))
     if len(blocks) * CANDIDATE_SHARE > len(bounds):
         return None
-    return np.concatenate([bounds[:0], *(np.arange(bounds[one], bounds[one + 1]) for one in blocks)])
+    return np.concatenate([bounds[:0], *(np.arange(bounds[block], bounds[block + 1]) for block in blocks)])
 
 
 class UncachedMask(NamedTuple):
-    """A scan of the rows of `reader` from `start` on, which are the `source`. Any thread may run it."""
+    """A filter evaluation that is yet to run, on any thread. `source` presents the rows of `reader` from `start` on."""
 
     reader: SealedSegment | GrowingReader
     key: str
@@ -139,7 +148,7 @@ class UncachedMask(NamedTuple):
         return _as_row_mask(evaluate(filter_, source, lookups=self.lookups))
 
     def cost_us(self, filter_: Filter) -> float:
-        """Estimate the cost of `compute`, including the columns that it has to decode."""
+        """Estimate the cost of evaluating the filter, including decoding its columns, in microseconds."""
         if filter_.root is None:
             return 0.0
         decode_cost = partial(estimate_decoding, self.reader, filter_.root)
@@ -149,7 +158,7 @@ class UncachedMask(NamedTuple):
 
 
 def estimate_decoding(reader: SegmentReader, tree: Tree, field_id: int, row_count: int) -> float:
-    """Estimate what reading a field of the tree costs beyond `bound_tree.cost`, in numeric comparisons."""
+    """Estimate the extra cost of decoding a field for the filter `tree`, and of long values, in numeric comparisons."""
     cost_us = reader.decode_us((field_id,), row_count)
     if field_id in _find_variable_size_fields(tree):
         cost_us += row_count * _excess_us(reader, field_id)
@@ -160,13 +169,13 @@ def filter_row_us(reader: SegmentReader, filter_: Filter) -> float:
     """Estimate the cost of evaluating the filter on one decoded row."""
     if filter_.root is None:
         return 0.0
-    excess_us = sum(_excess_us(reader, one) for one in _find_variable_size_fields(filter_.root))
+    excess_us = sum(_excess_us(reader, field_id) for field_id in _find_variable_size_fields(filter_.root))
     return COMPARISON_US * cost(filter_.root) + excess_us
 
 
 @lru_cache(maxsize=2)  # Each segment of a read asks in turn.
 def _find_variable_size_fields(tree: Tree) -> set[int]:
-    return {one.field_id for one in operands(tree) if one.data_type in _VARIABLE_SIZE_TYPES}
+    return {operand.field_id for operand in operands(tree) if operand.data_type in _VARIABLE_SIZE_TYPES}
 
 
 def _excess_us(reader: SegmentReader, field_id: int) -> float:
@@ -176,7 +185,7 @@ def _excess_us(reader: SegmentReader, field_id: int) -> float:
 
 
 def among_elements(reader: SegmentReader, filter_: Filter, mask: RowMask | None, cache: DerivedCache) -> RowMask | None:
-    """Return the elements in `mask` (None: all) that match the `element_filter`."""
+    """Return the struct elements in `mask` (None: all) that match the filter's `element_filter`, if it has one."""
     if filter_.elements is None:
         return mask
     key = (reader.cache_owner, filter_.cache_key, "elements") if isinstance(reader, SealedSegment) else None

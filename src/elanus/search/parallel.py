@@ -26,36 +26,39 @@ class Lanes:
         self._busy = 0
 
     async def each(self, work: Sequence[T], do: Callable[[T], Awaitable[R]], lanes_max: int = sys.maxsize) -> list[R]:
-        """Return the result of `do` for each item, in order.
+        """Return the result of `do` for each item, in order, processing up to `lanes_max` items at once on idle cores.
 
-        Extra lanes start only when the first lane waits for a thread, so cheap work runs without them.
+        Concurrency starts only when the first call waits for a thread, so cheap work runs sequentially.
         """
-        further = min(len(work), self._cores - self._busy, lanes_max) - 1
-        if further <= 0:
+        extra_lane_count = min(len(work), self._cores - self._busy, lanes_max) - 1
+        if extra_lane_count <= 0:
             self._busy += 1
             try:
-                return [await do(one) for one in work]
+                return [await do(item) for item in work]
             finally:
                 self._busy -= 1
-        left, found = iter(enumerate(work)), dict[int, R]()
-        lanes = asyncio.gather(*(self._further_lane(left, do, found) for _ in range(further)), return_exceptions=True)
+        remaining = iter(enumerate(work))
+        results = dict[int, R]()
+        lanes = asyncio.gather(
+            *(self._further_lane(remaining, do, results) for _ in range(extra_lane_count)), return_exceptions=True
+        )
         lanes.add_done_callback(mark_retrieved)
         try:
-            await self._own_lane(left, do, found)
-            for error in await lanes if len(found) < len(work) else ():
+            await self._own_lane(remaining, do, results)
+            for error in await lanes if len(results) < len(work) else ():
                 if error is not None:
                     raise error
         finally:
             lanes.cancel()
-        return [found[position] for position in range(len(work))]
+        return [results[position] for position in range(len(work))]
 
     async def _own_lane(
         self, left: Iterator[tuple[int, T]], do: Callable[[T], Awaitable[R]], found: dict[int, R]
     ) -> None:
         self._busy += 1
         try:
-            for position, one in left:
-                found[position] = await do(one)
+            for position, item in left:
+                found[position] = await do(item)
         finally:
             self._busy -= 1
 

@@ -1,7 +1,7 @@
 """Pending reads: how a read says that it has to wait, and the driver that continues it.
 
-A read *starts* in a plain call, which returns its result or a `PendingRead`. That holds the work done so far, so
-`finish` continues where the read stopped. A new kind of wait needs only a `WaitReason` and a call of `defer`.
+A read *starts* in a plain call, which returns its result or a `PendingRead`. A pending read holds the work done so far,
+so `finish` continues where the read stopped. A new kind of wait needs only a `WaitReason` and a call of `defer`.
 """
 
 from __future__ import annotations
@@ -77,7 +77,10 @@ async def finish(read: StartedRead) -> ReadResult:
 
 
 async def finish_all(reads: Sequence[T | PendingRead], finish_one: Callable[[PendingRead], Awaitable[T]]) -> list[T]:
-    """Replace the pending reads by what `finish_one` returns. They run concurrently, but a single one needs no task."""
+    """Return `reads` with each pending read replaced by the result of `finish_one`.
+
+    Several pending reads run concurrently. A single one is awaited without a task.
+    """
     pending = [read for read in reads if isinstance(read, PendingRead)]
     if len(pending) <= 1:
         results = [await finish_one(read) for read in pending]

@@ -23,7 +23,10 @@ def note_segment(span: Span | None, reader: SegmentReader) -> None:
 
 
 def note_vector_search(span: Span | None, reader: SegmentReader, vector: VectorQuery) -> None:
-    """Note the segment's index, which the planner may or may not use, and whether the search rules it out."""
+    """Record in a profile whether the vectors are on disk, and the index type or that the search is exact.
+
+    The planner may still choose a scan over the recorded index.
+    """
     if span is None:
         return
     if is_on_disk(reader):
@@ -35,7 +38,7 @@ def note_vector_search(span: Span | None, reader: SegmentReader, vector: VectorQ
 
 
 def note_mask(span: Span, filter_: Filter, row_count: int, passed: int) -> None:
-    """Note how many of a segment's rows are visible and match, and whether no predicate had to be evaluated."""
+    """Record in a profile how many rows passed the filter, and whether a key lookup or a cached result found them."""
     span.note(rows=row_count, passed=passed, selectivity=round(passed / max(row_count, 1), 6))
     if filter_.keys is not None:
         span.note(strategy="primary key lookup")

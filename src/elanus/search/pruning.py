@@ -51,9 +51,9 @@ from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry, ValueRange
 _OPPOSITES: Final = {"==": "!=", "!=": "==", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 _LOOSE: Final = {"<": "<=", ">": ">="}
 _BISECTED_BOUNDS_MAX: Final = 16
-"""For up to this many segments, a binary search in Python is cheaper than calling Arrow."""
+"""The most segments for which a binary search in Python is cheaper than calling Arrow."""
 _TEXTS_MAX: Final = 4096
-"""For a larger set of strings, only its minimum and maximum are checked."""
+"""The most strings of an IN list that pruning tests singly. Of a longer list, only the minimum and maximum are used."""
 CACHED_FILTERS_MAX: Final = 64
 """Number of filters whose pruning result a view caches."""
 
@@ -77,7 +77,8 @@ class _Bounds:
         if isinstance(value, str):
             if operator == "!=" and len(value) >= RANGE_CHARACTERS_MAX:
                 return self.has_value
-            operator, value = _LOOSE.get(operator, operator), value[:RANGE_CHARACTERS_MAX]
+            operator = _LOOSE.get(operator, operator)
+            value = value[:RANGE_CHARACTERS_MAX]
         match operator:
             case "<" | "<=":
                 return compare_values(self.lowest, operator, value)
@@ -106,16 +107,16 @@ class _Bounds:
     def may_begin_with(self, text: str) -> Mask:
         """Return the segments in which a string within the bounds may have this prefix."""
         text = text[:RANGE_CHARACTERS_MAX]
-        heads = np.array([lowest[: len(text)] for lowest in self.lowest], np.object_)
-        return compare_values(heads, "<=", text) & compare_values(self.highest, ">=", text)
+        prefixes = np.array([lowest[: len(text)] for lowest in self.lowest], np.object_)
+        return compare_values(prefixes, "<=", text) & compare_values(self.highest, ">=", text)
 
 
 class SegmentRanges:
-    """The min/max statistics of all segments of a view."""
+    """The min/max statistics of a fixed list of sealed segments, with a cache of pruning results."""
 
     def __init__(self, entries: Sequence[SegmentEntry]) -> None:
         self._entries = entries
-        self._ranges = RangeStatistics(len(entries), lambda field_id: [one.ranges.get(field_id) for one in entries])
+        self._ranges = RangeStatistics(len(entries), lambda field_id: [entry.ranges.get(field_id) for entry in entries])
         self._needed: LruCache[str | None, Sequence[SegmentEntry]] = LruCache(CACHED_FILTERS_MAX)
         """Pruning results by filter cache key. Filters without a key are not cached."""
 
@@ -123,18 +124,17 @@ class SegmentRanges:
         """Return the segments in which a row may match."""
         if filter_ is None or filter_.root is None:
             return self._entries
-        known = self._needed.peek(filter_.cache_key)
-        if known is not None:
-            return known
+        cached = self._needed.peek(filter_.cache_key)
+        if cached is not None:
+            return cached
         mask = self._ranges.may_be_true(filter_.root)
-        found = (
-            self._entries
-            if 0 not in mask.tobytes()
-            else list(map(self._entries.__getitem__, mask.nonzero()[0].tolist()))
-        )
+        if 0 not in mask.tobytes():
+            entries = self._entries
+        else:
+            entries = list(map(self._entries.__getitem__, mask.nonzero()[0].tolist()))
         if filter_.cache_key is not None:
-            self._needed.put(filter_.cache_key, found)
-        return found
+            self._needed.put(filter_.cache_key, entries)
+        return entries
 
 
 class RangeStatistics:
@@ -146,7 +146,7 @@ class RangeStatistics:
         self._everywhere = np.ones(count, np.bool_)
 
     def may_be_true(self, tree: Tree) -> Mask:
-        """Return those in which the tree may be TRUE for some row."""
+        """Return the mask of segments or blocks in which the filter `tree` may be TRUE for some row."""
         match tree:
             case And(children):
                 return np.asarray(np.logical_and.reduce([self.may_be_true(child) for child in children]))
@@ -167,20 +167,21 @@ class RangeStatistics:
             case IsNull():
                 return bounds.has_null if truth else bounds.has_value
             case Compare(_, operator, value):
-                found = bounds.may(operator if truth else _OPPOSITES[operator], value)
+                is_possible = bounds.may(operator if truth else _OPPOSITES[operator], value)
             case Between(_, lower, lower_inclusive, upper, upper_inclusive):
-                above, below = ">=" if lower_inclusive else ">", "<=" if upper_inclusive else "<"
+                above = ">=" if lower_inclusive else ">"
+                below = "<=" if upper_inclusive else "<"
                 if truth:
-                    found = bounds.may(above, lower) & bounds.may(below, upper)
+                    is_possible = bounds.may(above, lower) & bounds.may(below, upper)
                 else:
-                    found = bounds.may(_OPPOSITES[above], lower) | bounds.may(_OPPOSITES[below], upper)
+                    is_possible = bounds.may(_OPPOSITES[above], lower) | bounds.may(_OPPOSITES[below], upper)
             case InSet(_, values) if truth:
-                found = bounds.may_be_in(values)
+                is_possible = bounds.may_be_in(values)
             case Like(_, LikePattern(LikeShape.PREFIX, text)) if truth:
-                found = bounds.may_begin_with(text)
+                is_possible = bounds.may_begin_with(text)
             case _:
                 return self._everywhere
-        return found & bounds.has_value | bounds.is_unknown
+        return is_possible & bounds.has_value | bounds.is_unknown
 
     def _bounds_of(self, operand: Operand) -> _Bounds | None:
         """Return the operand's bounds, or None if no segment has statistics for it."""
@@ -192,17 +193,17 @@ class RangeStatistics:
 
 
 def _bounds(ranges: Sequence[ValueRange | None], operand: Operand) -> _Bounds | None:
-    if all(one is None for one in ranges):
+    if all(span is None for span in ranges):
         return None
     filler = "" if operand.data_type.is_string else 0
-    ends = [(filler, filler) if one is None or one.lowest is None else (one.lowest, one.highest) for one in ranges]
+    ends = [(filler, filler) if span is None or span.lowest is None else (span.lowest, span.highest) for span in ranges]
     lowest, highest = ([end[side] for end in ends] for side in (0, 1))
     return _Bounds(
         lowest=_column(lowest, operand),
         highest=_column(highest, operand),
-        has_value=np.array([one is None or one.lowest is not None for one in ranges]),
-        has_null=np.array([one is None or one.has_null for one in ranges]),
-        is_unknown=np.array([one is None for one in ranges]),
+        has_value=np.array([span is None or span.lowest is not None for span in ranges]),
+        has_null=np.array([span is None or span.has_null for span in ranges]),
+        is_unknown=np.array([span is None for span in ranges]),
     )
 
 

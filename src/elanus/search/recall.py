@@ -11,7 +11,7 @@ from elanus.model.reads import Hits
 from elanus.search.merging.reduce import key_ranks
 
 TIE_TOLERANCE: Final = 1e-6
-"""The relative difference up to which two kernels' scores of equal vectors may differ."""
+"""The largest relative difference between two scores that count as a tie. Kernels round equal vectors differently."""
 
 
 def recalls_of(found: Hits, truth: Hits, larger_is_better: bool) -> np.ndarray:
@@ -22,8 +22,8 @@ def recalls_of(found: Hits, truth: Hits, larger_is_better: bool) -> np.ndarray:
     count = len(truth.counts)
     if not len(found.scores) or not len(truth.scores):
         return np.asarray(truth.counts == 0, np.float32)
-    queries = np.concatenate([np.repeat(np.arange(count), one.counts) for one in (found, truth)])
-    keys = [one.keys.values for one in (found, truth)]
+    queries = np.concatenate([np.repeat(np.arange(count), hits.counts) for hits in (found, truth)])
+    keys = [hits.keys.values for hits in (found, truth)]
     parts = [queries, key_ranks(np.concatenate(keys) if isinstance(keys[0], np.ndarray) else pa.concat_arrays(keys))]
     if found.elements is not None and truth.elements is not None:
         parts.append(np.concatenate((found.elements, truth.elements)))

@@ -22,16 +22,18 @@ from elanus.model.types import Metric
 from elanus.segment.reader import SegmentReader
 
 SCORERS_MAX: Final = 16
-"""For each segment and field. The bounds of a range search are among the parameters, and may never come again."""
+"""The most scorers cached per segment and field. Each range search's bounds need their own, and may never recur."""
 NON_NULL_MASKS_MAX: Final = 2
+"""The most row masks for which a scorer caches the subset with non-null vectors."""
 _SCORERS: Final = "scorers"
 
 
 class SegmentScorer(msgspec.Struct, frozen=True):
-    """Searches a field of a segment that has `row_count` rows and this `vector_index`, whose metric may be another.
+    """Searches one vector field of a segment. It is valid while the segment has `row_count` rows and `vector_index`.
 
-    Only the `non_null` rows (None: all) have a vector. In an element-level search of `lists`, the masks and results of
-    `planner` refer to elements, not rows. `codes` exist if the index can estimate scores without reading vectors.
+    The index is used only if it has the search's metric. Only the `non_null` rows (None: all) have a vector. `lists` is
+    set in a search of the elements of vector arrays; the masks and results of `planner` then refer to elements, not
+    rows. `codes` is set if the index can estimate scores without reading vectors.
     """
 
     vector_index: VectorIndex | None
@@ -41,7 +43,10 @@ class SegmentScorer(msgspec.Struct, frozen=True):
     lists: MultiVectors | None = None
     codes: Estimator | None = None
     _non_null_masks: dict[RowMask | None, RowMask] = {}
-    """The last results of `without_nulls`, since plans are cached by the identity of their mask."""
+    """Recent masks with their null rows removed.
+
+    Returning the same object lets plans cached by mask identity be reused.
+    """
 
     def is_current(self, index: VectorIndex | None, row_count: int) -> bool:
         """Return whether the scorer was built for this index and this many rows."""
@@ -60,13 +65,13 @@ class SegmentScorer(msgspec.Struct, frozen=True):
 
 
 def find_index(reader: SegmentReader, vector: VectorQuery, metric: Metric) -> VectorIndex | None:
-    """Return the index that this search may use: an interim graph, or else the field's own or interim index."""
+    """Return the index for a search: an interim graph if it may use one, or else the field's built or interim index."""
     graph = reader.graph_index(vector.field_id, metric) if vector.may_walk else None
     return reader.index(vector.field_id) if graph is None else graph
 
 
 def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key: str) -> SegmentScorer | None:
-    """Return the segment's scorer for the searches that have this `key`, or None if all its vectors are null."""
+    """Return the segment's scorer for a search, cached under `key`, or None if all vectors are null."""
     index = find_index(reader, vector, metric)
     scorers: dict[str, SegmentScorer] = reader.prepared.get((_SCORERS, vector.field_id)) or {}
     scorer = scorers.get(key)
@@ -78,7 +83,7 @@ def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key:
         return SegmentScorer(index, reader.row_count, Scorer(index, unread))
     scorer = build_scorer(reader, index, vector, metric)
     if scorer is not None:
-        current = {name: other for name, other in scorers.items() if other.is_current(index, reader.row_count)}
+        current = {name: cached for name, cached in scorers.items() if cached.is_current(index, reader.row_count)}
         if len(current) >= SCORERS_MAX:
             current = {}
         reader.prepare((_SCORERS, vector.field_id), current | {key: scorer})

@@ -2,8 +2,9 @@
 
     cached result, or keys, or access paths, or a scan  ->  deletes and TTL  ->  sample
 
-Few rows stay a list from the lookup to the scorer, and many are a mask. The rows that match do not depend on deletes or
-the TTL, and rows are only appended. So a write invalidates no cached result: it is extended, or narrowed for the read.
+A result with few rows is passed on as row numbers, and one with many as a boolean mask. Which rows match does not
+depend on deletes or the TTL, and rows are only appended. So a write invalidates no cached result: a later read extends
+the result to the new rows, and removes the rows that it must not see.
 """
 
 from __future__ import annotations
@@ -46,19 +47,25 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 CACHED_US_MIN: Final = 15.0
+"""The least cost of a filter's result, in microseconds, for it to be cached on the filter's first use."""
 CACHED_BYTE_US: Final = 0.01
-"""A result that costs less, plus this for each of its bytes, is cached only once its filter has come again."""
+"""The further cost per byte of a filter's result, in microseconds, that caching it on first use requires."""
 INLINE_PREDICATES_MAX: Final = 128
-"""The lookups and the scan of a longer filter are planned in a step, and it builds no access paths."""
+"""The most predicates of a filter that is planned directly on the event loop.
+
+A longer filter is planned in a step that may run on a thread, and builds no access paths.
+"""
 _PLANNED_PREDICATE_US: Final = 25.0
+"""The cost of planning one predicate, in microseconds."""
 _TTL_ROW_US: Final = 0.005
+"""The cost of checking one row's expiry, in microseconds."""
 
 
 class Selection(msgspec.Struct):
-    """What one read selects. Use it on the event loop.
+    """Finds the rows of each segment that match one read's filter and are visible to it. Use it on the event loop.
 
-    `is_repeated` says whether the filter was used lately, and is None if its results are not to be cached. With
-    `with_deleted`, a lookup of keys ignores visibility.
+    `is_repeated` says whether the filter was used recently, and is None if its results must not be cached. With
+    `with_deleted`, a lookup by primary keys ignores visibility.
     """
 
     filter: Filter
@@ -70,8 +77,13 @@ class Selection(msgspec.Struct):
     def select(
         self, reader: SegmentReader, budget: LoopBudget, lookups: PlannedLookups | None = None
     ) -> Steps[RowMask | None]:
-        """Return the rows that are visible and match. None means all. `lookups` are those planned so far."""
-        filter_, visibility, cache = self.filter, self.visibility, self.masking.cache
+        """Return the segment's rows that are visible and match; None means all.
+
+        `lookups` are index lookups that the caller has already planned for the segment.
+        """
+        filter_ = self.filter
+        visibility = self.visibility
+        cache = self.masking.cache
         with stage("filter") as span:
             mask: RowMask | None = None
             is_cached = False
@@ -99,11 +111,17 @@ class Selection(msgspec.Struct):
     def _match(
         self, reader: SegmentReader, prefix: RowMask | None, budget: LoopBudget, lookups: PlannedLookups
     ) -> Steps[tuple[RowMask, float]]:
-        """Return the rows that match, and what that has cost. `prefix` is the result for another number of rows."""
-        filter_, row_count = self.filter, reader.row_count
+        """Return the rows that match the filter, and the estimated cost of finding them in microseconds.
+
+        `prefix` is a cached result from when the growing segment had fewer or more rows, or None.
+        """
+        filter_ = self.filter
+        row_count = reader.row_count
         if filter_.sample is not None:
             filter_ = msgspec.structs.replace(filter_, sample=None)
-        root, keys, thresholds = filter_.root, filter_.keys, self.masking.thresholds
+        root = filter_.root
+        keys = filter_.keys
+        thresholds = self.masking.thresholds
         assert root is not None
         if keys is not None:
             cost_us = SEGMENT_US + HIT_US * len(keys) + reader.decode_us((reader.primary_id,), len(keys))
@@ -114,7 +132,8 @@ class Selection(msgspec.Struct):
         elif prefix is not None and prefix.row_count > row_count:  # A later read has extended it.
             return RowMask.of(prefix.keep[:row_count]), 0.0
         else:
-            scope, is_probed = Scope(reader, None, None, lookups), bool(lookups)
+            scope = Scope(reader, None, None, lookups)
+            is_probed = bool(lookups)
             predicates: list[Tree] = _list_predicates(root) if isinstance(root, And | Or) else [root]
             listing: Listing | None
             if prefix is not None:
@@ -143,8 +162,12 @@ class Selection(msgspec.Struct):
     def extend_paths(
         self, root: Tree, reader: SegmentReader, scope: Scope, budget: LoopBudget
     ) -> Steps[Listing | None]:
-        """Build or extend the access paths that are due, and return the listing that they allow."""
-        thresholds, has_changed = self.masking.thresholds, False
+        """Build or extend the in-memory indexes (access paths) that are due for the predicates of the filter `root`.
+
+        Return a plan that lists the matching rows from indexes, or None if nothing was built or no such plan exists.
+        """
+        thresholds = self.masking.thresholds
+        has_changed = False
         for tree in _list_predicates(root):
             if scope.lookups.get(tree) is None and (step := plan_extension(reader, tree, thresholds)) is not None:
                 step[1]() if budget.covers(step[0]) else (yield step)
@@ -166,7 +189,10 @@ class Selection(msgspec.Struct):
         *,
         predicate_count: int,
     ) -> Steps[tuple[RowMask, float]]:
-        """Evaluate the filter on all rows after the prefix."""
+        """Evaluate the filter on the rows that the cached result `prefix` does not cover.
+
+        Return the matching rows of the whole segment, and the estimated cost in microseconds.
+        """
         assert isinstance(reader, SealedSegment | GrowingReader)
         scan = UncachedMask(reader, "", reader, 0, lookups)
         if prefix is not None:
@@ -222,8 +248,12 @@ class Selection(msgspec.Struct):
         return RowMask.of(keep if mask is None else keep & mask.keep)
 
     def _keep_live(self, segment: SealedSegment, mask: RowMask | None, is_cached: bool) -> Steps[RowMask | None]:
-        """Like `_keep_visible`, for a read after all writes and deletes. The result holds until the next of them."""
-        cache, deleted = self.masking.cache, segment.deleted
+        """Return the undeleted, unexpired rows in `mask` (None: all), for a read after all of the segment's changes.
+
+        If `mask` is None or `is_cached`, the result is cached until the next delete or expiry.
+        """
+        cache = self.masking.cache
+        deleted = segment.deleted
         version: tuple[object, ...] = (len(deleted.rows),)
         unexpired = []
         for field_id, time in find_expiry_times(segment, self.visibility).items():
@@ -241,9 +271,12 @@ class Selection(msgspec.Struct):
         is_cached = is_cached or mask is None
         visible: RowMask | None = cache.get(key, version) if is_cached else None
         if visible is None:
-            visible = (
-                deleted.live if mask is None else mask if deleted.live is None else mask.intersect(deleted.live.keep)
-            )
+            if mask is None:
+                visible = deleted.live
+            elif deleted.live is None:
+                visible = mask
+            else:
+                visible = mask.intersect(deleted.live.keep)
             for keep in unexpired:
                 visible = RowMask.of(keep) if visible is None else visible.intersect(keep)
             if is_cached:
@@ -252,7 +285,8 @@ class Selection(msgspec.Struct):
 
 
 def _list_predicates(root: Tree) -> list[Tree]:
-    trees, predicates = [root], list[Tree]()
+    trees = [root]
+    predicates = list[Tree]()
     while trees:
         tree = trees.pop()
         if isinstance(tree, And | Or):
@@ -263,13 +297,13 @@ def _list_predicates(root: Tree) -> list[Tree]:
 
 
 def _plan_scan(scan: UncachedMask, filter_: Filter) -> tuple[float, int]:
-    """Return the cost of the scan, and the number of its steps."""
+    """Return the cost of the scan in microseconds, and the number of steps into which to split it."""
     cost_us = SEGMENT_US + scan.cost_us(filter_)
     return cost_us, count_scan_steps(scan, filter_, cost_us)
 
 
 def _plan_all(root: Tree, predicates: list[Tree], scope: Scope, few_rows: int) -> Listing | None:
-    """Plan the listing, and also the lookups that a scan would need. Runs on any thread."""
+    """Plan every predicate's index lookup. Return a plan that lists the matching rows, or None. Runs on any thread."""
     for predicate in predicates:
         lookup_of(predicate, scope)
     return plan_listing(root, scope, few_rows)

@@ -15,32 +15,32 @@ from elanus.index.planner import VectorSearch
 from elanus.search.candidates import Source
 
 DEVIATIONS: Final = 3.5
-"""A segment is searched for its expected hits plus this many standard deviations."""
+"""The safety margin that is added to a segment's expected number of hits, in standard deviations."""
 DEPTH_MIN: Final = 10
-"""A search for fewer rows costs no less."""
+"""The fewest rows for which a segment is searched. A search for fewer costs no less."""
 DEPTH_SHARE_MAX: Final = 2 / 3
-"""A depth above this share of k saves too little to risk a second search."""
+"""The largest fraction of k to which a segment's search is reduced. More saves too little to risk a second search."""
 SHARED_K_MIN: Final = math.ceil(DEPTH_MIN / DEPTH_SHARE_MAX)
-"""The least k of which a share can be smaller than k."""
+"""The least k at which a segment can be searched for fewer than k rows."""
 SHARED_CANDIDATES_FACTOR: Final = 4
-"""Segments that share k hold up to this multiple of `Thresholds.candidates_max` together."""
+"""The most candidates that segments searched for shares of k hold, as a multiple of `Thresholds.candidates_max`."""
 
 
 def choose_depth(k: int, share: float) -> int:
-    """Return for how many rows to search a segment that has this share of all passing rows."""
+    """Return how many rows a top-k search fetches from a segment with the fraction `share` of all passing rows."""
     expected = k * share
     depth = max(DEPTH_MIN, math.ceil(expected + DEVIATIONS * math.sqrt(expected * (1 - share))))
     return depth if depth <= DEPTH_SHARE_MAX * k else k
 
 
 def may_share(request: VectorSearch) -> bool:
-    """Return whether segments may be searched for a share of k. Any search parameter asks for a depth of its own."""
+    """Return whether segments may be searched for fewer than k rows each, which needs default search parameters."""
     is_plain = not request.params and request.effort is None and not request.is_exact
     return request.k >= SHARED_K_MIN and is_plain and request.queries.dtype == np.float32
 
 
 class Shares:
-    """The first depth of each source of one search. All sources are added before any depth is asked for."""
+    """Decides how many rows a search first fetches from each segment. Add all segments before calling `find_depth`."""
 
     def __init__(self, request: VectorSearch, candidates_max: int) -> None:
         self._k = request.k
@@ -50,7 +50,7 @@ class Shares:
 
     @property
     def are_in_use(self) -> bool:
-        """Whether the depths are chosen, and all candidates must be held until the last segment has been searched."""
+        """Whether the depths are chosen, so that all candidates must be held until the last segment is searched."""
         return bool(self._depths)
 
     def add(self, source: Source) -> None:

@@ -26,11 +26,13 @@ from elanus.segment.reader import SegmentReader
 
 _OVERSIZED_ADVICE: Final = "ask for fewer rows, queries or output fields at once"
 SMALL_ROWS: Final = 64
+"""The most rows of a result whose size is not checked."""
 CHUNK_BYTES: Final = 16 * MIB
+"""The target size of the results that are built or merged at once, in bytes."""
 HIT_BYTES: Final = 24
-"""A hit's key, score and position, without its fields."""
+"""The size of a hit's key, score and position, without its fields, in bytes."""
 SORTING_BYTES: Final = 128
-"""Temporary memory for each hit while hits are merged."""
+"""The temporary memory that each hit needs while hits are merged, in bytes."""
 
 
 def check_response_size(read: ShardRead, size_bytes: float) -> None:
@@ -46,7 +48,10 @@ def check_response_size(read: ShardRead, size_bytes: float) -> None:
 
 
 def is_oversized_answer(error: RequestError) -> bool:
-    """Return whether `check_response_size` raised the error, perhaps on another node."""
+    """Return whether the error refuses a response as too large, and advises a smaller request.
+
+    It may be another node's.
+    """
     return error.message.endswith(_OVERSIZED_ADVICE)
 
 

@@ -21,7 +21,7 @@ _NEVER: Final = np.iinfo(np.int64).max
 
 
 class LiveMask(NamedTuple):
-    """A mask of live rows, valid for times in [since, until). None means that no row has expired."""
+    """The unexpired rows of a segment, valid for times in [since, until). A `mask` of None means all rows."""
 
     since: int
     until: int
@@ -33,7 +33,7 @@ class LiveMask(NamedTuple):
 
 
 def find_expiry_times(segment: SealedSegment, visibility: Visibility) -> dict[int, int]:
-    """Return the time that each field is compared with, for the kinds of TTL that may hide a row."""
+    """Return, by field id, the time against which rows expire: for the collection's TTL and for an expiry field."""
     times = {}
     if visibility.expire_before > segment.entry.timestamp_min:
         times[TIMESTAMP_ID] = visibility.expire_before
@@ -43,13 +43,18 @@ def find_expiry_times(segment: SealedSegment, visibility: Visibility) -> dict[in
 
 
 def compute_live_mask(reader: SegmentReader, field_id: int, time: int) -> LiveMask:
-    """Compare an expiry field, or the rows' timestamps, with the time. Runs on any thread."""
+    """Return the rows that have not expired at `time`, by an expiry field or the row timestamps. Runs on any thread."""
     if field_id == TIMESTAMP_ID:
         timestamps = reader.timestamps
         mask = timestamps >= np.uint64(time)
-        gone, coming = timestamps.max(where=~mask, initial=0), timestamps.min(where=mask, initial=TIMESTAMP_MAX)
-        return LiveMask(int(gone) + 1, int(coming) + 1, mask)
+        expired = timestamps.max(where=~mask, initial=0)
+        unexpired = timestamps.min(where=mask, initial=TIMESTAMP_MAX)
+        return LiveMask(int(expired) + 1, int(unexpired) + 1, mask)
     column = reader.column(field_id)
-    times, mask = np.asarray(column.values), unexpired_mask(column, time)
-    gone, coming = times[~mask], times[mask if column.valid is None else mask & column.valid]
-    return LiveMask(int(gone.max(initial=-_NEVER)), int(coming.min(initial=_NEVER)), mask if len(gone) else None)
+    times = np.asarray(column.values)
+    mask = unexpired_mask(column, time)
+    expired = times[~mask]
+    unexpired = times[mask if column.valid is None else mask & column.valid]
+    return LiveMask(
+        int(expired.max(initial=-_NEVER)), int(unexpired.min(initial=_NEVER)), mask if len(expired) else None
+    )

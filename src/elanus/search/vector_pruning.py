@@ -38,11 +38,11 @@ ByNode: TypeAlias = Mapping[int, tuple[int, ...]]
 PAUSE_MAX: Final = 64
 """Maximum number of consecutive searches that skip the probe."""
 NUMBER_MAX: Final = 1e12
-"""Queries with larger components are not pruned, because their products would overflow float32."""
+"""The largest magnitude of a query's components for pruning. With larger ones, products would overflow float32."""
 PRODUCTS_MAX: Final = 8 << 20
-"""Limit on multiplications for comparing queries with spheres: about two milliseconds.
+"""The most multiplications spent on comparing queries with bounding spheres: about two milliseconds.
 
-A large batch of queries needs nearly all segments anyway.
+A larger batch of queries needs nearly all segments anyway.
 """
 
 
@@ -87,8 +87,8 @@ class PruningPlan:
 
     def left(self, parts: Sequence[Hits | QueryResult], vector: VectorQuery) -> ByNode:
         """Return the segments to search in the second phase, given the hits of the first."""
-        found = [part for part in parts if isinstance(part, Hits)]
-        hits = found[0] if len(found) == 1 else merge_searched(found, vector)
+        searched = [part for part in parts if isinstance(part, Hits)]
+        hits = searched[0] if len(searched) == 1 else merge_searched(searched, vector)
         larger_is_better = Metric(vector.metric).larger_is_better
         worst = -math.inf if larger_is_better else math.inf
         is_full = hits.counts == vector.k
@@ -100,8 +100,8 @@ class PruningPlan:
         return self._those(chosen.__contains__)
 
     def _those(self, are_chosen: Callable[[int], bool]) -> ByNode:
-        found = {node_id: tuple(filter(are_chosen, segment_ids)) for node_id, segment_ids in self.requested.items()}
-        return {node_id: segment_ids for node_id, segment_ids in found.items() if segment_ids}
+        by_node = {node_id: tuple(filter(are_chosen, segment_ids)) for node_id, segment_ids in self.requested.items()}
+        return {node_id: segment_ids for node_id, segment_ids in by_node.items() if segment_ids}
 
 
 @dataclass(frozen=True)
@@ -121,7 +121,11 @@ class SegmentRegions:
         self._fields: dict[int, _Field | None] = {}
 
     def plan_phases(self, vector: VectorQuery, requested: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
-        """Plan a two-phase search of these segments. Return None to search all of them at once."""
+        """Plan a search of the `requested` segments in two phases, nearest segments first; None to search all at once.
+
+        A positive `segment_ratio` prunes approximately: each query visits its nearest `segment_ratio` * sqrt(n) of n
+        segments.
+        """
         if not self._entries or not (vector.is_plain and Metric(vector.metric) in FLOAT_METRICS):
             return None
         if vector.field_id not in self._fields:
@@ -133,16 +137,18 @@ class SegmentRegions:
             segment_ratio = 0.0
         if not segment_ratio and not field.trials.begin():
             return None
-        queries, metric = as_float32(vector.queries), Metric(vector.metric)
+        queries = as_float32(vector.queries)
+        metric = Metric(vector.metric)
         if np.abs(queries).max(initial=0) > NUMBER_MAX:
             return None
-        known = np.isin(
+        is_requested = np.isin(
             field.segment_ids, [segment_id for segment_ids in requested.values() for segment_id in segment_ids]
         )
-        segment_ids = field.segment_ids[known]
-        nearest, bounds = (scores[known] for scores in field.balls.scores(queries, metric))
+        segment_ids = field.segment_ids[is_requested]
+        nearest, bounds = (scores[is_requested] for scores in field.balls.scores(queries, metric))
         order = np.argsort(-nearest if metric.larger_is_better else nearest, axis=0, kind="stable")
-        is_other, is_near = np.ones(len(order), np.bool_), np.zeros(len(order), np.bool_)
+        is_other = np.ones(len(order), np.bool_)
+        is_near = np.zeros(len(order), np.bool_)
         is_other[order[:1]] = False
         is_near[order[: math.ceil(segment_ratio * math.sqrt(len(order))) or len(order)]] = True
         if not is_other.any():
@@ -151,8 +157,8 @@ class SegmentRegions:
 
 
 def _field(entries: Sequence[SegmentEntry], field_id: int) -> _Field | None:
-    known = [entry for entry in entries if field_id in entry.regions and entry.regions[field_id].counts]
-    if not known:
+    with_spheres = [entry for entry in entries if field_id in entry.regions and entry.regions[field_id].counts]
+    if not with_spheres:
         return None
-    balls = BoundingSpheres.of([entry.regions[field_id] for entry in known])
-    return _Field(np.array([entry.segment_id for entry in known]), balls, _ProbeBackoff())
+    balls = BoundingSpheres.of([entry.regions[field_id] for entry in with_spheres])
+    return _Field(np.array([entry.segment_id for entry in with_spheres]), balls, _ProbeBackoff())

@@ -33,12 +33,13 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 COUNTING_US: Final = 15.0
+"""The fixed cost of getting one segment's BM25 statistics if they are already computed, in microseconds."""
 TERM_US: Final = 3.0
-"""Cost per segment whose statistics are already available, and per term."""
+"""The cost of looking up one term's document frequency in one segment, in microseconds."""
 
 
 def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None) -> Step:
-    """Return the step that counts one segment's statistics over its masked rows."""
+    """Return the estimated cost and the call that count a segment's BM25 statistics over the rows in `mask`."""
     index = reader.index(request.field_id)
     texts = as_planning(index).unread_vectors
     if texts is None:
@@ -48,7 +49,7 @@ def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask:
 
 
 def may_lack_terms(reader: SegmentReader, field_id: int) -> bool:
-    """Return whether the BM25 function's output may be null in some rows, without opening it."""
+    """Return whether a BM25 function's output field may be null in some rows, without reading the field."""
     if not isinstance(reader, SealedSegment):
         return True
     return reader.entry.lacks_output(field_id) or field_id in reader.entry.skipped
@@ -73,13 +74,13 @@ def sum_statistics(parts: Sequence[TermStatistics], request: TermStatisticsReque
 
 
 def merged_terms(parts: Sequence[QueryResult], request: TermStatisticsRequest) -> QueryResult:
-    """Merge one or more statistics results."""
+    """Merge one or more query results that hold BM25 statistics, by summing the statistics."""
     newest = max(parts, key=lambda part: part.read_timestamp)
     return msgspec.structs.replace(newest, terms=sum_statistics([part.terms for part in parts if part.terms], request))
 
 
 def is_bm25_search(read: ShardRead) -> bool:
-    """Return whether this is a BM25 search, whose queries are term counts."""
+    """Return whether the read is a BM25 search, whose query vectors are term counts."""
     return read.vector is not None and read.vector.metric == Metric.BM25
 
 
@@ -101,25 +102,29 @@ def statistics_read(read: ShardRead, corpus: Corpus) -> ShardRead:
 
 
 def corpus_visibility(visibility: Visibility, corpus: Corpus) -> Visibility:
-    """Return the rows that count toward the statistics of a search with this visibility."""
+    """Return which rows count toward BM25 statistics: `visibility`, but with the partitions of the corpus."""
     is_same = visibility.partition_ids == corpus.partition_ids
     return visibility if is_same else replace(visibility, partition_ids=corpus.partition_ids)
 
 
 def apply_idf(read: ShardRead, question: ShardRead, responses: Sequence[QueryResult]) -> ShardRead:
-    """Return the search with IDF weights in place of its term counts."""
+    """Return the BM25 search `read` with IDF weights in place of the term counts of its queries.
+
+    `question` is the read that collected the term statistics, and `responses` are its results.
+    """
     assert read.vector is not None
     assert question.terms is not None
-    terms, queries = question.terms, read.vector.queries.copy()
-    whole = sum_statistics([statistics.terms for statistics in responses if statistics.terms], terms)
+    terms = question.terms
+    queries = read.vector.queries.copy()
+    totals = sum_statistics([statistics.terms for statistics in responses if statistics.terms], terms)
     pairs = queries.reshape(-1, 2)
     counts = np.ascontiguousarray(pairs[:, 1]).view(np.float32)
-    document_counts = whole.holder_counts
+    document_counts = totals.holder_counts
     if len(queries) > 1:
         # Padding has count 0, so its weight is 0 whichever frequency it picks up here.
         document_counts = document_counts.take(np.searchsorted(terms.terms, pairs[:, 0]), mode="clip")
-    pairs[:, 1] = term_weights(counts, document_counts, whole.row_count).view(np.uint32)
-    mean_length = whole.token_count / whole.row_count if whole.token_count else 1.0
+    pairs[:, 1] = term_weights(counts, document_counts, totals.row_count).view(np.uint32)
+    mean_length = totals.token_count / totals.row_count if totals.token_count else 1.0
     vector = msgspec.structs.replace(
         read.vector, queries=queries, params={**read.vector.params, MEAN_LENGTH: mean_length}
     )
@@ -129,7 +134,10 @@ def apply_idf(read: ShardRead, question: ShardRead, responses: Sequence[QueryRes
 async def apply_local_idf(
     read: ShardRead, fetch_statistics: Callable[[ShardRead], Awaitable[QueryResult]]
 ) -> ShardRead:
-    """Like `apply_idf`, on a node that has the whole corpus. `fetch_statistics` runs the statistics read."""
+    """Return the BM25 search with IDF weights in place of its term counts, on a node that has the whole corpus.
+
+    `fetch_statistics` runs the read that collects the term statistics.
+    """
     assert read.corpus is not None
     question = statistics_read(read, read.corpus)
     return apply_idf(read, question, [await fetch_statistics(question)])

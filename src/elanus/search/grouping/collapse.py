@@ -23,17 +23,22 @@ BEST: Final = Collapse()
 
 
 def collapse_elements(hits: Hits, how: Collapse, *, larger_is_better: bool) -> Hits:
-    """Return each row once per query, best first, with its best element's values. Row-level hits are unchanged."""
+    """Turn hits of struct elements into one hit per row and query, best first, scored as `how` says.
+
+    A row keeps the field values of its best element. Hits that are already rows are returned unchanged.
+    """
     if hits.elements is None or not len(hits.scores):
         return msgspec.structs.replace(hits, elements=None)
-    queries, ranks = queries_of([hits], len(hits.counts)), key_ranks(hits.keys.values)
+    queries = queries_of([hits], len(hits.counts))
+    ranks = key_ranks(hits.keys.values)
     sign = np.float32(-1 if larger_is_better else 1)
     by_row = np.lexsort((sign * hits.scores, ranks, queries))
     changes = (queries[by_row][1:] != queries[by_row][:-1]) | (ranks[by_row][1:] != ranks[by_row][:-1])
     positions = position_in_run(np.cumsum(np.r_[False, changes]))
     by_row = by_row[positions < (how.top or len(by_row))]
     starts = np.flatnonzero(positions[positions < (how.top or len(positions))] == 0)
-    best, scores = by_row[starts], hits.scores[by_row[starts]]
+    best = by_row[starts]
+    scores = hits.scores[by_row[starts]]
     if how.strategy in (SUM, AVERAGE):
         scores = np.add.reduceat(hits.scores[by_row], starts)
     if how.strategy == AVERAGE:

@@ -4,8 +4,9 @@ Each segment first gives its share of the nearest rows, and each `Round` then na
 only on those before it, so the hits do not depend on the order in which segments finish. The key and the group of a
 candidate are read once, for all segments together.
 
-Searches mask out groups. Of equal keys only the best counts, and a mask could hide it in another group. So the
-collector looks up the keys of its hits, scores such duplicates, and repeats the rounds with them.
+Deeper searches mask out the rows of some groups. Of rows with equal primary keys only the best counts, and a mask could
+hide that row if it is in another group. So the collector looks up the keys of its hits in the masked segments, scores
+the duplicates that it finds, and repeats the rounds with them.
 """
 
 from __future__ import annotations
@@ -45,16 +46,24 @@ from elanus.search.plan.drivers import Steps, run_together
 from elanus.segment.reader import SegmentReader
 
 ENTRIES_MAX: Final = 1 << 19
-"""Limit on the candidates of one round, unless a single query needs more. More queries take turns."""
+"""The most candidates in one round of a grouped search, unless a single query needs more.
+
+Queries that would exceed the limit together are searched a few at a time.
+"""
 
 SearchSources: TypeAlias = Callable[[Sequence[Source], np.ndarray, int], Steps[Candidates]]
-"""Searches the sources of a unit for these queries, to a depth. The result has a frontier unless no row is left."""
+"""A function (sources, query vectors, depth) that finds the `depth` nearest rows of the sources for each query.
+
+Its result has a frontier, a bound on the scores of unseen rows, unless no row is left.
+"""
 
 
 class _Outcome(NamedTuple):
-    """The hits of the queries that a round has settled, and the entries of the others with their searches.
+    """The result of one round of a grouped search.
 
-    None of them counts if there are `duplicates`: for a query, a source of unseen rows with the keys of its hits.
+    `hits` belong to the finished queries. `entries` are the candidates of the unfinished ones, which need `searches`.
+    `duplicates` pairs a query with unseen rows that share a primary key with its hits; if there are any, the round is
+    void and must be repeated.
     """
 
     hits: Entries | None
@@ -64,9 +73,10 @@ class _Outcome(NamedTuple):
 
 
 class GroupCollector:
-    """Finds the best `vector.k` groups of each of `vector.queries` among the rows of `units`. It runs once.
+    """Finds the best `vector.k` groups for each of `vector.queries` among the rows of `units`. Use an instance once.
 
-    If the units have only the rows of some groups (`Grouping.among`), `unmasked` has all sources in full.
+    If the units are restricted to the rows of some groups (`Grouping.among`), `unmasked` has their sources without that
+    restriction.
     """
 
     def __init__(
@@ -79,7 +89,9 @@ class GroupCollector:
         larger_is_better: bool,
     ) -> None:
         assert vector.grouping is not None
-        self._readers, self._queries, self._grouping = readers, vector.queries, vector.grouping
+        self._readers = readers
+        self._queries = vector.queries
+        self._grouping = vector.grouping
         self._search_sources = search_sources
         self._finds_elements = units[0].sources[0].scorer.lists is not None
         unit_of = np.zeros(len(readers), np.int64)
@@ -100,18 +112,21 @@ class GroupCollector:
         self._known_codes: Rows | None = None
         """Each row's group number, in place of its value, if only one segment is searched and caches them."""
         self._masked = {source.position: source for source in unmasked}
-        """The sources, by position, of which a mask has hidden rows."""
+        """The sources in which a group mask has hidden rows, without that mask, by the position of their segment."""
         self._scored: set[tuple[int, int]] = set()
-        """The query and location of each duplicate that was scored. One without a term of the query has no entry."""
+        """The (query, location) of each row that was scored because it shares a primary key with a hit.
+
+        The candidates cannot tell: a sparse row without any term of the query gets no score, and so no candidate.
+        """
 
     def collect(self, first: Sequence[Candidates]) -> Steps[Hits]:
         """Return the groups, with locations in place of fields, given the first candidates of each unit."""
         is_alone = len(first) == 1 and len(self._masked) <= 1
         self._needs_keys = not is_alone or first[0].are_rescored or not self._search.units[0].has_ties
         if not (self._needs_keys or self._grouping.among is not None or self._grouping.is_strict_cast):
-            known = cached_groups(self._readers[self._search.units[0].sources[0].position], self._grouping)
-            if known is not None:
-                self._known_codes = known.codes
+            segment_groups = cached_groups(self._readers[self._search.units[0].sources[0].position], self._grouping)
+            if segment_groups is not None:
+                self._known_codes = segment_groups.codes
                 self._search = replace(self._search, has_codes=True)
         queries = np.arange(len(self._queries))
         parts = yield from self._settle((yield from self._read([(queries, candidates) for candidates in first])))
@@ -120,7 +135,10 @@ class GroupCollector:
 
     # --- rounds -----------------------------------------------------------------------------------------------------
     def _settle(self, first: Entries) -> Steps[list[Entries]]:
-        """Return the hits, in parts of some queries each."""
+        """Run rounds, starting from the `first` candidates, until all queries are finished.
+
+        Return the hits in parts, each of which covers some of the queries.
+        """
         parts = []
         waiting = [(first, not self._needs_keys)]
         while waiting:
@@ -136,8 +154,8 @@ class GroupCollector:
                 parts.append(hits)
             is_large = sum(search.depth * len(search.queries) for search in searches) > ENTRIES_MAX
             if is_large and entries.queries.min() < entries.queries.max():
-                halves = yield cost_us, partial(_halve, entries)
-                waiting += [(half, is_sorted) for half in halves]
+                parts_to_retry = yield cost_us, partial(_halve, entries)
+                waiting += [(part, is_sorted) for part in parts_to_retry]
             elif searches:
                 waiting.append((yield from self._deepen(entries, is_sorted, searches)))
         return parts
@@ -154,16 +172,16 @@ class GroupCollector:
         is_open = np.zeros(len(self._queries), np.bool_)
         is_open[np.concatenate([search.queries for search in searches])] = True
         hits = entries.take(round_.hits[~is_open[entries.queries[round_.hits]]])
-        kept = is_open[entries.queries].nonzero()[0]
-        if len(kept) < len(entries.queries):
-            entries = entries.take(kept)
-            searches = [search._replace(frontiers=kept.searchsorted(search.frontiers)) for search in searches]
+        open_entries = is_open[entries.queries].nonzero()[0]
+        if len(open_entries) < len(entries.queries):
+            entries = entries.take(open_entries)
+            searches = [search._replace(frontiers=open_entries.searchsorted(search.frontiers)) for search in searches]
         return _Outcome(hits, entries, searches, [])
 
     def _deepen(
         self, entries: Entries, is_sorted: bool, searches: Sequence[DeeperSearch]
     ) -> Steps[tuple[Entries, bool]]:
-        """Return the entries with the candidates and frontiers of the deeper searches, and whether they are sorted."""
+        """Run the deeper searches. Return the entries with the results added, and whether the entries are sorted."""
         results = yield from run_together(list(map(self._search_deeper, searches)))
         searched = [(search.queries, deeper) for search, deeper in zip(searches, results, strict=True) if deeper]
         if len(self._search.units) == len(searches) == 1 and not self._masked:  # It has found the earlier rows again.
@@ -178,7 +196,7 @@ class GroupCollector:
         return joined, False
 
     def _search_deeper(self, search: DeeperSearch) -> Steps[Candidates | None]:
-        """Return the candidates of a search, or None if its mask leaves no row."""
+        """Run one deeper search. Return its candidates, or None if its group filter leaves no row."""
         sources = self._search.units[search.unit].sources
         if search.groups is not None:
             self._masked = {source.position: source for source in sources} | self._masked
@@ -190,28 +208,32 @@ class GroupCollector:
 
     # --- masks ------------------------------------------------------------------------------------------------------
     def _mask_sources(self, sources: Sequence[Source], groups: GroupFilter) -> list[Source]:
-        """Return the sources with only the rows that pass the filter, without those that have none."""
+        """Return the sources restricted to the rows that pass the group filter, without any left empty."""
         masks = [self._build_mask(source, groups) for source in sources]
         pairs = zip(sources, masks, strict=True)
         return [replace(source, mask=mask, passing=mask.count) for source, mask in pairs if mask.count]
 
     def _build_mask(self, source: Source, groups: GroupFilter) -> RowMask:
         reader = self._readers[source.position]
-        known = row_groups(reader, self._grouping)
+        segment_groups = row_groups(reader, self._grouping)
         members = groups.locations[groups.locations >> ROW_BITS == source.position] & ROW_MASK
-        passes = np.zeros(len(known.examples), np.bool_)
-        passes[known.codes[members]] = True
+        passes = np.zeros(len(segment_groups.examples), np.bool_)
+        passes[segment_groups.codes[members]] = True
         if groups.values is None:
             passes = ~passes
         elif np.count_nonzero(passes) < len(groups.values):  # It may have unseen rows of the other groups.
-            passes = find_groups(reader, self._grouping, known, groups.values)
-        mask = RowMask.of(passes[known.codes])
+            passes = find_groups(reader, self._grouping, segment_groups, groups.values)
+        mask = RowMask.of(passes[segment_groups.codes])
         if source.scorer.lists is not None:
             mask = source.scorer.lists.elements_in(mask) or mask
         return mask if source.mask is None else source.mask.intersect(mask.keep)
 
     def _find_hidden_duplicates(self, entries: Entries, chosen: Rows) -> list[tuple[int, Source]]:
-        """Return, for a query, the rows of a masked source that have a hit's key, another group, and no entry."""
+        """Return (query, rows) pairs for unscored rows that share a hit's primary key but are in another group.
+
+        `chosen` are the indexes of the hits among `entries`. Only segments that were searched with a group mask are
+        checked.
+        """
         duplicates: list[tuple[int, Source]] = []
         if not self._masked or entries.keys is None or self._finds_elements:  # Elements are grouped by their key.
             return duplicates
@@ -220,24 +242,27 @@ class GroupCollector:
         for position, source in self._masked.items():
             owners, rows = self._find_in_other_groups(source, hits, hits.keys)
             for query in set(hits.queries[owners].tolist()):
-                own = np.unique(rows[hits.queries[owners] == query])
+                query_rows = np.unique(rows[hits.queries[owners] == query])
                 seen = set(entries.locations[entries.queries == query].tolist())
-                locations = (own | position << ROW_BITS).tolist()
-                unseen = own[[location not in seen and (query, location) not in self._scored for location in locations]]
+                locations = (query_rows | position << ROW_BITS).tolist()
+                unseen = query_rows[
+                    [location not in seen and (query, location) not in self._scored for location in locations]
+                ]
                 if len(unseen):
                     mask = RowMask.of_rows(unseen, self._readers[position].row_count)
                     duplicates.append((query, replace(source, mask=mask, passing=mask.count)))
         return duplicates
 
     def _find_in_other_groups(self, source: Source, hits: Entries, keys: Column) -> tuple[Rows, Rows]:
-        """Return the pairs of a hit and a row of the source that has its key, but not its group."""
+        """Return (hit indexes, rows) for the source's rows that have a hit's primary key but not the hit's group."""
         reader = self._readers[source.position]
         owners, rows = reader.find(keys.values)
         rows = rows.astype(np.int64, copy=False)
         is_other = hits.locations[owners] != (rows | source.position << ROW_BITS)
         if source.mask is not None:
             is_other &= source.mask.contains(rows)
-        owners, rows = owners[is_other], rows[is_other]
+        owners = owners[is_other]
+        rows = rows[is_other]
         if not len(rows):
             return owners, rows
         groups = group_values(reader, make_lenient(self._grouping), rows)
@@ -258,8 +283,12 @@ class GroupCollector:
 
     # --- keys and groups --------------------------------------------------------------------------------------------
     def _read(self, searched: Sequence[tuple[Rows, Candidates]]) -> Steps[Entries]:
-        """Return the candidates of these queries as entries. The first segment stands for all in what that costs."""
-        reader, count = self._readers[0], sum(candidates.scores.size for _, candidates in searched)
+        """Read the group and the primary key of each candidate, and return the candidates as entries.
+
+        `searched` pairs query numbers with their candidates. The cost is estimated from the first segment alone.
+        """
+        reader = self._readers[0]
+        count = sum(candidates.scores.size for _, candidates in searched)
         field_ids = (reader.primary_id, self._grouping.field_id, *self._grouping.further_field_ids)
         visit_us = VISIT_US + reader.decode_us(field_ids, count // len(searched))
         entries: Entries = yield HIT_US * count + visit_us * len(searched), partial(self._read_entries, searched)
@@ -272,18 +301,20 @@ class GroupCollector:
         if self._known_codes is not None:
             codes = Column(self._known_codes[locations & ROW_MASK])
             return Entries(queries, scores, locations, depths, element_column, codes, None)
-        distinct, inverse = locations, None
+        distinct = locations
+        inverse = None
         if len(self._queries) > 1:  # The queries of a batch may share most of their rows.
             distinct, inverse = np.unique(locations, return_inverse=True)
         located = LocatedRows(self._readers, distinct)
         groups = located.compute(self._take_groups)
         keys = self._take_keys(located) if self._needs_keys else None
         if inverse is not None:
-            groups, keys = groups.take(inverse), None if keys is None else keys.take(inverse)
+            groups = groups.take(inverse)
+            keys = None if keys is None else keys.take(inverse)
         return Entries(queries, scores, locations, depths, element_column, groups, keys)
 
     def _flatten(self, queries: Rows, candidates: Candidates) -> list[np.ndarray]:
-        """Return the queries, scores, locations and depths of the candidates, and their elements if they have any."""
+        """Return the candidates as flat arrays without padding: queries, scores, locations, depths and any elements."""
         is_row = candidates.locations >= 0
         depths = np.zeros(is_row.shape, np.int64)
         if candidates.frontier is not None:
@@ -311,7 +342,8 @@ class GroupCollector:
         if len(parts) > 1:
             hits = concatenate_entries(parts)
             hits = hits.take(hits.queries.argsort(kind="stable"))
-        keys, groups = hits.keys, hits.groups
+        keys = hits.keys
+        groups = hits.groups
         if keys is None:
             located = LocatedRows(self._readers, hits.locations)
             keys = self._take_keys(located)

@@ -29,7 +29,7 @@ from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 KNOWN_ROW_US: Final = 0.003
-"""Cost per row of selecting by cached groups."""
+"""The cost per row of selecting rows by their cached group numbers, in microseconds."""
 
 
 def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Column:
@@ -38,15 +38,15 @@ def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Colum
         return Column(joined_values([_key_values(reader, field_id, path, rows) for field_id, path in keys]))
     if not grouping.path:
         return reader.column(grouping.field_id).take(rows)
-    found = json_shredding.scalars(Scope(reader, rows), grouping.field_id, grouping.path, texts=True)
-    kinds = found.kinds
+    scalars = json_shredding.scalars(Scope(reader, rows), grouping.field_id, grouping.path, texts=True)
+    kinds = scalars.kinds
     if grouping.data_type is DataType.NONE:
-        return _texts(found)
+        return _texts(scalars)
     if grouping.data_type.is_string:
-        column = Column(found.strings, kinds == json_shredding.STRING)
+        column = Column(scalars.strings, kinds == json_shredding.STRING)
     else:
         value_kind = json_shredding.BOOL if grouping.data_type is DataType.BOOL else json_shredding.INTEGER
-        column = _numbers(found.integers, kinds == value_kind, grouping.data_type)
+        column = _numbers(scalars.integers, kinds == value_kind, grouping.data_type)
     if grouping.is_strict_cast and column.valid is not None and not column.valid.all():
         raise RequestError(f"failed to cast json value to {grouping.data_type.label}, wrong json data inner type")
     return column
@@ -122,21 +122,24 @@ def cached_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups | None
 
 
 def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
-    """Return the groups of all rows. A value of the wrong type is null here; it is an error only in a hit."""
-    known = cached_groups(reader, grouping)
-    if known is not None:
-        return known
+    """Return the group of every row of a segment, and cache the result if the segment is sealed.
+
+    A JSON value of the wrong type counts as null here, even with a strict cast, which fails only for a hit.
+    """
+    cached = cached_groups(reader, grouping)
+    if cached is not None:
+        return cached
     codes = group_codes(group_values(reader, make_lenient(grouping), np.arange(reader.row_count))) + 1  # null is 0
     examples = np.zeros(int(codes.max(initial=-1)) + 1, np.int64)
     examples[codes] = np.arange(len(codes))
-    found = RowGroups(codes, examples)
+    groups = RowGroups(codes, examples)
     if isinstance(reader, SealedSegment):
-        reader.shreds.put(_key(grouping), found)
-    return found
+        reader.shreds.put(_key(grouping), groups)
+    return groups
 
 
 def row_groups_us(reader: SegmentReader, grouping: Grouping) -> float:
-    """Estimate the cost of computing the groups and selecting rows by them."""
+    """Estimate the cost of computing the groups of a segment's rows and selecting rows by them, in microseconds."""
     return reader.row_count * (HIT_US if cached_groups(reader, grouping) is None else KNOWN_ROW_US)
 
 
@@ -153,7 +156,7 @@ def find_groups(reader: SegmentReader, grouping: Grouping, groups: RowGroups, re
 
 
 def make_lenient(grouping: Grouping) -> Grouping:
-    """Return the grouping in which a value of the wrong type is null, and no error."""
+    """Return a copy of the grouping that treats a JSON value of the wrong type as null instead of raising an error."""
     return msgspec.structs.replace(grouping, is_strict_cast=False)
 
 

@@ -35,7 +35,7 @@ from elanus.search.merging.reduce import (
 )
 
 _ARROW_ENCODES_FROM: Final = 1 << 12
-"""From this many values on, a hash table is faster than sorting."""
+"""The fewest values for which Arrow's hash table finds the distinct ones faster than sorting does."""
 
 Codes = npt.NDArray[np.int64]
 
@@ -53,13 +53,17 @@ def group_codes(column: Column) -> Codes:
 
 
 def group_by_code(codes: Codes) -> tuple[Rows, Rows]:
-    """Group the positions of non-negative codes, in order of first appearance. Also return the group sizes."""
+    """Return the positions of `codes` with equal codes adjacent, and the size of each such group.
+
+    Groups are in order of first appearance. The codes must not be negative.
+    """
     # NumPy radix-sorts 16-bit integers.
     sortable = codes.astype(np.uint16) if codes.max(initial=0) < 1 << 16 else codes
     order = np.argsort(sortable, kind="stable")
     begins = np.ones(len(codes), np.bool_)
     np.not_equal(codes[order[1:]], codes[order[:-1]], out=begins[1:])
-    starts, counts = np.flatnonzero(begins), np.bincount(np.cumsum(begins) - 1)
+    starts = np.flatnonzero(begins)
+    counts = np.bincount(np.cumsum(begins) - 1)
     by_first = np.argsort(order[starts])
     counts = counts[by_first]
     return order[np.repeat(starts[by_first], counts) + offsets_within_runs(counts)], counts
@@ -76,7 +80,8 @@ def grouped_rows(selected: Rows, queries: Rows, codes: Codes, limit: int, size: 
 
     `selected` must be sorted by (query, cost). Return the rows group by group, and each row's rank in its group.
     """
-    owners, groups = queries[selected], codes[selected] + 1  # null is 0
+    owners = queries[selected]
+    groups = codes[selected] + 1  # null is 0
     by_group, counts = group_by_code(owners * (groups.max(initial=0) + 1) + groups)
     member = offsets_within_runs(counts)
     is_requested = position_in_run(owners[by_group[member == 0]]) < limit
@@ -86,22 +91,24 @@ def grouped_rows(selected: Rows, queries: Rows, codes: Codes, limit: int, size: 
 
 def is_among(column: Column, requested: Column) -> Mask:
     """Return the mask of values that are in `requested`. Null matches null."""
-    values, real = column.values, requested.values
+    values = column.values
+    non_null = requested.values
     if requested.valid is not None:
-        real = requested.take(np.flatnonzero(requested.valid)).values
+        non_null = requested.take(np.flatnonzero(requested.valid)).values
     if isinstance(values, np.ndarray):
-        found = np.isin(values, real)
+        is_requested = np.isin(values, non_null)
     else:
-        found = np.asarray(pc.is_in(values, real).to_numpy(zero_copy_only=False), np.bool_)
+        is_requested = np.asarray(pc.is_in(values, non_null).to_numpy(zero_copy_only=False), np.bool_)
     if column.valid is None:
-        return found
+        return is_requested
     wants_null = requested.valid is not None and not requested.valid.all()
-    return np.where(column.valid, found, wants_null)
+    return np.where(column.valid, is_requested, wants_null)
 
 
 def merge_searched(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
     """Merge the partial results of a search, grouped or not."""
-    query_count, larger_is_better = len(vector.queries), vector.larger_is_better
+    query_count = len(vector.queries)
+    larger_is_better = vector.larger_is_better
     if vector.grouping is None:
         return merge_hits(parts, query_count, vector.k, larger_is_better)
     return merge_groups(parts, query_count, vector, larger_is_better)
@@ -131,12 +138,13 @@ def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, l
 def _may_miss_nearer(
     parts: Sequence[Hits], limit: int, queries: Rows, codes: Codes, costs: npt.NDArray[np.float32], rows: Rows
 ) -> bool:
-    """Return whether a partial result may have dropped a row that is nearer than a selected one.
+    """Return whether a partial result may have dropped a group member that is nearer than a selected one.
 
-    `rows` are the selected positions among all hits. A partial result with `limit` groups has dropped further groups,
-    whose rows are no nearer than the best hit of its last group.
+    `queries`, `codes` (group numbers) and `costs` (lower is better) describe the concatenated hits of `parts`, and
+    `rows` are the selected positions among them. A partial result with `limit` groups has dropped further groups, whose
+    rows are no nearer than the best hit of its last group.
     """
-    owned = queries * (codes.max(initial=0) + 2) + codes + 1  # null is 0
+    query_groups = queries * (codes.max(initial=0) + 2) + codes + 1  # null is 0
     start = 0
     for part in parts:
         stop = start + len(part.scores)
@@ -147,7 +155,7 @@ def _may_miss_nearer(
             cut_from = np.full(len(part.counts), np.inf)
             cut_from[queries[last]] = costs[last]
             doubtful = rows[costs[rows] >= cut_from[queries[rows]]]
-            if not np.isin(owned[doubtful], owned[start:stop]).all():
+            if not np.isin(query_groups[doubtful], query_groups[start:stop]).all():
                 return True
         start = stop
     return False
@@ -169,11 +177,13 @@ def group_begins(hits: Hits) -> Mask:
 
 def _changes(column: Column) -> Mask:
     """Return the mask of values that differ from their predecessor. The first value always does."""
-    values, valid, found = column.values, column.valid, np.ones(len(column), np.bool_)
-    found[1:] = values[1:] != values[:-1] if isinstance(values, np.ndarray) else pc.not_equal(values[1:], values[:-1])
+    values = column.values
+    valid = column.valid
+    differs = np.ones(len(column), np.bool_)
+    differs[1:] = values[1:] != values[:-1] if isinstance(values, np.ndarray) else pc.not_equal(values[1:], values[:-1])
     if valid is not None:
-        found[1:] = np.where(valid[1:] & valid[:-1], found[1:], valid[1:] != valid[:-1])
-    return found
+        differs[1:] = np.where(valid[1:] & valid[:-1], differs[1:], valid[1:] != valid[:-1])
+    return differs
 
 
 def group_positions(hits: Hits) -> Rows:

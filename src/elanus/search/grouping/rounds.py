@@ -1,16 +1,16 @@
 """One round of a grouped search: group the candidates so far, and choose the searches that could change the result.
 
-The last candidate of a search is its *frontier*: no unseen row of its unit comes before it in the order of the hits. A
-unit is searched deeper for a query
+A *unit* is a segment, or several that are searched together. The last candidate of a unit's search is its *frontier*:
+no unseen row of the unit comes before it in the order of the hits. A unit is searched deeper for a query
 
 - while its frontier is before the best hit of the k-th group, since an unseen row could start a better group;
 - then, in a strict search, while it is before the worst member, since an unseen row could be a better one. Such a
   search is restricted to the incomplete groups, which most segments do not have;
 - or, in any other search, if it has a member of a short group and has given fewer rows than it would alone.
 
-If a field has few values, or nearly all rows near a query share one, this alone would rank every row. So deep searches
-exclude the groups that are *complete*: full, with all members before every frontier. Queries with the same unit, depth
-and groups are searched as one batch.
+If a field has few values, or nearly all rows near a query share one, going deeper alone would rank every row. So deep
+searches exclude the groups that are *complete*: full, with all members before every frontier. Queries with the same
+unit, depth and groups are searched as one batch.
 """
 
 from __future__ import annotations
@@ -31,25 +31,26 @@ from elanus.search.locations import ROW_BITS
 from elanus.search.merging.reduce import drop_repeated_keys, hit_ranks, rank_keys
 
 GROWTH: Final = 4
-"""Factor by which the depth grows in each round."""
+"""The factor by which the number of rows fetched from a segment grows in each round of a grouped search."""
 FIRST_K_MIN: Final = 64
+"""The fewest nearest rows that the first round of a grouped search fetches for a query."""
 FIRST_ROWS_PER_HIT: Final = 2
 """Rows that all segments together give in the first round, per requested hit."""
 BATCHES_MAX: Final = 16
-"""Limit on the batches of one unit in a round, as long as a search without masks is cheap."""
+"""The most differently masked searches of one segment in a round. Beyond it, shallow ones become unmasked searches."""
 DEEP_SHARE: Final = 16
-"""A search is close to ranking every row once it fetches one row in this many."""
+"""The divisor from which a search counts as deep: it fetches at least the passing rows divided by this number."""
 
 
 def choose_first_k(limit: int, grouping: Grouping) -> int:
-    """Return the number of nearest rows in which `limit` groups are sought at first."""
+    """Return how many nearest rows the first round of a search for `limit` groups fetches."""
     return max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * limit * grouping.size)
 
 
 class Unit(NamedTuple):
-    """What one search covers: one source, or all whose estimates are rescored together.
+    """The segments that a grouped search queries as one: a single segment, or all whose scores are rescored together.
 
-    With `has_ties`, its candidates include each row that ties with the frontier and has a smaller key.
+    `has_ties` means that the unit's results include every row that ties with their last row and has a smaller key.
     """
 
     sources: Sequence[Source]
@@ -57,7 +58,10 @@ class Unit(NamedTuple):
 
 
 class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
-    """A search for the best `limit` groups of `query_count` queries. `unit_of` has the unit of each segment."""
+    """The fixed parameters of a search for the best `limit` groups of `query_count` queries.
+
+    `unit_of` maps a segment's position to its index in `units`. `may_exclude` allows masking out complete groups.
+    """
 
     grouping: Grouping
     limit: int
@@ -66,16 +70,20 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
     units: Sequence[Unit]
     unit_of: Rows
     has_fixed_probes: bool
-    """Whether the user has set `nprobe`, which suits the first k but misses deeper rows. A masked search widens."""
+    """Whether the user has set `nprobe`, which suits the first round but misses deeper rows.
+
+    A masked search probes more lists.
+    """
     may_exclude: bool
     has_codes: bool = False
-    """Whether the entries have small numbers in place of their groups' values."""
+    """Whether the candidates carry small group numbers in place of the values that they are grouped by."""
 
 
 class Entries(NamedTuple):
-    """Candidates as columns. `depths` is 0, except at a frontier, where it is the depth of the search that it ends.
+    """The candidates of a grouped search as columns, with one entry for each pair of a query and a row.
 
-    `keys` is None if the locations are in key order and no key repeats.
+    `depths` is 0, except for the last candidate of a search that left rows unseen (its frontier), where it is the
+    number of rows that the search fetched. `keys` is None if the locations are in primary key order and no key repeats.
     """
 
     queries: Rows
@@ -104,14 +112,21 @@ def concatenate_entries(parts: Sequence[Entries]) -> Entries:
 
 
 class GroupFilter(NamedTuple):
-    """The groups that have the rows at `locations`. A search excludes them or, given their `values`, all others."""
+    """A filter on the groups to which the rows at `locations` belong.
+
+    If `values` is None, a search excludes these groups. Otherwise `values` are their keys, and a search keeps only
+    them.
+    """
 
     locations: Rows
     values: Column | None
 
 
 class DeeperSearch(NamedTuple):
-    """A search of one unit. It replaces the entries `frontiers` as the frontiers of its queries."""
+    """A further search of one unit of segments, for the `depth` nearest rows of `queries` that pass `groups`.
+
+    `frontiers` are the indexes of the last candidates of the earlier searches that it supersedes.
+    """
 
     unit: int
     queries: Rows
@@ -121,7 +136,10 @@ class DeeperSearch(NamedTuple):
 
 
 class _Batch(NamedTuple):
-    """What the queries of one search share. The groups with these `codes` are excluded, or else all others."""
+    """The parameters that queries must share to be searched together.
+
+    The search excludes the groups numbered `codes` or, with `is_restricted`, keeps only them.
+    """
 
     unit: int
     depth: int
@@ -130,14 +148,15 @@ class _Batch(NamedTuple):
 
 
 class Round:
-    """The groups of some entries. `hits` are the entries of the result so far, group by group.
+    """Groups the candidates found so far (`entries`), and plans the searches that could change the result.
 
-    An entry's *place* is its index in the order of query, score and key. `is_sorted` says that the entries are in that
-    order, without repeated keys.
+    `hits` are the indexes of the entries in the current result, group by group. An entry's *place* is its index in the
+    order of query, score and key. `is_sorted` says that the entries are already in that order, without repeated keys.
     """
 
     def __init__(self, search: GroupSearch, entries: Entries, *, is_sorted: bool) -> None:
-        self._search, self._entries = search, entries
+        self._search = search
+        self._entries = entries
         self._order = self._places = distinct = np.arange(len(entries.scores))
         if not is_sorted:
             ranks = hit_ranks(entries.locations if entries.keys is None else rank_keys(entries.keys), entries.elements)
@@ -158,13 +177,17 @@ class Round:
 
     def plan_searches(self) -> list[DeeperSearch]:
         """Return the searches that could change the hits."""
-        search, entries = self._search, self._entries
+        search = self._search
+        entries = self._entries
         frontiers = entries.depths.nonzero()[0]
         if not len(frontiers):
             return []
-        queries, units = entries.queries[frontiers], self._find_units(frontiers)
-        reaches, never = self._find_reaches(frontiers, units), len(self._order)
-        last_starts, has_all = np.full(search.query_count, never), self._group_counts == search.limit
+        queries = entries.queries[frontiers]
+        units = self._find_units(frontiers)
+        reaches = self._find_reaches(frontiers, units)
+        never = len(self._order)
+        last_starts = np.full(search.query_count, never)
+        has_all = self._group_counts == search.limit
         last_starts[has_all] = self._places[self._firsts[self._group_stops[has_all] - 1]]
         is_open = reaches < last_starts[queries]
         size = search.grouping.size
@@ -198,11 +221,16 @@ class Round:
         return self._search.unit_of.take(self._entries.locations[entries] >> ROW_BITS)
 
     def _find_reaches(self, frontiers: Rows, units: Rows) -> Rows:
-        """Return, for each frontier, the last place up to which its unit has given all rows."""
-        reaches, has_ties = self._places[frontiers], [unit.has_ties for unit in self._search.units]
+        """Return, for each frontier, the last position in the sorted entries before which its unit has no unseen row.
+
+        A frontier is the last entry of a unit's search. `units` has each frontier's unit.
+        """
+        reaches = self._places[frontiers]
+        has_ties = [unit.has_ties for unit in self._search.units]
         if all(has_ties):
             return reaches
-        scores, queries = self._entries.scores[self._order], self._entries.queries[self._order]
+        scores = self._entries.scores[self._order]
+        queries = self._entries.queries[self._order]
         starts_tie = np.ones(len(scores), np.bool_)
         starts_tie[1:] = (scores[1:] != scores[:-1]) | (queries[1:] != queries[:-1])
         tie_starts = starts_tie.nonzero()[0]
@@ -210,7 +238,11 @@ class Round:
         return np.where(np.array(has_ties)[units], reaches, before_tie)
 
     def _find_unreliable(self, frontiers: Rows, last_needed: Rows) -> Bools:
-        """Return which frontiers end a first search, for a query whose hits reach beyond the first k of all units."""
+        """Return which `frontiers` (last entries of searches) must be searched again because `nprobe` is fixed.
+
+        They end a shallow search for a query whose hits lie beyond the rows that the first round aims at. `last_needed`
+        is each query's last position in the sorted entries that matters.
+        """
         entries = self._entries
         first_k = choose_first_k(self._search.limit, self._search.grouping)
         queries = entries.queries[frontiers]
@@ -219,12 +251,17 @@ class Round:
         return np.asarray((entries.depths[frontiers] < GROWTH * first_k) & (ranks[queries] >= first_k))
 
     def _choose_member_depth(self, unit: Unit) -> int:
-        """Return how deep a unit is searched for the members of short groups, if groups need not be full."""
+        """Return how many rows to fetch from a unit to fill up groups, if groups need not be full."""
         return choose_first_k(self._search.limit, self._search.grouping) * min(GROWTH, len(unit.sources))
 
     def _find_shallow(self, frontiers: Rows, units: Rows, is_in_short_group: Bools) -> Bools:
-        """Return which frontiers are of a unit that has one of these hits, and has not reached its member depth."""
-        search, entries = self._search, self._entries
+        """Return which `frontiers` (last entries of searches) belong to a unit that may fill up an underfilled group.
+
+        Such a unit has a hit in that group, and has given fewer rows than `_choose_member_depth` allows.
+        `is_in_short_group` has a flag for each hit.
+        """
+        search = self._search
+        entries = self._entries
         is_shallow = entries.depths[frontiers] < np.array(list(map(self._choose_member_depth, search.units)))[units]
         members = self.hits[is_in_short_group]
         has_member = np.zeros((search.query_count, len(search.units)), np.bool_)
@@ -232,11 +269,19 @@ class Round:
         return np.asarray(is_shallow & has_member[entries.queries[frontiers], units])
 
     def _choose_batch(self, frontier: int, unit: int, lacks_groups: Bools, is_complete: Bools) -> _Batch:
-        """Return how to go on from a frontier, given which queries may lack groups, and which groups are complete."""
-        search, query = self._search, self._entries.queries.item(frontier)
-        first_k, depth = choose_first_k(search.limit, search.grouping), GROWTH * self._entries.depths.item(frontier)
-        count, stop = self._group_counts.item(query), self._group_stops.item(query)
-        codes, is_complete = self._codes[self._firsts[stop - count : stop]], is_complete[stop - count : stop]
+        """Return the depth and the group filter of the search that continues after the entry `frontier`.
+
+        `lacks_groups` marks the queries that may still find a better group, and `is_complete` the groups whose members
+        are final.
+        """
+        search = self._search
+        query = self._entries.queries.item(frontier)
+        first_k = choose_first_k(search.limit, search.grouping)
+        depth = GROWTH * self._entries.depths.item(frontier)
+        count = self._group_counts.item(query)
+        stop = self._group_stops.item(query)
+        codes = self._codes[self._firsts[stop - count : stop]]
+        is_complete = is_complete[stop - count : stop]
         if lacks_groups[query]:
             if search.may_exclude and (depth > first_k or count < search.limit):
                 return _Batch(unit, max(depth, first_k), tuple(sorted(codes[is_complete].tolist())))
@@ -247,19 +292,24 @@ class Round:
         return _Batch(unit, self._choose_member_depth(search.units[unit]))
 
     def _drop_costly_masks(self, batches: dict[_Batch, list[int]]) -> dict[_Batch, list[int]]:
-        """Join the batches of a unit that has many, while one search without a mask costs less than their masks."""
-        search, batch_counts = self._search, Counter(batch.unit for batch in batches)
+        """Drop the group filters of shallow batches in a unit with many batches, and join those that become equal.
+
+        One search without a mask then costs less than building a mask for each batch.
+        """
+        search = self._search
+        batch_counts = Counter(batch.unit for batch in batches)
         cheap_depth = GROWTH * choose_first_k(search.limit, search.grouping)
         joined: dict[_Batch, list[int]] = {}
         for batch, frontiers in batches.items():
             passing = sum(source.passing for source in search.units[batch.unit].sources)
             is_deep = batch.depth * DEEP_SHARE >= passing or (batch.is_restricted and batch.depth > cheap_depth)
-            is_kept = is_deep or batch_counts[batch.unit] <= BATCHES_MAX
-            joined.setdefault(batch if is_kept else _Batch(batch.unit, batch.depth), []).extend(frontiers)
+            keeps_mask = is_deep or batch_counts[batch.unit] <= BATCHES_MAX
+            joined.setdefault(batch if keeps_mask else _Batch(batch.unit, batch.depth), []).extend(frontiers)
         return joined
 
     def _build_searches(self, batches: dict[_Batch, list[int]]) -> list[DeeperSearch]:
-        searches, filters = [], dict[object, GroupFilter]()
+        searches = []
+        filters = dict[object, GroupFilter]()
         ordered_queries = self._entries.queries[self._order]
         for batch, listed in batches.items():
             frontiers = np.array(listed)
@@ -272,12 +322,13 @@ class Round:
 
     def _build_filter(self, batch: _Batch, queries: Rows, ordered_queries: Rows) -> GroupFilter:
         """Return the filter for the groups of a batch, from the entries of its queries."""
-        own = self._order
+        query_entries = self._order
         if self._search.query_count > 1:
             bounds = ordered_queries.searchsorted(queries), ordered_queries.searchsorted(queries, "right")
-            own = np.concatenate([own[start:stop] for start, stop in zip(*bounds, strict=True)])
-        codes, own_codes = np.array(batch.codes), self._codes[own]
-        members = own[codes.take(codes.searchsorted(own_codes), mode="clip") == own_codes]
+            query_entries = np.concatenate([query_entries[start:stop] for start, stop in zip(*bounds, strict=True)])
+        codes = np.array(batch.codes)
+        entry_codes = self._codes[query_entries]
+        members = query_entries[codes.take(codes.searchsorted(entry_codes), mode="clip") == entry_codes]
         values = None
         if batch.is_restricted:
             values = self._entries.groups.take(members[np.unique(self._codes[members], return_index=True)[1]])

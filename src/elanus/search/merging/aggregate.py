@@ -34,7 +34,11 @@ def partial_groups(reader: SegmentReader, rows: Rows, aggregation: Aggregation, 
     """Return the partial aggregates of these rows of one segment."""
     valued = {
         *aggregation.group_keys,
-        *((one.field_id, one.path) for one in aggregation.aggregates if one.function != "count"),
+        *(
+            (aggregate.field_id, aggregate.path)
+            for aggregate in aggregation.aggregates
+            if aggregate.function != "count"
+        ),
     }
     inputs: dict[_Source, pa.Array | Shred] = {}
     for field_id, path in _list_sources(aggregation):
@@ -61,13 +65,13 @@ def no_groups(schema: CollectionSchema, aggregation: Aggregation, read_timestamp
         field = schema.field_by_id(field_id)
         check(field is not None, f"no field {field_id}")
         assert field is not None
-        kind = arrow_type(field.data_type, field.element_type)
-        inputs[field_id, path] = classify_values([]) if path else pa.array([], kind)
+        value_type = arrow_type(field.data_type, field.element_type)
+        inputs[field_id, path] = classify_values([]) if path else pa.array([], value_type)
     return _partial(inputs, 0, aggregation, read_timestamp)
 
 
 def _list_sources(aggregation: Aggregation) -> list[_Source]:
-    aggregated = [(one.field_id, one.path) for one in aggregation.aggregates if one.field_id]
+    aggregated = [(aggregate.field_id, aggregate.path) for aggregate in aggregation.aggregates if aggregate.field_id]
     return list(dict.fromkeys([*aggregation.group_keys, *aggregated]))
 
 
@@ -76,15 +80,18 @@ def _partial(
 ) -> QueryResult:
     keys = [inputs[source] for source in aggregation.group_keys]
     arrays = [to_arrow(encode_sort_keys(key)) if isinstance(key, Shred) else key for key in keys]
-    for one in aggregation.aggregates:
-        values = inputs[one.field_id, one.path] if one.field_id else pa.array(np.zeros(row_count, np.int8))
+    for aggregate in aggregation.aggregates:
+        values = (
+            inputs[aggregate.field_id, aggregate.path] if aggregate.field_id else pa.array(np.zeros(row_count, np.int8))
+        )
         if isinstance(values, Shred):
-            arrays += map(to_arrow, list_state_inputs(one.function, values))
-        elif one.function == "avg":
+            arrays += map(to_arrow, list_state_inputs(aggregate.function, values))
+        elif aggregate.function == "avg":
             arrays += [pc.cast(values, pa.float64(), safe=False), values]
         else:
             arrays.append(values)
-    names, folds = _group_names(aggregation), _list_folds(aggregation)
+    names = _group_names(aggregation)
+    folds = _list_folds(aggregation)
     table = pa.Table.from_arrays(arrays, [*names, *(name for name, _ in folds)])
     return _fold(table, names, folds, read_timestamp)
 
@@ -104,7 +111,10 @@ def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[l
     """Return the group keys and the final aggregates, in the requested order. The count of no rows is 0."""
     group_count = len(aggregation.group_field_ids)
     states = iter(found.groups[group_count:])
-    results = [finish_aggregate(one, [next(states) for _ in _state_functions(one)]) for one in aggregation.aggregates]
+    results = [
+        finish_aggregate(aggregate, [next(states) for _ in _state_functions(aggregate)])
+        for aggregate in aggregation.aggregates
+    ]
     return list(found.groups[:group_count]), results
 
 
@@ -128,12 +138,12 @@ def _state_functions(aggregate: Aggregate) -> tuple[str, ...]:
 
 def _list_folds(aggregation: Aggregation) -> list[tuple[str, str]]:
     """Return each aggregate state as (column name, function that computes the state)."""
-    functions = [function for one in aggregation.aggregates for function in _state_functions(one)]
+    functions = [function for aggregate in aggregation.aggregates for function in _state_functions(aggregate)]
     return [(f"s{position}", function) for position, function in enumerate(functions)]
 
 
 def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> QueryResult:
-    checked = [name for name, kind in folds if kind == "sum" and table.schema.field(name).type == pa.int64()]
+    checked = [name for name, function in folds if function == "sum" and table.schema.field(name).type == pa.int64()]
     for name in checked:
         table = table.append_column(f"{name}_float", pc.cast(table.column(name), pa.float64(), safe=False))
     estimates = [(f"{name}_float", "sum") for name in checked]
@@ -144,7 +154,7 @@ def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], r
         raise RequestError(
             f"the query has more than {QUERY_GROUP_COUNT_MAX} groups; narrow the filter or group by fewer fields"
         )
-    columns = [*names, *(f"{name}_{kind}" for name, kind in folds)]
+    columns = [*names, *(f"{name}_{function}" for name, function in folds)]
     groups = tuple(from_arrow(grouped.column(name)) for name in columns)
     return QueryResult(row_count=grouped.num_rows, groups=groups, read_timestamp=read_timestamp)
 

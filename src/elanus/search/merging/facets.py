@@ -34,10 +34,10 @@ def metric_id(position: int) -> int:
 
 
 class BoundLevel(NamedTuple):
-    """A `BucketLevel` with its names resolved to field ids.
+    """One level of a bucket aggregation, with its names resolved to field ids.
 
-    `order` sorts buckets by key fields, `COUNT_ID` or a `metric_id`. `sort` orders the `top` hits returned for each
-    bucket, by fields or `SCORE_ID`.
+    Hits are bucketed by the fields `key_ids`, and `size` buckets are kept. `order` sorts buckets by key fields,
+    `COUNT_ID` or a `metric_id`. `sort` orders the `top` hits returned for each bucket, by fields or `SCORE_ID`.
     """
 
     key_ids: tuple[int, ...]
@@ -49,7 +49,7 @@ class BoundLevel(NamedTuple):
     key_paths: tuple[JsonPath, ...] = ()
 
     def take_keys(self, columns: Mapping[int, Column], rows: Rows) -> tuple[Column, ...]:
-        """Return the values of each key in these rows. Those of a JSON path are sort keys (`path_values`)."""
+        """Return a column for each bucket key, with its values in `rows`. A JSON path yields sortable byte strings."""
         keys = pair_with_paths(self.key_ids, self.key_paths)
         return tuple(read_keys(columns[field_id].take(rows), path) for field_id, path in keys)
 
@@ -77,19 +77,20 @@ def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = No
     """
     columns = {**hits.fields, SCORE_ID: Column(hits.scores)}
     rows = np.arange(len(hits.scores)) if order is None else order
-    parents, parent_count = queries_of([hits], len(hits.counts))[rows], len(hits.counts)
+    parents = queries_of([hits], len(hits.counts))[rows]
+    parent_count = len(hits.counts)
     if order is None and len(levels) == 1 and hits.groups is not None:
         counts = np.diff(np.flatnonzero(group_begins(hits)), append=len(rows))
         return [_build_level(columns, levels[0], _BucketedRows(rows, parents, rows, counts), parent_count)[0]]
-    found = []
+    level_buckets = []
     for level in levels:
         codes = _codes(parents, level.take_keys(columns, rows))
         buckets, rows, parents = _build_level(
             columns, level, _BucketedRows(rows, parents, *group_by_code(codes)), parent_count
         )
         parent_count = len(buckets.counts)
-        found.append(buckets)
-    return found
+        level_buckets.append(buckets)
+    return level_buckets
 
 
 class _BucketedRows(NamedTuple):
@@ -108,13 +109,15 @@ def _build_level(
     rows, parents, by_bucket, counts = combined
     starts = np.cumsum(counts) - counts
     firsts = by_bucket[starts]
-    owners, examples = parents[firsts], rows[firsts]
+    owners = parents[firsts]
+    examples = rows[firsts]
     grouped = _BucketHits(rows[by_bucket], starts, counts)
-    made = {COUNT_ID: Column(counts)}
-    for position, one in enumerate(level.metrics):
-        made[metric_id(position)] = grouped.metric(one, columns[one.field_id] if one.field_id else None)
+    computed = {COUNT_ID: Column(counts)}
+    for position, metric in enumerate(level.metrics):
+        computed[metric_id(position)] = grouped.metric(metric, columns[metric.field_id] if metric.field_id else None)
     ordering = [
-        made[key.field_id] if key.field_id in made else columns[key.field_id].take(examples) for key in level.order
+        computed[key.field_id] if key.field_id in computed else columns[key.field_id].take(examples)
+        for key in level.order
     ]
     selected = sorted_within(owners, ordering, level.order)
     selected = selected[position_in_run(owners[selected]) < level.size]
@@ -123,7 +126,8 @@ def _build_level(
     numbers = np.empty(len(rows), np.int64)
     numbers[by_bucket] = np.repeat(new_numbers, counts)
     stays = np.flatnonzero(numbers >= 0)
-    rows, numbers = rows[stays], numbers[stays]
+    rows = rows[stays]
+    numbers = numbers[stays]
     shown = np.empty(0, np.int64)
     if level.top:
         sorts = [columns[key.field_id].take(rows) for key in level.sort]
@@ -133,7 +137,7 @@ def _build_level(
         per_parent=np.bincount(owners[selected], minlength=parent_count),
         keys=level.take_keys(columns, examples[selected]),
         counts=counts[selected],
-        metrics=tuple(made[metric_id(position)].take(selected) for position in range(len(level.metrics))),
+        metrics=tuple(computed[metric_id(position)].take(selected) for position in range(len(level.metrics))),
         per_bucket=np.bincount(numbers[shown], minlength=len(selected)),
         hits=rows[shown],
     )

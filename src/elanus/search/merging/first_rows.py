@@ -1,7 +1,7 @@
 """Merges an ordered query with a limit across sources, such as nodes, that cannot see each other's rows.
 
-Of the matching rows with one key only the newest counts, and it may be anywhere in the order. So a source that has
-returned only some of its rows is asked for the keys of the result, if it may have newer rows than the other sources.
+Of the matching rows with one key only the newest counts, and it may be anywhere in the order. So the keys of the
+result are looked up in each source that has returned only some of its rows and may have newer rows than the others.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ from elanus.search.merging.query_results import in_order, merge_query_results
 from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys, taken_rows
 
 GROWTH: Final = 4
+"""The factor by which the limit sent to the sources grows when newer rows have replaced too many of the result."""
 _KEYS: Final = "elanus_first_keys"
 
 ReadSources: TypeAlias = Callable[[ShardRead, Filter, Sequence[int]], Awaitable[Sequence[QueryResult]]]
-"""Runs a read with its bound filter on the sources with these indexes, at one timestamp."""
+"""A function (read, bound filter, source indexes) that runs the read on those sources, all at one timestamp."""
 
 
 def needs_newest_check(read: ShardRead, filter_: Filter) -> bool:
-    """Return whether the results of several sources need `merge_first_rows`."""
+    """Return whether a merge must look for newer rows with the result's keys, as ORDER BY with a limit must."""
     return bool(read.order) and read.wants_first_rows and filter_.sample is None and filter_.elements is None
 
 
@@ -43,7 +44,10 @@ async def merge_first_rows(
     newest: Sequence[int],
     read_sources: ReadSources,
 ) -> QueryResult:
-    """Merge the sources' results. `newest` has a timestamp for each that none of its rows exceeds."""
+    """Merge the results (`parts`) of an ORDER BY query with a limit, keeping only each primary key's newest row.
+
+    `newest` has an upper bound on the row timestamps of each source. `read_sources` reads sources again where needed.
+    """
     deep = read
     while any(part.row_count >= deep.limit for part in parts):
         first = await run_or_offload(compute, merging_us(parts), _first_of_all, parts, deep)
@@ -67,9 +71,9 @@ async def merge_first_rows(
                 break
             lookup = replace(read, filter=text, templates=templates, order=(), limit=-1, output_field_ids=())
             others += await read_sources(lookup, bound, due)
-        found = await run_or_offload(compute, merging_us(others), _keep_newest, first, others, read.limit)
-        if found.row_count == read.limit:
-            return found
+        merged = await run_or_offload(compute, merging_us(others), _keep_newest, first, others, read.limit)
+        if merged.row_count == read.limit:
+            return merged
         deep = replace(deep, limit=GROWTH * deep.limit)
         parts = await read_sources(deep, filter_, range(len(parts)))
     return await run_or_offload(compute, merging_us(parts), merge_query_results, parts, read)
@@ -89,7 +93,7 @@ def _first_of_all(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
 
 
 def _keep_newest(first: QueryResult, others: Sequence[QueryResult], limit: int) -> QueryResult:
-    """Return the first `limit` rows of `first` whose key has no newer row."""
+    """Return the first `limit` rows of `first` whose key has no newer row in `first` or `others`."""
     parts = [part for part in (*others, first) if part.row_count]
     keys = concatenate([part.keys for part in parts if part.keys is not None])
     rows = newest_rows(rank_keys(keys), np.concatenate([part.timestamps for part in parts]), -1)

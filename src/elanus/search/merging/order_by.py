@@ -20,12 +20,15 @@ from elanus.search.grouping.reduce import group_begins
 from elanus.search.merging.reduce import key_ranks, queries_of
 
 _PARTITION_FACTOR: Final = 8
-"""Preselect candidates before sorting if at most one row in this many is requested."""
+"""The least ratio of all rows to requested rows at which candidates are preselected before sorting."""
 Ranks = npt.NDArray[Any]
 
 
 def ordered_rows(columns: Sequence[Column], order: Sequence[OrderKey], ties: Rows, limit: int) -> Rows:
-    """Return the indexes of the first `limit` rows (-1: all). `columns` match `order`; `ties` is the last key."""
+    """Return the indexes of the first `limit` rows (-1: all) in `order`.
+
+    `columns` has one column for each sort key. Rows that are equal in all of them are sorted by `ties`.
+    """
     keys = _keys(columns, order)
     count = len(ties)
     if limit < 0 or limit * _PARTITION_FACTOR > count:
@@ -74,7 +77,7 @@ def _keys(columns: Sequence[Column], order: Sequence[OrderKey]) -> list[Ranks]:
 
 
 def _sortable(column: Column, key: OrderKey) -> list[Ranks]:
-    """Return arrays, most significant first, whose ascending order is the key's: null flags, then values."""
+    """Return arrays, most significant first, whose ascending order is the order of `key`: null flags, then values."""
     if key.path:
         return _sortable_documents(json_shredding.shred_column(column, key.path), key)
     return [*_nulls(column.valid, key), *_values(key_ranks(column.values), column.valid, key)]
@@ -82,19 +85,17 @@ def _sortable(column: Column, key: OrderKey) -> list[Ranks]:
 
 def _sortable_documents(found: json_shredding.Shred, key: OrderKey) -> list[Ranks]:
     kinds = found.kinds
-    is_truth, is_integer, is_text = (
-        kinds == json_shredding.BOOL,
-        kinds == json_shredding.INTEGER,
-        kinds == json_shredding.STRING,
-    )
+    is_boolean = kinds == json_shredding.BOOL
+    is_integer = kinds == json_shredding.INTEGER
+    is_string = kinds == json_shredding.STRING
     is_number = is_integer | (kinds == json_shredding.FLOAT)
-    parts = _nulls(is_truth | is_number | is_text, key)
-    parts += _values(is_number + 2 * is_text.astype(np.int8), None, key)
+    parts = _nulls(is_boolean | is_number | is_string, key)
+    parts += _values(is_number + 2 * is_string.astype(np.int8), None, key)
     # The integer key breaks ties between integers that round to the same float.
     parts += _values(np.where(is_number, found.numbers, 0), None, key)
-    parts += _values(found.integers, is_truth | is_integer, key)
-    if is_text.any():
-        parts += _values(key_ranks(found.strings), is_text, key)
+    parts += _values(found.integers, is_boolean | is_integer, key)
+    if is_string.any():
+        parts += _values(key_ranks(found.strings), is_string, key)
     return parts
 
 
@@ -109,11 +110,11 @@ def _values(ranks: Ranks, valid: Mask | None, key: OrderKey) -> list[Ranks]:
     if ranks.dtype.kind != "f":
         return [~ranks if key.descending else ranks]
     # NaN counts as the largest number.
-    missing = np.isnan(ranks)
-    if not missing.any():
+    is_nan = np.isnan(ranks)
+    if not is_nan.any():
         return [-ranks if key.descending else ranks]
-    ranks = np.where(missing, 0, ranks)
-    return [~missing, -ranks] if key.descending else [missing, ranks]
+    ranks = np.where(is_nan, 0, ranks)
+    return [~is_nan, -ranks] if key.descending else [is_nan, ranks]
 
 
 def _candidates(keys: Sequence[Ranks], limit: int) -> Rows:

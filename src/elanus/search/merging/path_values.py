@@ -19,9 +19,14 @@ from elanus.expr.execution.json_shredding import BOOL, FLOAT, INTEGER, MISSING, 
 from elanus.model.columns import BINARY, Column, Mask, from_arrow, to_arrow
 from elanus.model.reads import JsonPath
 
-_HEAD: Final = np.dtype([("tag", "u1"), ("number", ">u8"), ("integer", ">u8")])
-"""The start of a sort key, which a string's bytes follow. `integer` separates integers that round to the same float."""
-_BOOLEAN_TAG, _NUMBER_TAG, _STRING_TAG = 1, 2, 3
+_PREFIX: Final = np.dtype([("tag", "u1"), ("number", ">u8"), ("integer", ">u8")])
+"""The fixed-size prefix of a JSON value's sort key. A string's bytes follow it.
+
+`integer` separates integers that round to the same float.
+"""
+_BOOLEAN_TAG = 1
+_NUMBER_TAG = 2
+_STRING_TAG = 3
 _SIGN: Final = np.uint64(1 << 63)
 
 STATE_FUNCTIONS: Final = {
@@ -31,11 +36,11 @@ STATE_FUNCTIONS: Final = {
     "min": ("min", "min"),  # of the numbers, and of all values
     "max": ("max", "max"),
 }
-"""The aggregates of ordinary columns that make up each aggregate of a path."""
+"""For each aggregate of a JSON path, the aggregates of ordinary columns (its states) from which it is computed."""
 
 
 def read_keys(column: Column, path: JsonPath) -> Column:
-    """Return the sort keys at a path of a JSON column. Without a path, return the column."""
+    """Return the values at a path of a JSON column as sortable byte strings. Without a path, return the column."""
     return encode_sort_keys(shred_column(column, path)) if path else column
 
 
@@ -57,11 +62,13 @@ def _is_whole(numbers: npt.NDArray[np.float64]) -> Mask:
 
 
 def encode_sort_keys(values: Shred) -> Column:
-    """Return the sort key of each value."""
-    is_boolean, is_number, is_string = values.kinds == BOOL, _is_number(values), values.kinds == STRING
+    """Encode each JSON value as a byte string (its sort key) that sorts as ORDER BY does. Non-scalars become null."""
+    is_boolean = values.kinds == BOOL
+    is_number = _is_number(values)
+    is_string = values.kinds == STRING
     tags = _BOOLEAN_TAG * is_boolean + _NUMBER_TAG * is_number + _STRING_TAG * is_string
     numbers = np.where(is_number, values.numbers, 0.0)
-    keys = _encode_heads(tags, numbers, values.integers, is_boolean | (values.kinds == INTEGER))
+    keys = _encode_prefixes(tags, numbers, values.integers, is_boolean | (values.kinds == INTEGER))
     if is_string.any():
         no_bytes = pa.scalar(b"", BINARY)  # As a constant, it would import pandas into every server.
         strings = pc.if_else(pa.array(is_string), values.strings.cast(BINARY), no_bytes)
@@ -69,26 +76,28 @@ def encode_sort_keys(values: Shred) -> Column:
     return Column(keys, tags > 0)
 
 
-def _encode_heads(tags: npt.ArrayLike, numbers: np.ndarray, integers: np.ndarray, has_integer: Mask) -> pa.Array:
+def _encode_prefixes(tags: npt.ArrayLike, numbers: np.ndarray, integers: np.ndarray, has_integer: Mask) -> pa.Array:
     integers = np.where(has_integer, integers, np.where(_is_whole(numbers), numbers, 0).astype(np.int64))
     bits = (numbers + 0.0).view(np.uint64)  # The sum turns -0.0 into 0.0.
-    heads = np.empty(len(numbers), _HEAD)
-    heads["tag"] = tags
-    heads["number"] = np.where(bits >= _SIGN, ~bits, bits | _SIGN)
-    heads["integer"] = integers.view(np.uint64) ^ _SIGN
-    offsets = np.arange(len(heads) + 1, dtype=np.int64) * _HEAD.itemsize
-    return pa.Array.from_buffers(BINARY, len(heads), [None, pa.py_buffer(offsets), pa.py_buffer(heads.view(np.uint8))])
+    prefixes = np.empty(len(numbers), _PREFIX)
+    prefixes["tag"] = tags
+    prefixes["number"] = np.where(bits >= _SIGN, ~bits, bits | _SIGN)
+    prefixes["integer"] = integers.view(np.uint64) ^ _SIGN
+    offsets = np.arange(len(prefixes) + 1, dtype=np.int64) * _PREFIX.itemsize
+    return pa.Array.from_buffers(
+        BINARY, len(prefixes), [None, pa.py_buffer(offsets), pa.py_buffer(prefixes.view(np.uint8))]
+    )
 
 
 def decode_sort_keys(keys: Column) -> Column:
-    """Return the JSON column with the values of these sort keys. JSON has no infinity, so that becomes null."""
-    filled = to_arrow(keys).fill_null(bytes(_HEAD.itemsize))
-    heads = np.frombuffer(b"".join(pc.binary_slice(filled, 0, _HEAD.itemsize).to_pylist()), _HEAD)
-    bits = heads["number"].astype(np.uint64)
+    """Convert sort keys from `encode_sort_keys` back to a JSON column. Infinity, which JSON lacks, becomes null."""
+    filled = to_arrow(keys).fill_null(bytes(_PREFIX.itemsize))
+    prefixes = np.frombuffer(b"".join(pc.binary_slice(filled, 0, _PREFIX.itemsize).to_pylist()), _PREFIX)
+    bits = prefixes["number"].astype(np.uint64)
     numbers = np.where(bits >= _SIGN, bits ^ _SIGN, ~bits).view(np.float64)
-    integers = (heads["integer"].astype(np.uint64) ^ _SIGN).view(np.int64)
-    strings = pc.binary_replace_slice(filled, 0, _HEAD.itemsize, b"").cast(pa.large_string())
-    tags = heads["tag"]
+    integers = (prefixes["integer"].astype(np.uint64) ^ _SIGN).view(np.int64)
+    strings = pc.binary_replace_slice(filled, 0, _PREFIX.itemsize, b"").cast(pa.large_string())
+    tags = prefixes["tag"]
     values = np.full(len(keys), None, object)
     for rows, source in (
         (tags == _BOOLEAN_TAG, integers != 0),
@@ -101,7 +110,7 @@ def decode_sort_keys(keys: Column) -> Column:
 
 
 def list_state_inputs(function: str, values: Shred) -> tuple[Column, ...]:
-    """Return the column that each of the aggregate's `STATE_FUNCTIONS` reads."""
+    """Return an input column for each state of an aggregate of JSON values, in the order of `STATE_FUNCTIONS`."""
     match function:
         case "count":
             return (Column(values.kinds, values.kinds != MISSING),)
@@ -114,10 +123,10 @@ def list_state_inputs(function: str, values: Shred) -> tuple[Column, ...]:
 
 
 def combine_states(function: str, states: Sequence[Column]) -> Column:
-    """Return the sort keys of a sum, min or max, given the results of its `STATE_FUNCTIONS`."""
+    """Return a sum, min or max of JSON values as sort keys, given its aggregated states (see `STATE_FUNCTIONS`)."""
     arrays = [to_arrow(state) for state in states]
     if function != "sum":
         return from_arrow(pc.coalesce(*arrays))
     has_integers, has_floats = (np.asarray(array.is_valid()) for array in arrays)
     integers, floats = (np.asarray(array.fill_null(0)) for array in arrays)
-    return Column(_encode_heads(_NUMBER_TAG, integers + floats, integers, ~has_floats), has_integers | has_floats)
+    return Column(_encode_prefixes(_NUMBER_TAG, integers + floats, integers, ~has_floats), has_integers | has_floats)

@@ -20,14 +20,14 @@ from elanus.model.columns import Column, FewStrings, Rows, Values, concatenate
 from elanus.model.reads import Hits, QueryResult
 
 SMALL_HIT_COUNT: Final = 200
-"""Up to this many keys, a Python set finds duplicates faster than NumPy."""
+"""The largest number of keys for which a Python set finds duplicates faster than NumPy."""
 _READ_TIMESTAMP: Final = attrgetter("read_timestamp")
 _READ_POSITION: Final = attrgetter("read_position")
 _SEARCHED_ROW_COUNT: Final = attrgetter("searched_row_count")
 
 
 def merging_us(parts: Sequence[Hits | QueryResult]) -> float:
-    """Estimate the cost of merging these results."""
+    """Estimate the cost of merging the results, in microseconds."""
     cost_us = 0.0
     for part in parts:
         count = len(part.scores) if isinstance(part, Hits) else part.row_count
@@ -50,7 +50,7 @@ def key_ranks(keys: Values) -> npt.NDArray[np.int64]:
 
 
 def rank_keys(keys: Column) -> npt.NDArray[np.int64]:
-    """Return the `key_ranks` of a column, without calling Arrow for a few strings."""
+    """Return integers with the same order and equality as the keys. A few strings are ranked without calling Arrow."""
     if not isinstance(keys, FewStrings) or len(keys.items) > SMALL_HIT_COUNT:
         return key_ranks(keys.values)
     ranks = dict(zip(sorted(keys.items), range(len(keys.items)), strict=True))
@@ -61,7 +61,8 @@ def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_be
     """Merge one or more partial results into the top `limit` hits per query, with each key once."""
     if len(parts) == 1 and query_count == 1 and _is_merged(parts[0], larger_is_better):
         return _first_hits(parts[0], limit)
-    read_timestamp, searched_row_count = max(map(_READ_TIMESTAMP, parts)), sum(map(_SEARCHED_ROW_COUNT, parts))
+    read_timestamp = max(map(_READ_TIMESTAMP, parts))
+    searched_row_count = sum(map(_SEARCHED_ROW_COUNT, parts))
     parts = [part for part in parts if len(part.scores)] or list(parts[:1])
     scores = np.concatenate([part.scores for part in parts])
     keys = concatenate([part.keys for part in parts])
@@ -111,36 +112,44 @@ def _first_hits(hits: Hits, limit: int) -> Hits:
 
 def _elements_of(parts: Sequence[Hits]) -> Rows | None:
     """Return the element offsets of all hits, or None for a row-level search."""
-    found = [part.elements for part in parts if part.elements is not None]
-    return np.concatenate(found) if found else None
+    offsets = [part.elements for part in parts if part.elements is not None]
+    return np.concatenate(offsets) if offsets else None
 
 
 def hit_ranks(ranks: Rows, elements: Rows | None) -> Rows:
-    """Return integers that sort like (key, element)."""
+    """Return integers that sort like the pairs (key rank, element offset). Without elements, return `ranks`."""
     if elements is None or not len(elements):
         return ranks
     return np.asarray(np.unique(ranks, return_inverse=True)[1] * (elements.max() + 1) + elements, np.int64)
 
 
 def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
-    """Return the indexes of each query's `limit` lowest-cost distinct keys, sorted by (query, cost, key)."""
+    """Return the indexes of each query's `limit` lowest-cost hits with distinct keys, sorted by (query, cost, key).
+
+    The three arrays have a value for each hit. `ranks` are integers that sort like the keys.
+    """
     order = drop_repeated_keys(np.lexsort((ranks, costs, queries)), queries, ranks)
     return order[position_in_run(queries[order]) < limit]
 
 
 def drop_repeated_keys(order: Rows, queries: Rows, ranks: Rows) -> Rows:
-    """Return the indexes in `order` without those whose key an earlier one of the same query has."""
+    """Return the hit indexes `order`, keeping only the first for each pair of a query and a key (`ranks`)."""
     if len(order) < 2:
         return order
-    queries, ranks = queries[order], ranks[order]
+    queries = queries[order]
+    ranks = ranks[order]
     by_key = np.lexsort((ranks, queries))
-    queries, ranks = queries[by_key], ranks[by_key]
+    queries = queries[by_key]
+    ranks = ranks[by_key]
     is_repeated = (queries[1:] == queries[:-1]) & (ranks[1:] == ranks[:-1])
     return np.delete(order, by_key[1:][is_repeated]) if is_repeated.any() else order
 
 
 def best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
-    """Compute `best_rows` for the common case of a single query, in a third of the steps."""
+    """Return the indexes of one query's `limit` lowest-cost hits with distinct keys (`ranks`), sorted by (cost, key).
+
+    This common case takes a third of the steps of `best_rows`.
+    """
     order = np.lexsort((ranks, costs))
     if len(ranks) <= SMALL_HIT_COUNT and len(set(ranks.tolist())) == len(ranks):
         return order[:limit]
@@ -161,7 +170,8 @@ def position_in_run(sorted_values: npt.NDArray[Any]) -> Rows:
 
 def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
     """Merge partial query results in key order, keeping each key's newest row and at most `limit` (-1: all)."""
-    read_timestamp, read_position = max(map(_READ_TIMESTAMP, parts)), max(map(_READ_POSITION, parts))
+    read_timestamp = max(map(_READ_TIMESTAMP, parts))
+    read_position = max(map(_READ_POSITION, parts))
     parts = [part for part in parts if part.row_count] or list(parts[:1])
     if len(parts) == 1 and parts[0].row_count == 1 and limit:
         return msgspec.structs.replace(parts[0], read_timestamp=read_timestamp, read_position=read_position)

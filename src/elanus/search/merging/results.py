@@ -1,4 +1,4 @@
-"""Merges the partial results of a read of either kind."""
+"""Merges the partial results of a search or of a query."""
 
 from __future__ import annotations
 

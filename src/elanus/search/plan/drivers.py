@@ -39,21 +39,31 @@ from elanus.segment.reader import SegmentReader
 T = TypeVar("T")
 
 Step: TypeAlias = tuple[float, Any]
-"""A cost in microseconds, and a call without arguments. A step that costs more than `INLINE_US_MAX` may instead have a
-list of calls, which may run concurrently, and return a list."""
+"""A unit of work: its estimated cost in microseconds, and a call without arguments that may run on any thread.
+
+A step that costs more than `INLINE_US_MAX` may have a list of calls instead. They may run concurrently, and the step's
+result is the list of their results.
+"""
 Steps: TypeAlias = Generator[Step, Any, T]
+"""A generator that yields steps (cost, call), is sent the result of each call, and returns a T."""
 
 BARRIER: Final[Step] = (sys.float_info.max, None)
 """A step at which a segment waits until all others have reached it or have ended."""
 
 SEGMENT_US: Final = 10.0
-"""Fixed cost of one step, so that many tiny segments exhaust the event loop's budget too."""
+"""The fixed cost of one step, in microseconds. It makes many tiny segments exhaust the event loop's budget too."""
 LONG_STEP_US: Final = 50_000.0
-"""Longer steps leave the serving pool's spare thread to shorter ones, which would otherwise queue behind them."""
+"""The cost above which a step counts as long, in microseconds.
+
+Long steps leave the serving thread pool's spare thread to short ones, which would otherwise queue behind them.
+"""
 BATCH_SEGMENTS_MAX: Final = 32
-"""Segments in one hand-off to a thread. Their masks exist at the same time, and are built without yielding the loop."""
+"""The most segments in one hand-off to a thread.
+
+Their masks exist at the same time, and are built without yielding to the event loop.
+"""
 MISSED_SEGMENTS_MAX: Final = 256
-"""Segments that wait for one fetch, each holding its mask."""
+"""The most segments that wait together for one fetch of uncached data. Each holds its row mask meanwhile."""
 
 
 class ReadPlan(msgspec.Struct, Generic[T], eq=False):
@@ -69,55 +79,59 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     is_background: bool = False
     """Whether no client waits for the result, so that the steps run at low priority."""
     fetch: Callable[[CacheMissError], Awaitable[None]] | None = None
-    """Fetches what steps have missed. Without it, a miss ends the plan."""
+    """The function that fetches the data named by a cache miss. If it is None, a cache miss fails the read."""
     miss: CacheMissError | None = None
-    """What the steps in `_missed` wait for. After the fetch they are `_repeated`."""
+    """The combined cache misses of all steps that wait for a fetch; None if no step waits."""
     _started: int = 0
     _pending: tuple[Steps[None], Step] | None = None
     """The step at which `run_inline` stopped."""
     _profile: tuple[Span, Context] | None = None
     _missed: tuple[tuple[Steps[None], Step], ...] = ()
+    """The steps that had a cache miss and wait for the fetch."""
     _repeated: tuple[tuple[Steps[None], Step], ...] = ()
+    """The steps whose missing data has been fetched, and which are due to run again."""
     _segment_of: dict[Steps[None], int] = {}
     _handed_in: set[int] = set()
-    """The segments whose remaining steps merge others' results too, and so cannot start again."""
+    """The positions of the segments that cannot restart, because their steps have taken over other segments' results.
+    """
     _statistics: ReadPlan[Any] | None = None
-    """The plan that must end before this one starts."""
+    """The plan that collects BM25 statistics and must end before this plan starts; None if there is none left."""
     _siblings: list[Span] | None = None
     _outer: Context | None = None
-    """Where a plan of both sealed and growing segments records the latter, and its merge."""
+    """The profiling context for the growing segments and the merge, if the plan also has sealed segments."""
     waits_for_disk: bool = False
     """Whether any step may wait for a page fault, so that none runs on the event loop."""
     _at_barrier: list[Steps[None]] = []
     _past_barrier: list[Steps[None]] = []
-    """The segments that may go on, the next one last."""
+    """The steps of the segments that the barrier has released, in reverse order of resumption."""
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         """Return the steps that read `readers[position]`. Segments start in order, but finish in any."""
         raise NotImplementedError
 
     def merge(self) -> Steps[None] | None:
-        """Return the steps that leave the result as the only one of `parts`, or None if it is already."""
+        """Return the steps that merge `parts` into a single result, or None if no merge is needed."""
         raise NotImplementedError
 
     def wait_for(self, statistics: ReadPlan[Any]) -> None:
-        """Have the drivers run another plan first, and pass it and its result to `use_statistics`."""
+        """Make the plan `statistics` run before this plan. `use_statistics` then receives its result."""
         self._statistics = statistics
 
     def use_statistics(self, statistics: Any, result: Any) -> None:
-        """Take the result of the plan that this one has waited for."""
+        """Receive the plan that was passed to `wait_for` and its result, before any segment is read."""
         raise NotImplementedError
 
     def record(self, span: Span) -> None:
-        """Record the steps in a profile, within `span`: a stage that has not been entered, and ends with the plan.
+        """Record the plan's steps in the profile stage `span`, which is entered here and ends with the plan.
 
-        Beside sealed segments, each growing one gets a stage of its own.
+        If the plan has both sealed and growing segments, each growing one gets a stage of its own.
         """
         if self._statistics is not None and (first := new_stage(span.name)) is not None:
             self._statistics.record(first)
         growing_count = sum(type(reader) is GrowingReader for reader in self.readers)
         if 0 < growing_count < len(self.readers):
-            self._outer, self._siblings = copy_context(), []
+            self._outer = copy_context()
+            self._siblings = []
         span.note(segments=len(self.readers) - (0 if self._outer is None else growing_count))
         self._profile = span, copy_context()
         self._profile[1].run(span.__enter__)
@@ -143,25 +157,25 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             self.on_done()
         if self._profile is not None:
             span, context = self._profile
-            for one in (span, *(self._siblings or ())):
-                one.note(driver=driver)
+            for stage_span in (span, *(self._siblings or ())):
+                stage_span.note(driver=driver)
             context.run(span.__exit__, None, None, None)
         (result,) = self.parts.values()
         return result
 
     @property
     def current(self) -> ReadPlan[Any]:
-        """The plan whose steps come next: this one, or the one that it waits for."""
+        """The plan whose steps come next: the statistics plan until it has ended, and then `self`."""
         return self._statistics or self
 
     def finish_statistics(self, result: Any) -> None:
-        """Pass on the result of the plan that this one has waited for."""
+        """Pass the result of the finished statistics plan to `use_statistics`, and stop waiting for that plan."""
         statistics, self._statistics = self._statistics, None
         self.use_statistics(statistics, result)
 
     @property
     def pending_us(self) -> float:
-        """The cost of the step at which `run_inline` stopped, or 0."""
+        """The cost of the step at which `run_inline` stopped, in microseconds; 0 if there is none."""
         if self._pending is None:
             return 0.0
         _, (cost_us, _) = self._pending
@@ -169,7 +183,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
 
     @property
     def unfinished_count(self) -> int:
-        """The segments that `run_inline` has not read to the end."""
+        """The number of segments that still have steps to run, apart from those that wait for a fetch or a barrier."""
         untaken_count = max(0, len(self.readers) - self._started + (self._pending is not None))
         return untaken_count + len(self._repeated) + len(self._past_barrier)
 
@@ -201,7 +215,11 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return self._run_from(steps, (-math.inf, None), budget, result)
 
     def _run_from(self, steps: Steps[None], step: Step, budget: LoopBudget, result: Any = None) -> Step | None:
-        """Like `resume`, from a step that is yet to be called, unless it has no call."""
+        """Run `step` and the following steps while the budget covers them. Return the first that it does not cover.
+
+        If `step` has no call, `result` is sent in its place. Returns None if the steps end, have a cache miss or reach
+        a barrier.
+        """
         while step[0] <= budget.left_us and step[0] != BARRIER[0]:
             if step[1] is not None:
                 budget.left_us -= step[0]
@@ -223,13 +241,16 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return step
 
     def set_aside(self, steps: Steps[None], step: Step, miss: CacheMissError) -> None:
-        """Keep a step that missed until `fetch_missed`."""
+        """Hold a step that had a cache miss, until `fetch_missed` has fetched its data."""
         self._missed += ((steps, step),)
         self.miss = self.miss or CacheMissError(miss.message)
         self.miss.add(miss)
 
     def _restart(self, position: int, miss: CacheMissError) -> None:
-        """Read a segment again after the fetch. A merge consumes results, so its miss ends the plan."""
+        """Schedule a segment to be read from the start once the missed data is fetched.
+
+        Raises CacheMissError for steps that have consumed results, such as the merge, since they cannot run again.
+        """
         if position == len(self.readers) or position in self._handed_in:
             raise CacheMissError(miss.message, miss.blocks)
         steps = self._steps_after_pause(position)
@@ -244,7 +265,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         ) or ()
 
     async def fetch_missed(self) -> None:
-        """Fetch what the steps have missed, so that `take_segment` returns them again."""
+        """Fetch the data of all cache misses so far, and make the steps that had them ready to run again."""
         miss, self.miss = self.miss, None
         assert miss is not None
         if self.fetch is None:
@@ -253,9 +274,11 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         self._repeated, self._missed = self._repeated + self._missed, ()
 
     def abandon(self) -> None:
-        """Drop the unfinished steps, whose cycle with the plan would keep files mapped."""
+        """Drop the unfinished steps, whose reference cycle with the plan would keep files mapped."""
         self._missed = self._repeated = ()
-        self._segment_of, self._at_barrier, self._past_barrier = {}, [], []
+        self._segment_of = {}
+        self._at_barrier = []
+        self._past_barrier = []
         if self._statistics is not None:
             self._statistics.abandon()
 
@@ -323,7 +346,10 @@ def run_together(branches: Sequence[Steps[T]]) -> Steps[list[T]]:
 def _advance(
     branches: Sequence[Steps[Any]], running: Sequence[tuple[int, Context, Any]], results: list[Any]
 ) -> list[tuple[int, Context, Step]]:
-    """Send each branch the outcome of its step. Return the next steps, and store the results of those that end."""
+    """Send each running generator (branch) the result of its last step, and return the steps that they yield next.
+
+    The return value of a branch that ends is stored in `results`.
+    """
     waiting = []
     for number, context, outcome in running:
         try:
@@ -335,10 +361,11 @@ def _advance(
 
 def _call_together(waiting: Sequence[tuple[int, Context, Step]]) -> Steps[list[tuple[int, Context, Any]]]:
     """Yield the branches' steps as one, and return the outcome of each."""
-    calls, cost_us = [], 0.0
-    for _, context, (own_us, call) in waiting:
+    calls = []
+    cost_us = 0.0
+    for _, context, (step_us, call) in waiting:
         calls += [partial(context.copy().run, part) for part in (call if isinstance(call, list) else [call])]
-        cost_us += own_us
+        cost_us += step_us
     outcomes = iter((yield cost_us, calls if cost_us > INLINE_US_MAX else partial(_call_in_turn, calls)))
     return [
         (number, context, list(islice(outcomes, len(call))) if isinstance(call, list) else next(outcomes))
@@ -359,10 +386,10 @@ class Offloader:
         self._long_steps = asyncio.Semaphore(threads)
         self._threads = threads
         self._running_count = 0
-        """The plans that have steps on threads, or waiting for them."""
+        """The number of foreground plans that have steps running on threads, or waiting for threads."""
 
     def count_idle_threads(self) -> int:
-        """Return the threads that one running plan may use: an equal share among those of the whole server."""
+        """Return how many threads one running plan may use: an equal share among the reads of the whole server."""
         return min(math.ceil(self._threads / max(1, self._running_count)), CORE_SHARES.count_cores_per_read())
 
     async def run(self, plan: ReadPlan[T]) -> T:
@@ -383,12 +410,13 @@ class Offloader:
             plan.abandon()
 
     async def _run_on_threads(self, plan: ReadPlan[Any]) -> None:
-        """Run the steps that need no fetch, of the segments or else of the merge."""
+        """Run the segments' steps, or else the merge's, until all have ended or wait for a fetch or a barrier."""
         weight = 0 if plan.is_background else 1
         self._count_running(weight)
         try:
             # Each turn takes at least one segment, and turns after the last segment do nothing.
-            turns, lanes_max = range(plan.unfinished_count), CORE_SHARES.count_cores_per_read()
+            turns = range(plan.unfinished_count)
+            lanes_max = CORE_SHARES.count_cores_per_read()
             await self._lanes.each(turns, lambda _: self._run_batch(plan, _take_batch(plan)), lanes_max)
             if (merging := plan.take_pending()) is not None:
                 await self._run_batch(plan, [merging])
@@ -412,7 +440,7 @@ class Offloader:
                     batch.append((steps, following))
 
     async def _call(self, steps: list[Step], is_background: bool) -> list[Any]:
-        """Return the result of each step's call, from as many idle threads as their cost is worth."""
+        """Return the result of each step's call. The calls are spread over idle threads if their cost justifies it."""
         calls = [call for _, call in steps]
         if is_background:
             return await self._compute.run_low_priority(_call_on_one_core, calls)
@@ -422,7 +450,8 @@ class Offloader:
         thread_count = min(len(parts), count_hand_offs(cost_us), self.count_idle_threads())
         if thread_count == 1:
             return await run(_call_all, calls)
-        waiting, outcomes = deque(enumerate(parts)), list[Any]([None] * len(parts))
+        waiting = deque(enumerate(parts))
+        outcomes = list[Any]([None] * len(parts))
         try:
             await asyncio.gather(*(run(_call_waiting, waiting, outcomes) for _ in range(thread_count)))
         finally:
@@ -436,7 +465,7 @@ class Offloader:
 
 
 def _take_batch(plan: ReadPlan[Any]) -> list[tuple[Steps[None], Step]]:
-    """Take segments until their next steps are worth a hand-off to a thread."""
+    """Take the next step of one segment after another, until their total cost justifies a hand-off to a thread."""
     batch: list[tuple[Steps[None], Step]] = []
     cost_us = 0.0
     while cost_us <= INLINE_US_MAX and len(batch) < BATCH_SEGMENTS_MAX and (taken := plan.take_segment()) is not None:
@@ -460,7 +489,7 @@ def _call_waiting(waiting: deque[tuple[int, Callable[[], Any]]], outcomes: list[
 
 
 def _try_call(call: Callable[[], Any]) -> Any:
-    """Return the call's result, or its miss."""
+    """Return the call's result, or the CacheMissError that it raised."""
     try:
         return call()
     except CacheMissError as miss:
@@ -468,7 +497,7 @@ def _try_call(call: Callable[[], Any]) -> Any:
 
 
 def _join(results: list[Any]) -> list[Any] | CacheMissError:
-    """Return the results of a step's calls, or one miss for all that missed."""
+    """Return `results` if none of them is a CacheMissError, and otherwise one error that combines all misses."""
     misses = [result for result in results if isinstance(result, CacheMissError)]
     for miss in misses[1:]:
         misses[0].add(miss)
@@ -491,7 +520,7 @@ def _in_context(context: Context, steps: Steps[None]) -> Steps[None]:
             return
         try:
             if isinstance(call, list):
-                result = yield cost_us, [partial(context.copy().run, one) for one in call]
+                result = yield cost_us, [partial(context.copy().run, part) for part in call]
             else:
                 result = yield cost_us, partial(context.copy().run, call)
         except GeneratorExit:  # The plan was abandoned.

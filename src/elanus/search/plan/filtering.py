@@ -1,4 +1,4 @@
-"""What the plans of searches and queries share: a selection, and the partial results that they merge as they grow."""
+"""The base class of search and query plans: it selects rows by the filter, and bounds the memory of partial results."""
 
 from __future__ import annotations
 
@@ -30,8 +30,12 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
     _free_bytes: int = CHUNK_BYTES
 
     def new_selection(self) -> Selection:
-        """Record the use of the filter, and return the selection. Call it once."""
-        filter_, masking = self.filter, self.masking
+        """Return the object that selects each segment's matching, visible rows.
+
+        Call it once per read, because it counts a use of the filter, which decides whether results are cached.
+        """
+        filter_ = self.filter
+        masking = self.masking
         is_repeated = None
         if filter_.cache_key and (filter_.keys is None or len(filter_.keys) > SMALL_ROWS):
             is_repeated = masking.cache.note_filter((self.read.vchannel, filter_.cache_key))
@@ -47,9 +51,9 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
         return [parts[position] for position in sorted(parts)]
 
     def bound_memory(self, position: int) -> Steps[None]:
-        """Account for a large result, and merge all so far if they have grown large.
+        """Count the size of the result of the segment at `position`, and merge all results so far if they are large.
 
-        Raises RequestError if the merged result is too large.
+        Raises RequestError if the merged result exceeds the read's size limit.
         """
         self._free_bytes -= self.parts[position].nbytes
         if self._free_bytes < 0 and len(self.parts) > 1:

@@ -1,7 +1,8 @@
 """The sources of a grouped search, from which `GroupCollector` collects the groups.
 
-Usually each segment is searched for its share while it is read, like any other. If the candidates of all segments and
-queries could exceed `collector.ENTRIES_MAX`, the segments are only noted, and searched for a few queries at a time.
+Usually each segment is searched for its first candidates as soon as its rows are selected, as in a search without
+groups. If the candidates of all segments and queries could exceed `collector.ENTRIES_MAX`, the segments are only
+recorded, and are searched later for a few queries at a time.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from elanus.search.sizing import HIT_BYTES, check_response_size, of_all_chunks
 
 
 class GroupedSources:
-    """The `sources` of one grouped search, by the position of their segment.
+    """The searchable rows of each segment (`sources`) in one grouped search, by the position of the segment.
 
-    In a search within given groups (`Grouping.among`), they have only those groups' rows, and `unmasked` has all.
+    In a search within given groups (`Grouping.among`), `sources` have only the rows of those groups, and `unmasked` has
+    the rows of all groups.
     """
 
     def __init__(self) -> None:
@@ -34,7 +36,7 @@ class GroupedSources:
         self.unmasked: dict[int, Source] = {}
 
     def collect(self, searcher: SourceSearcher, held: HeldCandidates, read: ShardRead) -> Steps[Hits]:
-        """Return the best groups. `held` has the first candidates of every source, or else of none."""
+        """Return the best groups. `held` has every segment's first candidates, or is empty if none was searched."""
         sources = [self.sources[position] for position in sorted(self.sources)]
         units = [
             Unit([source], has_ties=not searcher.readers[source.position].may_repeat_keys)
@@ -49,7 +51,7 @@ class GroupedSources:
         return (yield from self._new_collector(searcher, searcher.vector, units).collect(first))
 
     def _collect_in_turns(self, searcher: SourceSearcher, units: Sequence[Unit], read: ShardRead) -> Steps[Hits]:
-        """Search the units for a few queries at a time. Raises RequestError if the hits are too many."""
+        """Return the best groups, searching a few queries at a time. Raises RequestError if the hits are too many."""
         passing = [sum(source.passing for source in unit.sources) for unit in units]
         depths = [choose_depth(searcher.request.k, count / sum(passing)) for count in passing]
         turn_queries = max(1, collector.ENTRIES_MAX // sum(depths))
@@ -63,7 +65,9 @@ class GroupedSources:
             parts.append((yield from self._new_collector(searcher, vector, units).collect(first)))
             hit_count += len(parts[-1].scores)
             check_response_size(read, hit_count * hit_bytes)
-        return parts[0] if len(parts) == 1 else (yield merging_us(parts), partial(of_all_chunks, parts))
+        if len(parts) == 1:
+            return parts[0]
+        return (yield merging_us(parts), partial(of_all_chunks, parts))
 
     def _new_collector(
         self, searcher: SourceSearcher, vector: VectorQuery, units: Sequence[Unit]
@@ -74,6 +78,6 @@ class GroupedSources:
 
 
 def must_take_turns(searcher: SourceSearcher) -> bool:
-    """Return whether the first candidates of all segments could be too many to hold at once."""
+    """Return whether a grouped search must run a few queries at a time, because it could have too many candidates."""
     request = searcher.request
     return len(searcher.readers) * request.k * len(request.queries) > collector.ENTRIES_MAX

@@ -1,6 +1,6 @@
-"""The candidates that segments have left for the collector.
+"""Holds each segment's search candidates until the hits are chosen among all of them.
 
-They are handed over in the order of their segments, whichever finished first, so that the hits are always the same.
+Candidates are returned in segment order, whichever segment finished first, so that the hits are always the same.
 """
 
 from __future__ import annotations
@@ -12,7 +12,11 @@ from elanus.search.plan.sources import SourceSearcher
 
 
 class HeldCandidates:
-    """Candidates with exact scores and estimates, by the position of their segment. `count` is their number."""
+    """The search candidates of each segment so far, by the segment's position.
+
+    `exact` has those with exact scores, and `estimates` those that need rescoring. The caller keeps their number in
+    `count`.
+    """
 
     __slots__ = ("count", "estimates", "exact")
 
@@ -25,7 +29,7 @@ class HeldCandidates:
         return bool(self.exact or self.estimates)
 
     def take(self, searcher: SourceSearcher) -> Steps[list[Candidates]]:
-        """Remove and return all: the exact candidates of each segment, and then the rescored ones of all others."""
+        """Remove and return all candidates: each segment's exact ones, then all estimated ones after rescoring."""
         candidates = list(map(self.exact.__getitem__, sorted(self.exact)))
         estimates = list(map(self.estimates.__getitem__, sorted(self.estimates)))
         self.clear()
@@ -35,7 +39,7 @@ class HeldCandidates:
         return candidates
 
     def clear(self) -> None:
-        """Drop all, whose sources would keep files mapped."""
+        """Drop all candidates, whose references to their segments would keep files mapped."""
         self.exact = {}
         self.estimates = {}
         self.count = 0

@@ -47,7 +47,7 @@ from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 GROWTH: Final = 4
-"""Factor by which an ordered query's depth grows when newer rows have replaced some of its first."""
+"""The factor by which an ORDER BY query collects more rows when newer rows have replaced too many of its result."""
 _UNSET: Final[Any] = None
 
 
@@ -58,7 +58,9 @@ class _SortedRows(msgspec.Struct, frozen=True):
     columns: dict[int, Column]
 
     def take(self, rows: Rows) -> _SortedRows:
-        return _SortedRows(self.locations[rows], {one: column.take(rows) for one, column in self.columns.items()})
+        return _SortedRows(
+            self.locations[rows], {field_id: column.take(rows) for field_id, column in self.columns.items()}
+        )
 
 
 class SegmentQueryPlan(FilteredPlan[QueryResult]):
@@ -69,41 +71,51 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
 
     _selection: Selection = _UNSET
     _has_cursor: bool = False
-    """Whether the query reads on from a key, or from the first one without any filter."""
+    """Whether the query wants the first rows by primary key, and has either a lower bound on the key or no filter."""
     _count: int = 0
     _depth: int = 0
-    """How many of the first rows are collected; -1 for all."""
+    """The number of rows to collect from the start of the query's order; -1 for all."""
     _unsorted: list[Rows] = []
     """The locations from each segment that has been read since the last sort."""
     _sorted: list[_SortedRows] = []
     _held_count: int = 0
     _is_in_order: bool = True
-    """Whether each of `_unsorted` is in the query's order, without a repeated key."""
+    """Whether every segment's collected rows are already in the query's order, without a repeated key."""
     _firsts: Sequence[Any] = ()
-    """For each reader, a value that none of its rows precedes; None if unknown."""
+    """For each reader, a bound on its first value of the leading sort key; None if unknown."""
     _cutoff: Any = None
+    """The leading sort key of the last row needed so far, or None. Segments that start after it are skipped."""
 
     def __post_init__(self) -> None:
         read = self.read
-        self._selection, self._depth = self.new_selection(), read.limit
+        self._selection = self.new_selection()
+        self._depth = read.limit
         if read.limit <= 0 or self.filter.keys is not None or not read.wants_first_rows:
             return
         self._has_cursor = scans_in_key_order(read, self.filter)
         if len(self.readers) > 2:
             key = self._leading_key()
             pairs = [
-                (first_value(one.entry.ranges.get(key.field_id), key) if isinstance(one, SealedSegment) else None, one)
-                for one in self.readers
+                (
+                    first_value(reader.entry.ranges.get(key.field_id), key)
+                    if isinstance(reader, SealedSegment)
+                    else None,
+                    reader,
+                )
+                for reader in self.readers
             ]
-            known = sorted((pair for pair in pairs if pair[0] is not None), key=itemgetter(0), reverse=key.descending)
-            self._firsts, self.readers = zip(*(pair for pair in pairs if pair[0] is None), *known, strict=True)
+            bounded = sorted((pair for pair in pairs if pair[0] is not None), key=itemgetter(0), reverse=key.descending)
+            self._firsts, self.readers = zip(*(pair for pair in pairs if pair[0] is None), *bounded, strict=True)
 
     def _leading_key(self) -> OrderKey:
         return self.read.order[0] if self.read.order else OrderKey(self.readers[0].primary_id)
 
     # --- each segment -----------------------------------------------------------------------------------------------
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
-        reader, read, filter_, depth = self.readers[position], self.read, self.filter, self._depth
+        reader = self.readers[position]
+        read = self.read
+        filter_ = self.filter
+        depth = self._depth
         if self._cutoff is not None and comes_after(self._firsts[position], self._cutoff, self._leading_key()):
             return
         rows: Rows | None = None
@@ -138,22 +150,27 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     def _scan_first_rows(
         self, reader: SegmentReader, budget: LoopBudget, lookups: PlannedLookups
     ) -> Steps[Rows | None]:
-        """Scan in the query's order and stop early. Return None if selecting all rows costs less."""
-        read, filter_, visibility, masking = self.read, self.filter, self.visibility, self.masking
+        """Return a segment's first matching rows by scanning in the query's order and stopping early.
+
+        Returns None if evaluating the filter on the whole segment costs less.
+        """
+        read = self.read
+        filter_ = self.filter
+        visibility = self.visibility
+        masking = self.masking
         if read.order:
             if not isinstance(reader, SealedSegment) or not scans_in_field_order(reader, read, filter_, masking.cache):
                 return None
             read = msgspec.structs.replace(read, limit=self._depth)
-            strategy, scan = (
-                "field order scan",
-                scan_in_field_order(reader, filter_, read, visibility, masking, self._cutoff),
-            )
+            strategy = "field order scan"
+            scan = scan_in_field_order(reader, filter_, read, visibility, masking, self._cutoff)
         else:
             if not self._has_cursor:
                 if not probes_in_key_order(reader, read, filter_, masking.cache, masking.thresholds.probed_rows_min):
                     return None
                 assert filter_.root is not None
-                scope, few_rows = Scope(reader, None, None, lookups), masking.thresholds.listed_rows_max
+                scope = Scope(reader, None, None, lookups)
+                few_rows = masking.thresholds.listed_rows_max
                 listing = plan_listing(filter_.root, scope, few_rows)
                 listing = listing or (yield from self._selection.extend_paths(filter_.root, reader, scope, budget))
                 if listing is not None and listing.row_estimate <= max(read.limit, 4 * few_rows):
@@ -167,8 +184,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return rows
 
     def _summarize(self, position: int, rows: Rows) -> Steps[None]:
-        """Count the matching elements of these rows, or aggregate them."""
-        reader, aggregation, elements = self.readers[position], self.read.aggregation, self.filter.elements
+        """Count the matching struct elements in `rows` of the segment at `position`, or aggregate the rows."""
+        reader = self.readers[position]
+        aggregation = self.read.aggregation
+        elements = self.filter.elements
         with stage("fetch", fields=len(self.read.output_field_ids)):
             if self.read.count_only or aggregation is None:
                 assert elements is not None
@@ -178,7 +197,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
                 return
             field_ids = (
                 *aggregation.group_field_ids,
-                *(one.field_id for one in aggregation.aggregates if one.field_id),
+                *(aggregate.field_id for aggregate in aggregation.aggregates if aggregate.field_id),
             )
             cost_us = HIT_US * len(rows) + reader.fetch_us(field_ids, len(rows))
             call = partial(partial_groups, reader, rows, aggregation, self.visibility.timestamp)
@@ -190,12 +209,17 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return (self.readers[0].primary_id, *[key.field_id for key in self.read.order])
 
     def _keep_first(self, reader: SegmentReader, rows: Rows) -> Rows:
-        """Return the first of a segment's ascending rows in the query's order. Runs on any thread."""
-        order, ranks = self.read.order, rows
+        """Return those of a segment's `rows` that come first in the query's order, up to the number to collect.
+
+        `rows` must be ascending. Of rows with equal keys only the newest is kept. Runs on any thread.
+        """
+        order = self.read.order
+        ranks = rows
         if reader.may_repeat_keys:
             ranks = rank_keys(reader.field_reader(reader.primary_id).take(rows))
             newest = newest_rows(ranks, reader.timestamps_at(rows), -1 if order else self._depth)
-            rows, ranks = rows[newest], ranks[newest]
+            rows = rows[newest]
+            ranks = ranks[newest]
         if not order:
             return rows
         columns = take_fields(reader, [key.field_id for key in order], rows)
@@ -206,7 +230,8 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return merge_query_results(parts, self.read)
 
     def merge(self) -> Steps[None] | None:
-        aggregation, timestamp = self.read.aggregation, self.visibility.timestamp
+        aggregation = self.read.aggregation
+        timestamp = self.visibility.timestamp
         if self._unsorted or self._sorted:
             return self._collect()
         if not self.parts:
@@ -231,15 +256,16 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
                 chosen = yield from self._sort()
                 if read.order:
                     chosen = yield from self._keep_newest(chosen)
-        located, fields = LocatedRows(self.readers, chosen.locations), chosen.columns
+        located = LocatedRows(self.readers, chosen.locations)
+        fields = chosen.columns
         field_ids = (*read.output_field_ids, self.readers[0].primary_id, TIMESTAMP_ID)
         if fields:
-            field_ids = tuple([one for one in field_ids if one not in fields])
+            field_ids = tuple([field_id for field_id in field_ids if field_id not in fields])
         with stage("fetch", fields=len(read.output_field_ids)):
             self.parts[0] = yield located.estimate_us(field_ids), partial(self._fetch, located, field_ids, fields)
 
     def _condense(self) -> Steps[None]:
-        """Sort what has been collected, to bound its memory and to find the cutoff."""
+        """Reduce the rows collected so far to the first in the query's order, to bound memory and update the cutoff."""
         chosen = yield from self._sort()
         self._sorted.append(chosen)
         count = len(chosen.locations)
@@ -254,11 +280,15 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             yield located.estimate_us(self.read.output_field_ids), partial(located.check_size, self.read)
 
     def _sort(self) -> Steps[_SortedRows]:
-        """Remove what has been collected, and return its first rows."""
-        parts, unsorted = self._sorted, self._unsorted
-        self._sorted, self._unsorted, self._held_count = [], [], 0
+        """Remove all collected rows, and return those that come first in the query's order."""
+        parts = self._sorted
+        unsorted = self._unsorted
+        self._sorted = []
+        self._unsorted = []
+        self._held_count = 0
         locations = np.concatenate(unsorted) if unsorted else np.empty(0, np.int64)
-        located, field_ids = LocatedRows(self.readers, locations), self._sort_ids()
+        located = LocatedRows(self.readers, locations)
+        field_ids = self._sort_ids()
         cost_us = located.estimate_us(field_ids) + HIT_US * sum([len(part.locations) for part in parts], len(locations))
         chosen: _SortedRows = yield cost_us, partial(self._choose_first, parts, locations, located, field_ids)
         return chosen
@@ -266,23 +296,32 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     def _choose_first(
         self, parts: list[_SortedRows], locations: Rows, located: LocatedRows, field_ids: Sequence[int]
     ) -> _SortedRows:
-        """Return the first `_depth` rows. In key order, each key is once among them. Runs on any thread."""
+        """Return the first `_depth` rows in the query's order, among the sorted `parts` and the unsorted `locations`.
+
+        Without ORDER BY, only each key's newest row is kept. Runs on any thread.
+        """
         is_whole = not parts and not 0 <= self._depth < located.count
-        found = _SortedRows(
+        collected = _SortedRows(
             locations, self._take_sort_keys(located, field_ids) if is_whole else located.take(field_ids)
         )
         if parts:
-            parts = [*parts, found]
-            columns = {one: concatenate([part.columns[one] for part in parts]) for one in field_ids}
-            found = _SortedRows(np.concatenate([part.locations for part in parts]), columns)
-        order, ranks = self.read.order, rank_keys(found.columns[field_ids[0]])
+            parts = [*parts, collected]
+            columns = {field_id: concatenate([part.columns[field_id] for part in parts]) for field_id in field_ids}
+            collected = _SortedRows(np.concatenate([part.locations for part in parts]), columns)
+        order = self.read.order
+        ranks = rank_keys(collected.columns[field_ids[0]])
         if order:
-            return found.take(ordered_rows([found.columns[key.field_id] for key in order], order, ranks, self._depth))
-        first = self._find_newest(found.locations, ranks)
-        return found.take(first if self._depth < 0 else first[: self._depth])
+            return collected.take(
+                ordered_rows([collected.columns[key.field_id] for key in order], order, ranks, self._depth)
+            )
+        first = self._find_newest(collected.locations, ranks)
+        return collected.take(first if self._depth < 0 else first[: self._depth])
 
     def _take_sort_keys(self, located: LocatedRows, field_ids: Sequence[int]) -> dict[int, Column]:
-        """Return the sort keys of rows that will all be fetched. A miss names their fields too, to save a trip."""
+        """Return the sort keys of rows that will all be in the result.
+
+        A CacheMissError names their output fields too, which saves a second round trip to the object store.
+        """
         try:
             return located.take(field_ids)
         except CacheMissError:
@@ -297,14 +336,15 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         if not len((ranks[1:] == ranks[:-1]).nonzero()[0]):
             return order
         by_location = locations[order].argsort()  # Of equal timestamps, the later row counts.
-        order, ranks = order[by_location], ranks[by_location]
+        order = order[by_location]
+        ranks = ranks[by_location]
         timestamps = LocatedRows(self.readers, locations[order]).take((TIMESTAMP_ID,))[TIMESTAMP_ID].values
         return order[newest_rows(ranks, timestamps, -1)]
 
     def _keep_newest(self, chosen: _SortedRows) -> Steps[_SortedRows]:
-        """Return the first `read.limit` rows of an ordered query that no newer row with the same key replaces.
+        """Return the first `read.limit` rows of an ORDER BY query, omitting rows whose key has a newer matching row.
 
-        Such a row may be anywhere in the order. Where too few are left, the segments are read to a greater depth.
+        The newer row may be anywhere in the order. If too few rows are left, the segments are read again for more.
         """
         limit = self.read.limit
         while True:
@@ -312,26 +352,31 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             is_complete = self._depth < 0 or count < self._depth or not count
             cost_us = HIT_US * count
             if not is_complete:
-                first, field_ids = self.readers[0], (self.readers[0].primary_id, TIMESTAMP_ID)
+                first = self.readers[0]
+                field_ids = (self.readers[0].primary_id, TIMESTAMP_ID)
                 cost_us += len(self.readers) * (VISIT_US + cost_us + first.decode_us(field_ids, count))
                 cost_us += count * filter_row_us(first, self.filter)
             is_newest: Mask = yield cost_us, partial(self._are_newest, chosen, is_complete)
             rows = is_newest.nonzero()[0]
             if is_complete or len(rows) >= limit:
-                return (
-                    chosen
-                    if len(rows) == count and self._depth == limit
-                    else chosen.take(rows[: limit if limit >= 0 else None])
-                )
-            self._depth, self._cutoff = GROWTH * self._depth, None
+                if len(rows) == count and self._depth == limit:
+                    return chosen
+                return chosen.take(rows[: limit if limit >= 0 else None])
+            self._depth = GROWTH * self._depth
+            self._cutoff = None
             for position in range(len(self.readers)):
                 yield from self.read_segment(position, LoopBudget(-1.0))
             chosen = yield from self._sort()
 
     def _are_newest(self, chosen: _SortedRows, is_complete: bool) -> Mask:
-        """Return which rows are the newest matching one of their key. Runs on any thread."""
-        readers, primary_id = self.readers, self.readers[0].primary_id
-        locations, keys = chosen.locations, chosen.columns[primary_id]
+        """Return which `chosen` rows are the newest matching row of their primary key.
+
+        `is_complete` says that `chosen` has all matching rows, so that no lookup is needed. Runs on any thread.
+        """
+        readers = self.readers
+        primary_id = self.readers[0].primary_id
+        locations = chosen.locations
+        keys = chosen.columns[primary_id]
         others = locations[:0] if is_complete or self.filter.sample is not None else self._locate_keys(chosen)
         if len(others):
             locations = np.concatenate((locations, others))
@@ -341,8 +386,9 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return is_newest[: len(chosen.locations)]
 
     def _locate_keys(self, chosen: _SortedRows) -> Rows:
-        """Return the locations of the other matching rows that have these rows' keys, and may be newer."""
-        readers, primary_id = self.readers, self.readers[0].primary_id
+        """Return the locations of other matching rows that share a primary key with a `chosen` row and may be newer."""
+        readers = self.readers
+        primary_id = self.readers[0].primary_id
         owners = set((chosen.locations >> ROW_BITS).tolist())
         oldest = min(readers[position].timestamp_min for position in owners)
         keys = chosen.columns[primary_id].values
@@ -368,8 +414,12 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return np.concatenate([chosen.locations[:0], *map_gathering_misses(locate, positions)])
 
     def _fetch(self, located: LocatedRows, field_ids: Sequence[int], known: dict[int, Column]) -> QueryResult:
-        """Return the result. Raises RequestError if it is too large. Runs on any thread."""
-        read, elements = self.read, self.filter.elements
+        """Read the fields of the located rows and return the query's result. `known` has the columns already read.
+
+        Raises RequestError if the result is too large. Runs on any thread.
+        """
+        read = self.read
+        elements = self.filter.elements
         columns = located.take((*field_ids, PARTITION_IDS_ID) if read.with_partitions else field_ids, read) | known
         fields = dict(zip(read.output_field_ids, map(columns.__getitem__, read.output_field_ids), strict=True))
         if elements is not None:
@@ -391,7 +441,8 @@ class TermCountPlan(SegmentQueryPlan):
     _terms: list[TermStatistics] = []
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
-        reader, request = self.readers[position], self.read.terms
+        reader = self.readers[position]
+        request = self.read.terms
         assert request is not None
         mask: RowMask | None = yield from self._selection.select(reader, budget)
         if may_lack_terms(reader, request.field_id):

@@ -60,8 +60,9 @@ _UNSET: Final[Any] = None
 class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     """Finds the top k hits, or groups, of each query over all segments, with each key at most once.
 
-    `vector` is the read's. A step may split a search among `threads` threads. If `are_vectors_on_disk`, segments
-    that have codes only estimate scores, and the collector reads the vectors that can be among the top k of all.
+    `vector` is the read's vector query. A step may split a search among `threads` threads. If `are_vectors_on_disk`,
+    segments with quantized vectors only estimate scores, and full vectors are read only for the rows that can be among
+    the top k of all segments.
     """
 
     vector: VectorQuery
@@ -70,7 +71,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     params: dict[str, Any] = {}
     checks_plans: bool = False
     shape: Any = None
-    """The key under which each segment retains its scorer for this metric and these parameters."""
+    """The cache key of a segment's scorer: the search's metric and parameters as a string."""
     are_vectors_on_disk: bool = False
     _selection: Selection = _UNSET
     _searcher: SourceSearcher = _UNSET
@@ -100,7 +101,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                 self._shares = Shares(request, self.masking.thresholds.candidates_max)
 
     def _use_vector(self, vector: VectorQuery) -> VectorSearch:
-        """Prepare the searches of this query, and return the first one."""
+        """Make `vector` the query that the plan searches for, and return it as the request that indexes take."""
         self.vector = vector
         self.params = vector.params if vector.radius is None else with_range(vector)
         self.shape = f"{vector.metric}{self.params}"
@@ -158,7 +159,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             yield from self.bound_memory(position)
 
     def _find_source(self, position: int, mask: RowMask | None) -> Source | None:
-        """Return what the segment has to search among the rows in `mask`, or None if that is nothing."""
+        """Return the searchable rows of the segment at `position`: those in `mask` with a vector. None if none is."""
         reader = self.readers[position]
         metric = self._searcher.request.metric
         scorer = find_scorer(reader, self.vector, metric, self.shape)
@@ -174,7 +175,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         return Source(position, scorer, mask, passing) if passing else None
 
     def _hold_top_k(self, source: Source, budget: LoopBudget) -> Steps[bool]:
-        """Search the source, and hold its candidates. Return False if none of them can be a hit."""
+        """Search one segment, and keep its candidates for the merge. Return False if none of them can be a hit."""
         searcher = self._searcher
         request = searcher.request
         if self._shares is not None:
@@ -192,8 +193,13 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def _hold_for_groups(
         self, source: Source, mask: RowMask | None, grouping: Grouping, budget: LoopBudget
     ) -> Steps[None]:
-        """Note the source of the rows in `mask`, and hold its first candidates unless the queries take turns."""
-        searcher, groups, position = self._searcher, self._groups, source.position
+        """Register a segment of a grouped search, and search it for its first candidates.
+
+        The search is postponed if the candidates of all queries could be too many to hold at once.
+        """
+        searcher = self._searcher
+        groups = self._groups
+        position = source.position
         assert groups is not None
         if grouping.among is not None:
             groups.unmasked[position] = source
@@ -214,7 +220,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._held.exact[position] = yield from searcher.find_candidates(source, request, budget)
 
     def _wait_for_share(self, shares: Shares, source: Source) -> Steps[VectorSearch]:
-        """Wait until all segments have counted their passing rows, and return the search for this one's share of k."""
+        """Wait until all segments have counted their passing rows. Return the request for the source's share of k."""
         shares.add(source)
         yield BARRIER
         request = self._searcher.request
@@ -233,11 +239,14 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if hit_count > SMALL_ROWS:
                 size_bytes += len(parts[-1].scores) * (HIT_BYTES + field_bytes)
                 check_response_size(self.read, size_bytes)
-        return parts[0] if len(parts) == 1 else (yield merging_us(parts), partial(of_all_chunks, parts))
+        if len(parts) == 1:
+            return parts[0]
+        return (yield merging_us(parts), partial(of_all_chunks, parts))
 
     def _search_and_rank(self, source: Source, queries: np.ndarray) -> Steps[Hits]:
-        """Return the segment's top k of these queries, after its boosts and its chain."""
-        searcher, vector = self._searcher, self.vector
+        """Return one segment's top k hits for `queries`, after applying the boosts and the segment's function chain."""
+        searcher = self._searcher
+        vector = self.vector
         request = searcher.request.for_queries(queries, vector.k)
         candidates = yield from searcher.find_candidates(source, request)
         hits = yield from collect_top_k(searcher, [candidates], request)
@@ -268,7 +277,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         return merge_searched(parts, replace(self.vector, node_chain=None))
 
     def merge(self) -> Steps[None]:
-        vector, held = self.vector, self._held
+        vector = self.vector
+        held = self._held
         timestamp = self.visibility.timestamp
         if self._groups is not None and self._groups.sources:
             with stage("reduce", parts=len(self._groups.sources)):
@@ -280,7 +290,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                 parts = self.take_parts() if self.parts else []
                 if held:
                     parts.append((yield from self._collect()))
-                hits = parts[0] if len(parts) == 1 else (yield merging_us(parts), partial(self.combine, parts))
+                if len(parts) == 1:
+                    hits = parts[0]
+                else:
+                    hits = yield merging_us(parts), partial(self.combine, parts)
         else:
             self.parts[0] = without_hits(self.readers, len(vector.queries), self.read.output_field_ids, timestamp)
             return
@@ -291,7 +304,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         self.parts[0] = replace(hits, read_timestamp=timestamp, searched_row_count=self._searched_row_count)
 
     def _has_final_candidates(self) -> bool:
-        """Return whether only one segment has candidates, which are its top k in key order and so need no choice."""
+        """Return whether the candidates are already the hits.
+
+        They are if all come from one segment, which has no repeated keys and needs no deeper search.
+        """
         exact = self._held.exact
         if len(exact) != 1 or self.parts or self._held.estimates:
             return False
@@ -299,7 +315,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         return candidates.frontier is None and not self.readers[position].may_repeat_keys
 
     def _collect(self) -> Steps[Hits]:
-        """Remove the candidates that are held, and return their top k."""
+        """Remove the candidates that segments have left so far, and return the top k hits among them."""
         candidates = yield from self._held.take(self._searcher)
         return (yield from collect_top_k(self._searcher, candidates, self._searcher.request))
 
@@ -323,7 +339,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
 
 def _as_hits(candidates: Candidates) -> Hits:
-    """Convert candidates that need no choice. Their keys are left to be fetched with the fields."""
+    """Convert final candidates to hits. The primary keys stay unset, to be fetched with the output fields."""
     is_row = candidates.locations >= 0
     return Hits(
         counts=np.add.reduce(is_row, axis=1, dtype=np.int64),
@@ -335,7 +351,7 @@ def _as_hits(candidates: Candidates) -> Hits:
 
 
 def _describe(scorer: SegmentScorer | None) -> tuple[object, ...]:
-    """Return what determines a scorer's hits."""
+    """Return the properties of a scorer that determine its hits, for comparing a cached scorer with a fresh one."""
     if scorer is None:
         return ()
     planner = scorer.planner

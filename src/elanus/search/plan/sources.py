@@ -31,14 +31,15 @@ from elanus.search.profiling import note_vector_search
 from elanus.segment.reader import SegmentReader
 
 TRIMMED_SIZE_MIN: Final = 256
-"""The fewest results (queries times k) from which a range search drops its padding. Below, dropping costs more."""
+"""The fewest result slots (queries times k) from which trimming a range search's padding saves more than it costs."""
 _NO_BUDGET: Final = LoopBudget(-1.0)
 
 
 class SourceSearcher(msgspec.Struct, kw_only=True):
-    """Searches the sources of one read. `request` is the search of `vector` as indexes take it.
+    """Searches the selected rows of each segment (its *source*) for one read.
 
-    A step may split its search among `threads` threads, of which `count_idle_threads` says how many are free.
+    `request` is the query `vector` in the form that indexes take. A step may split its search among `threads` threads;
+    `count_idle_threads` returns how many of them are free.
     """
 
     readers: Sequence[SegmentReader]
@@ -50,18 +51,18 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     _floor: ScoreFloor | None = None
 
     def is_estimated(self, source: Source) -> bool:
-        """Return whether the source is searched by `estimate`, and not by `score`."""
+        """Return whether the source's scores are estimated from quantized vectors, because its vectors are on disk."""
         return self.are_vectors_on_disk and source.scorer.codes is not None
 
     def search(self, sources: Sequence[Source], queries: np.ndarray, depth: int) -> Steps[Candidates]:
-        """Return the `depth` nearest rows of one source, or of several that are all estimated."""
+        """Return the `depth` nearest rows of one source, or of several whose scores are all estimated and rescored."""
         request = self.request.for_queries(queries, depth)
         if self.is_estimated(sources[0]):
             return self._estimate_and_rescore(sources, request)
         return self.find_candidates(sources[0], request)
 
     def search_again(self, shallow: Candidates, request: VectorSearch) -> Steps[Candidates]:
-        """Return the candidates of another search of the sources that `shallow` came from."""
+        """Run `request` on the segments that gave the candidates `shallow`, and return the new candidates."""
         if shallow.are_rescored:
             return self._estimate_and_rescore(shallow.sources, request)
         return self.find_candidates(shallow.sources[0], request)
@@ -70,13 +71,16 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     def find_candidates(
         self, source: Source, request: VectorSearch, budget: LoopBudget = _NO_BUDGET
     ) -> Steps[Candidates]:
-        """Return the rows of `score` as candidates. In a grouped search they have a frontier unless no row is left."""
+        """Return the source's `request.k` nearest rows as candidates, with exact scores.
+
+        In a grouped search they include a bound on the scores of unseen rows (the frontier), unless no row is left.
+        """
         nearest = yield from self.score(source, request, budget)
         needed_count = 0 if self.vector.grouping is None else source.passing
         return locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys, needed_count)
 
     def score(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
-        """Return the source's `request.k` nearest rows, and one more if a tie would have to be broken by key."""
+        """Return the source's `request.k` nearest rows, plus one to detect a tie if the segment's keys may repeat."""
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         k = min(request.k + may_repeat_keys, source.passing)
         floor = self._find_floor() if source.scorer.planner.index_planner.prunes_by_radius else None
@@ -92,13 +96,16 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         return nearest
 
     def _find_floor(self) -> ScoreFloor | None:
-        """Return the floor that the sparse segments share, if the read has one query that ranks by score alone."""
+        """Return the score that a row must exceed in any segment of a sparse search.
+
+        Returns None unless the read has a single query and ranks by score alone.
+        """
         if self._floor is None and len(self.vector.queries) == 1 and self.vector.is_plain:
             self._floor = ScoreFloor(self.vector.k)
         return self._floor
 
     def _find_nearest(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
-        """Plan the search, and run it inline if the budget covers it, or else on as many threads as it is worth."""
+        """Return the source's nearest rows: inline if the budget covers the search, and otherwise from threads."""
         planner = source.scorer.planner
         queries = request.queries
         with stage("vector_search", k=request.k) as span:
@@ -124,7 +131,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
 
     # --- estimates --------------------------------------------------------------------------------------------------
     def estimate(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:
-        """Return the rows that may be among the source's k nearest, with scores from their codes."""
+        """Return the rows that may be among the source's k nearest, with scores estimated from quantized vectors."""
         codes = source.scorer.codes
         assert codes is not None
         request = apply_effort(source.scorer.planner.index, request)

@@ -15,16 +15,20 @@ from elanus.search.masks import UncachedMask
 from elanus.search.plan.drivers import LONG_STEP_US, Steps
 
 STEP_US: Final = 1.2 * LONG_STEP_US
-"""The estimated cost of one step, which keeps it off the thread that is reserved for short ones.
+"""The estimated cost of one step of a long string scan, in microseconds.
 
-Estimates assume a regular expression; a substring takes a tenth of that.
+It is high enough to keep the step off the thread that is reserved for short steps. Estimates assume a regular
+expression; a substring search takes a tenth as long.
 """
 STEPS_MAX: Final = 64
-"""Each step builds the masks of the filter's other, indexed predicates again."""
+"""The most steps into which a scan is split. Each step rebuilds the masks of the filter's indexed predicates."""
 
 
 def count_scan_steps(uncached: UncachedMask, filter_: Filter, cost_us: float) -> int:
-    """Return in how many ranges of rows to evaluate the filter, after `UncachedMask.cost_us` has planned it."""
+    """Return into how many row ranges to split a filter's evaluation.
+
+    `cost_us` must come from `UncachedMask.cost_us`, which also plans the index lookups.
+    """
     if cost_us < 2 * STEP_US or filter_.root is None:
         return 1
     lookups = uncached.lookups or {}
@@ -42,13 +46,14 @@ def _list_predicates(tree: Tree) -> list[Tree]:
 
 
 def _fills_a_cache(leaf: Tree) -> bool:
-    """Return whether a scan of all rows caches what it parses, which scans of ranges would not."""
+    """Return whether evaluating the predicate on a whole segment caches parsed data, which row ranges would not."""
     return isinstance(leaf, MatchText | Spatial) or any(operand.kind is OperandKind.JSON for operand in operands(leaf))
 
 
 def scan_in_steps(uncached: UncachedMask, filter_: Filter, step_count: int) -> Steps[Mask]:
-    """Return what `UncachedMask.compute` does."""
-    source, masks = uncached.source, list[Mask]()
+    """Evaluate the filter in `step_count` ranges of rows, one step each, and return the mask of all matching rows."""
+    source = uncached.source
+    masks = list[Mask]()
     for start, stop in pairwise(source.row_count * step // step_count for step in range(step_count + 1)):
         mask = yield STEP_US, partial(evaluate, filter_, source, np.arange(start, stop), lookups=uncached.lookups)
         masks.append(mask)

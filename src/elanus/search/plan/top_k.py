@@ -18,12 +18,17 @@ from elanus.search.plan.sources import SourceSearcher
 from elanus.search.sizing import SORTING_BYTES, of_all_chunks, query_chunks
 
 GROWTH: Final = 4
-"""Factor by which the depth grows when the rows found so far do not determine the top k."""
+"""The factor by which a segment is searched for more rows when those found so far do not determine the top k."""
 
 
 def collect_top_k(searcher: SourceSearcher, candidates: list[Candidates], request: VectorSearch) -> Steps[Hits]:
-    """Return the top `request.k` of each query, with locations in place of fields. It modifies `candidates`."""
-    readers, queries, k = searcher.readers, request.queries, request.k
+    """Return each query's top `request.k` hits, with row locations in place of fields.
+
+    Segments that may hold further hits are searched again, and their entries in `candidates` are replaced.
+    """
+    readers = searcher.readers
+    queries = request.queries
+    k = request.k
     larger_is_better = request.metric.larger_is_better
     while True:
         choose = partial(choose_hits, readers, candidates, k, larger_is_better)

@@ -28,7 +28,7 @@ _SECOND: Final = np.uint64(0x94D049BB133111EB)
 def boost_scores(
     scores: Floats, rows: Rows, reader: SegmentReader, boosting: BoostSet, filters: Sequence[Filter], rng: Random
 ) -> Floats:
-    """Return the new score of each of these rows. `filters` are the parsed filters of the boosts."""
+    """Return the `scores` of a segment's `rows` after the boosts. `filters` has each boost's parsed filter."""
     distinct, inverse = np.unique(rows, return_inverse=True)
     total = np.zeros(len(distinct), np.float64) if boosting.adds_boosts else np.ones(len(distinct), np.float64)
     touched = np.zeros(len(distinct), np.bool_)
@@ -38,9 +38,10 @@ def boost_scores(
         combined = total + factors if boosting.adds_boosts else total * factors
         total = np.where(passes, combined, total)
         touched |= passes
-    old, factor = scores.astype(np.float64), total[inverse]
-    changed = old + factor if boosting.adds_to_score else old * factor
-    return np.where(touched[inverse], changed, old).astype(np.float32)
+    original = scores.astype(np.float64)
+    factor = total[inverse]
+    changed = original + factor if boosting.adds_to_score else original * factor
+    return np.where(touched[inverse], changed, original).astype(np.float32)
 
 
 def _fractions(boost: Boost, reader: SegmentReader, rows: Rows) -> npt.NDArray[np.float64]:

@@ -35,7 +35,8 @@ class ChainRun:
             case Map(output, expression):
                 self.write(output, self._compute(expression))
             case Sort(name, descending, then):
-                columns, order = [self.column(name)], [OrderKey(0, descending)]
+                columns = [self.column(name)]
+                order = [OrderKey(0, descending)]
                 if then:
                     columns.append(self.column(then))
                     order.append(OrderKey(0))
@@ -99,7 +100,8 @@ class ChainRun:
                 )
                 return Column(decay.factors(np.asarray(column.values, np.float64)), column.valid)
             case RoundTo(name, decimals):
-                column, factor = self.column(name), 10.0**decimals
+                column = self.column(name)
+                factor = 10.0**decimals
                 return Column(np.floor(np.asarray(column.values, np.float64) * factor + 0.5) / factor, column.valid)
         raise InvariantError(f"unsupported function chain expression: {type(expression).__name__}")
 

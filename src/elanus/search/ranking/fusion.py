@@ -95,10 +95,10 @@ def _read_input(hits: Hits, rows: Rows, ranker: Ranker) -> npt.NDArray[np.float6
 def _distinct(queries: Rows, ranks: Rows) -> tuple[Rows, Rows]:
     """Number the distinct (query, key) pairs. Return each hit's pair number and each pair's first hit."""
     order = np.lexsort((ranks, queries))
-    new = np.r_[True, (queries[order][1:] != queries[order][:-1]) | (ranks[order][1:] != ranks[order][:-1])]
+    is_first = np.r_[True, (queries[order][1:] != queries[order][:-1]) | (ranks[order][1:] != ranks[order][:-1])]
     slots = np.empty(len(order), np.int64)
-    slots[order] = np.cumsum(new) - 1
-    return slots, order[new]
+    slots[order] = np.cumsum(is_first) - 1
+    return slots, order[is_first]
 
 
 class _ScoreAccumulator:

@@ -1,6 +1,7 @@
 """Min-max normalization: scales each query's scores in one search from 1 for the best hit down to 0 for the worst.
 
-Ranks (RRF) give a search that has found nothing of use half of the vote. Scaled scores keep a clear lead in one search.
+Fusing by rank (RRF) gives half of the vote even to a search that has found nothing useful. Fusing scaled scores
+preserves a hit's clear lead in one search.
 
 A search that runs out of matches before the others, as BM25 does with rare words, is scaled down to the score 0
 instead, if its scores are positive similarities: its last hit is still better than a row that it did not find.
@@ -31,7 +32,7 @@ def scale_min_max(parts: Sequence[Hits], metrics: Sequence[Metric], limits: Sequ
 
 
 def _count_results(hits: Hits) -> Rows:
-    """Count what a limit counts for each query: hits, or groups."""
+    """Return each query's number of hits or, in a grouped search, of groups."""
     if hits.groups is None or not len(hits.scores):
         return hits.counts
     return np.bincount(queries_of([hits], len(hits.counts))[group_begins(hits)], minlength=len(hits.counts))

@@ -1,6 +1,7 @@
-"""Cuts a search's hits into runs of `limit`, which a ranker reorders one by one, and a page out of the results.
+"""Pagination of reranked hits: cuts a search's hits into *runs* of `limit` hits, and a page out of the reranked runs.
 
-A run does not depend on the offset, so no row is on two pages. In a grouped search, positions count groups.
+A ranker reorders each run separately. The runs do not depend on the offset, so no row is on two pages. In a grouped
+search, positions count groups.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from elanus.search.merging.reduce import concatenate_hits, key_ranks, position_i
 
 
 def list_run_starts(limit: int, offset: int) -> range:
-    """Return the first positions of the one or two runs that a page overlaps."""
+    """Return the first positions of the one or two aligned runs of `limit` hits that the page at `offset` overlaps."""
     return range(offset - offset % limit, offset + limit, limit)
 
 
@@ -34,7 +35,7 @@ def cut_hits(hits: Hits, start: int, stop: int, *, by_best_element: bool = False
 
 
 def join_runs(runs: Sequence[Hits], limit: int, offset: int) -> Hits:
-    """Return the page, given the reordered runs of `list_run_starts`. A run may have lost hits."""
+    """Return the page of `limit` hits at `offset`, from the reranked runs that it overlaps. A run may be short."""
     starts = list_run_starts(limit, offset)
     parts = [cut_hits(run, offset - start, offset + limit - start) for run, start in zip(runs, starts, strict=True)]
     parts = [part for part in parts if len(part.scores)] or parts[:1]

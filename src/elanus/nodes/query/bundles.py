@@ -1,7 +1,8 @@
 """Decides when a shard's small segments get a bundle (`segment.bundle`), and caches one for each shard.
 
-A bundle is built in the background, once reads have spent as much on visiting the segments singly as the copy would
-cost. So segments that are rarely read, or soon merged, are never copied.
+A bundle is an in-memory copy of the rows of many small segments, which a read visits as one segment. It is built in the
+background, once reads have spent as much on visiting the segments singly as the copy would cost. So segments that are
+rarely read, or soon merged, are never copied.
 """
 
 from __future__ import annotations
@@ -32,24 +33,36 @@ from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
 MEMBERS_MAX: Final = 1024
+"""The most segments in one bundle."""
 MEMBER_ROWS_MAX: Final = 1023
-"""A larger segment gets indexes, which a bundle lacks."""
+"""The most rows of a segment that may join a bundle. A larger segment gets indexes, which a bundle lacks."""
 READ_SHARE: Final = 4
-"""A scan uses a bundle if it needs at least one in this many of its members."""
+"""The largest ratio of a bundle's segments to those that a scan needs, at which the scan still uses the bundle."""
 SHARDS_MAX: Final = 1024
+"""The most shards for which the cost of reading small segments singly is tracked."""
 BYTES_MAX: Final = 512 * MIB
+"""The largest total size of the segments in one bundle, in bytes."""
 MEMORY_SHARE: Final = 8
-"""A bundle may use `BYTES_MAX`, and at most the memory limit divided by this."""
+"""The divisor of the process's memory limit that gives the largest size of one bundle."""
 COPIED_SEGMENT_US: Final = 500.0
+"""The fixed cost of copying one segment into a bundle, in microseconds."""
 COPIED_BYTE_US: Final = 0.001
+"""The cost of copying one byte into a bundle, in microseconds."""
 _WORKING_COPIES: Final = 3
+"""The memory that building a bundle needs, as a multiple of the size of its segments."""
 _CODE_SHARE: Final = 8
-"""Two-bit codes take at most this fraction of their vectors, and postings about as much as theirs."""
+"""The least ratio of the size of dense vectors to that of their two-bit codes.
+
+The postings of sparse vectors take about as much as the vectors.
+"""
 _BUNDLE: Final = "bundle"
 
 
 class _Contents(NamedTuple):
-    """What a bundle holds. `searches` has, by field id, the search for which that field has postings or codes."""
+    """What a bundle holds: the fields `field_ids` of the segments `members`.
+
+    `searches` has, by field id, a search whose metric and parameters the field's interim index is built for.
+    """
 
     schema: CollectionSchema
     members: Sequence[SealedSegment]
@@ -71,7 +84,10 @@ class _CachedBundle(NamedTuple):
 
 
 class BundleCache:
-    """The bundles of a query node. Within `pin(segments)`, a thread may read their files."""
+    """Builds and caches a query node's bundles: copies of many small segments that are read as one.
+
+    `pin(segments)` must return a context within which a thread may read the segments' files.
+    """
 
     def __init__(
         self,
@@ -87,15 +103,15 @@ class BundleCache:
         self._bytes_max = min(BYTES_MAX, runtime.memory.limit_bytes // MEMORY_SHARE or BYTES_MAX)
         self._cache = cache or DerivedCache()
         self._keys: WeakKeyDictionary[SealedSegment, Key] = WeakKeyDictionary()
-        """Where the last bundle of each member was cached."""
+        """For each bundled segment, the cache key of the last bundle that included it."""
         self._spent_us = LruCache[str, float](SHARDS_MAX)
-        """By shard, what a bundle would have saved since the last build."""
+        """By shard, the microseconds that a bundle would have saved since the last one was built."""
         self._is_building = False
 
     def split(
         self, segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter
     ) -> tuple[BundleReader | None, Sequence[SealedSegment]]:
-        """Return the bundle that serves some segments of the read, if there is one, and the other segments."""
+        """Return a reader of the bundle that covers some of the read's segments, or None, and the other segments."""
         if (
             len(segments) < self.members_min
             or (needed := _find_needs(segments, read, filter_, self.members_min, self.has_codes)) is None
@@ -122,7 +138,7 @@ class BundleCache:
             self._cache.remove(key)
 
     def _count_visits(self, vchannel: str, visit_count: int, contents: _Contents) -> None:
-        """Record visits that a bundle with these contents would have saved, and start its build if that is due."""
+        """Count the segment reads that a bundle would have saved, and build the bundle once they outweigh its cost."""
         size_bytes = sum(segment.entry.size_bytes + segment.entry.scalar_bytes for segment in contents.members)
         if (
             self._is_building
@@ -134,7 +150,8 @@ class BundleCache:
         if spent_us < COPIED_SEGMENT_US * len(contents.members) + COPIED_BYTE_US * size_bytes:
             self._spent_us.put(vchannel, spent_us)
             return
-        memory, working_bytes = self._runtime.memory, _WORKING_COPIES * size_bytes
+        memory = self._runtime.memory
+        working_bytes = _WORKING_COPIES * size_bytes
         if not memory.limit_bytes or memory.used_bytes() + working_bytes <= RECLAIM_SHARE * memory.limit_bytes:
             self._is_building = True
             self._runtime.tasks.spawn(self._build(vchannel, contents, working_bytes), name=f"bundle of {vchannel}")
@@ -167,8 +184,9 @@ def _are_resident(segments: Sequence[SealedSegment]) -> bool:
 def _find_needs(
     segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter, members_min: int, has_codes: bool
 ) -> _Contents | None:
-    """Return what a bundle must hold to serve the read, or None if it should not."""
-    vector, schema = read.vector, segments[0].schema
+    """Return the segments, fields and interim indexes that a bundle needs for the read; None if no bundle suits it."""
+    vector = read.vector
+    schema = segments[0].schema
     if vector is not None and (vector.boosting is not None or vector.segment_chain is not None):
         return None  # These rescore the top k of each segment.
     members = [
@@ -192,7 +210,8 @@ def _build_bundle(contents: _Contents) -> Bundle:
     bundle = Bundle(contents.schema, contents.members, contents.field_ids)
     for field_id, search in contents.searches.items():
         vectors = bundle.vectors(field_id, bundle.row_count)
-        is_sparse, metric = isinstance(vectors, SparseVectors), Metric(search.metric)
+        is_sparse = isinstance(vectors, SparseVectors)
+        metric = Metric(search.metric)
         if is_sparse or bundle.interim.wants(field_id, vectors, metric):
             bundle.interim.end(field_id, build_interim_head(vectors, metric, search.params))
             column_bytes = bundle.column(field_id, bundle.row_count).nbytes

@@ -5,7 +5,8 @@ files are verified, searches use the graph's cold form, or rescore its candidate
 that it opens. Those that a search opens, as after a restart, are verified just after it. With a disk cache, fetching
 a block verifies it, so none of this is needed.
 
-Beyond memory, a graph's links and walked codes are verified when it is opened. The rest waits until the files fit.
+If the loaded files exceed memory, only a graph's links and the quantized vectors that a walk reads are verified when it
+is opened. The rest is verified once the files fit.
 """
 
 from __future__ import annotations
@@ -48,20 +49,25 @@ from elanus.segment.formats.open_files import VectorFile
 from elanus.segment.sealed import SealedSegment
 
 VERIFY_DELAY_S: Final = 0.25
-"""The head start of the search that opened a file, which has blocks of its own to read."""
+"""The delay before a newly opened graph is verified, in seconds. It lets the search that opened it read first."""
 POSTPONED_S: Final = 5.0
-"""How often a graph that is beyond memory checks whether it still is."""
+"""The interval at which a postponed verification checks whether the files fit into memory, in seconds."""
 VERIFICATIONS_MAX: Final = 2
-"""Graphs that are verified concurrently while no load waits for them."""
+"""The most graphs that are verified concurrently in the background."""
 FAILED_SEGMENTS_MAX: Final = 4096
+"""The most segments for which the cause of a failed index load is remembered."""
 FAILURE_WARNINGS_MAX: Final = 4
+"""The most distinct causes of failed index loads that the node's status reports."""
 
 OpenedIndex: TypeAlias = VectorIndex | ScalarIndex | ColdForm
 
 
 @dataclass(slots=True)
 class _UnverifiedGraph:
-    """An open graph. `blocks` guard its own file, or are None if that is verified."""
+    """An open graph index whose file or vector file may have unverified checksums.
+
+    `blocks` verifies the index file block by block, and is None if that file is already verified.
+    """
 
     segment_id: int
     index: OpenedIndex
@@ -71,16 +77,16 @@ class _UnverifiedGraph:
 
 
 class IndexFiles:
-    """The index files of one query node."""
+    """Opens the index files of one query node, and verifies the checksums of graph indexes in the background."""
 
     def __init__(self, runtime: Runtime, objects: ObjectStore, loaded: LoadedSegments) -> None:
         self._runtime = runtime
         self._objects = objects
         self._loaded = loaded
         self._unverified: dict[CachedFile[Any], _UnverifiedGraph] = {}
-        """By index file, for as long as its background task runs."""
+        """The graphs whose background verification has not ended, by index file."""
         self._failures: LruCache[int, str] = LruCache(FAILED_SEGMENTS_MAX)
-        """By segment, why a plug-in has not loaded its index."""
+        """By segment id, the error message of the plug-in that failed to load the segment's index."""
         self._slots = asyncio.Semaphore(VERIFICATIONS_MAX)
 
     def add(
@@ -93,7 +99,9 @@ class IndexFiles:
         kind = index.resolved_type
         is_on_disk = not is_scalar(kind) and is_disk_index(kind)
         in_memory = in_memory and (is_on_disk or self._loaded.has_memory(index.file))
-        vector_file = next((one for one in files.all if one.ref == segment.entry.vectors.get(index.field_id)), None)
+        vector_file = next(
+            (cached for cached in files.all if cached.ref == segment.entry.vectors.get(index.field_id)), None
+        )
         segment_id = segment.entry.segment_id
         damage: list[ElanusError] = []
         if not is_scalar(kind):
@@ -113,7 +121,9 @@ class IndexFiles:
             if reads_whole_column(opened) and not self._loaded.file_cache.is_limited:
                 if self._loaded.is_beyond_memory:
                     await self._open_for_walks(opened)
-                for file in (one for one in files.all if one.ref == index.file):  # None, if it was released meanwhile.
+                for file in (
+                    cached for cached in files.all if cached.ref == index.file
+                ):  # None, if it was released meanwhile.
                     graph = self._unverified[file] = _UnverifiedGraph(segment_id, opened, blocks, vector_file)
                     self._runtime.tasks.spawn(self._verify_soon(file, graph, damage), name=f"verify {file.ref.key}")
             return opened
@@ -125,7 +135,8 @@ class IndexFiles:
         self, index: IndexFile, data: memoryview, blocks: BlockVerifier | None, *, is_on_disk: bool, in_memory: bool
     ) -> OpenedIndex:
         """Open an index off the event loop, because the first call imports a library."""
-        kind, run_io = index.resolved_type, self._runtime.compute.run_io
+        kind = index.resolved_type
+        run_io = self._runtime.compute.run_io
         if blocks is not None:
             return await run_io(open_blocks, index, data, blocks)
         if is_on_disk:
@@ -140,7 +151,7 @@ class IndexFiles:
             await self._runtime.compute.run_io(index.open_for_walks)
 
     def warn_of_failures(self) -> list[StatusWarning]:
-        """Return a warning for each cause for which loaded segments are scanned, although they have an index."""
+        """Return one warning for each cause of index load failures, which make searches scan the affected segments."""
         causes = Counter(filter(None, map(self._failures.peek, self._loaded.segments)))
         return [
             StatusWarning(
@@ -158,7 +169,11 @@ class IndexFiles:
                 await self._verify(file, graph)
 
     async def _verify_soon(self, file: CachedFile[Any], graph: _UnverifiedGraph, damage: list[ElanusError]) -> None:
-        """Verify a graph. After a failure, the next search opens it again, and gets the `damage` if there was any."""
+        """Verify a graph index after a short delay, once the loaded files fit into memory.
+
+        A failure closes the file, so the next search reopens it. If the file is corrupted or missing, the error is
+        appended to `damage` for that search to raise.
+        """
         try:
             await self._runtime.clock.sleep(VERIFY_DELAY_S)
             while self._loaded.is_beyond_memory and file in file.files.all:

@@ -1,4 +1,8 @@
-"""Serves sealed segments whose index is not built, or is absent and has no cold form, and fetches hot files."""
+"""Interim indexes of sealed segments, and background fetching of the index files that searches miss most.
+
+A field gets an interim index while its own is not built. It gets quantized vectors in memory while its index file is
+not cached and cannot be searched block by block (has no *cold form*).
+"""
 
 from __future__ import annotations
 
@@ -24,12 +28,13 @@ from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
 MISSES_MIN: Final = 2
-"""After this many cache misses on an index file, the field gets quantized vectors so that searches stop waiting."""
+"""The number of cache misses on an index file after which its field gets quantized vectors in memory."""
 IMPROVE_S: Final = 1.0
+"""The shortest interval between two background passes that quantize fields and fetch files, in seconds."""
 
 
 class InterimIndexes:
-    """Builds them when a segment is loaded, and after reads have missed an index file."""
+    """Builds stand-in indexes for sealed segments, when they are loaded and after reads have missed an index file."""
 
     def __init__(self, runtime: Runtime, loaded: LoadedSegments, *, enabled: bool) -> None:
         self._runtime = runtime
@@ -61,12 +66,14 @@ class InterimIndexes:
                     await files.read(partial(self._take_over_graph, segment, files, (field_id, Metric(metric))))
 
     async def _take_over_graph(self, segment: SealedSegment, files: CachedSegmentFiles, key: GraphKey) -> None:
-        """Give a flushed segment the links that its rows had while they were growing in this process, if any."""
-        graphs, memory = self._loaded.graphs, self._runtime.memory
+        """Give a flushed segment the interim graph that this process built while its rows were growing, if any."""
+        graphs = self._loaded.graphs
+        memory = self._runtime.memory
         candidates = [] if key in segment.graphs else graphs.find_movable(files.collection_id, key, segment.entry)
         if not candidates:
             return
-        vectors, non_null = segment.vectors(key[0]), segment.column(key[0]).valid
+        vectors = segment.vectors(key[0])
+        non_null = segment.column(key[0]).valid
         assert isinstance(vectors, Vectors)
         needed_bytes = estimate_graph_bytes(len(vectors), vectors.dimension)
         graph = None
@@ -78,7 +85,8 @@ class InterimIndexes:
 
     async def _build_interim(self, segment: SealedSegment, field_id: int, metric: Metric) -> None:
         vectors = segment.vectors(field_id)
-        memory, scratch = self._runtime.memory, VECTOR_BUILD_SCRATCH_BYTES
+        memory = self._runtime.memory
+        scratch = VECTOR_BUILD_SCRATCH_BYTES
         if segment.interim.wants(field_id, vectors, metric) and not memory.free_space(scratch, BACKGROUND_SHARE):
             self._loaded.interims.forget_field(segment.entry.segment_id, field_id)  # The segment is scanned instead.
         elif segment.interim.begin(field_id, vectors, metric):
@@ -111,7 +119,7 @@ class InterimIndexes:
             segment.interim.end(field_id, head)
 
     async def _retain_codes(self, segment: SealedSegment, field_id: int, index_file: CachedFile[Any]) -> None:
-        """Keep a graph's stored codes in memory, because its file is evicted again and again."""
+        """Copy a graph index's quantized vectors into memory, for an index whose file keeps being evicted."""
         index = index_file.get()
         if isinstance(index, ColdForm):
             segment.interim.end(field_id, await self._runtime.compute.run_io(index.detach_codes))
@@ -133,10 +141,13 @@ class InterimIndexes:
                 optional_files += _optional_files(segment, index.field_id, file)
         while await self._loaded.file_cache.prefetch_hottest(optional_files):
             for segment in self._loaded.segments.values():
-                self._loaded.forget_plans(segment)  # They were priced with that file absent.
+                self._loaded.forget_plans(segment)  # Their costs assumed that the file was absent.
 
     def improve_soon(self) -> None:
-        """Start `_improve` in the background after a read, rate-limited. Failures are retried after a later read."""
+        """Start a background pass that quantizes often missed fields and fetches hot files, unless one ran recently.
+
+        Call it after each read. A pass that fails is retried after a later read.
+        """
         now_s = self._runtime.clock.monotonic_s()
         if now_s - self._improved_s >= IMPROVE_S and (self._improving is None or self._improving.done()):
             self._improved_s = now_s
@@ -151,9 +162,9 @@ def _has_cold_form(index_file: CachedFile[Any]) -> bool:
 
 
 def _optional_files(segment: SealedSegment, field_id: int, index_file: CachedFile[Any]) -> list[CachedFile[Any]]:
-    """Return what would speed up a field's searches next: a graph, and then the vectors that rescore its candidates.
+    """Return the files whose fetching would speed up a field's searches next: its graph, and after that its vectors.
 
-    Inverted lists need no such help, since the searches themselves fetch those that are used.
+    The vectors rescore the graph's candidates. Inverted lists are not prefetched, since searches fetch those they use.
     """
     index = index_file.value
     if index_file.absent_bytes:

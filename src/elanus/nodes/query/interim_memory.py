@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 INTERIM_SHARE: Final = 1 / 8
-"""Of the memory budget. Beyond it, segments without an index are scanned."""
+"""The largest fraction of the memory budget for interim indexes. Beyond it, unindexed segments are scanned."""
 SQ8_RATIO: Final = 4
+"""The ratio of the size of float32 vectors to that of their 8-bit quantized form (SQ8)."""
 
 
 class InterimMemory:
@@ -28,9 +29,9 @@ class InterimMemory:
         return True
 
     def forget_field(self, segment_id: int, field_id: int) -> None:
-        """Account for a field that has got its real index."""
+        """Stop counting the memory of a field's interim index."""
         self.total_bytes -= self._held.get(segment_id, {}).pop(field_id, 0)
 
     def forget(self, segment_id: int) -> None:
-        """Account for a released segment."""
+        """Stop counting the memory of all interim indexes of a segment."""
         self.total_bytes -= sum(self._held.pop(segment_id, {}).values())

@@ -1,4 +1,8 @@
-"""The sealed segments of a query node: their files, the memory that they use, and the lifetime of their plans."""
+"""The sealed segments of a query node: their files, the memory that they use, and the lifetime of their cached plans.
+
+A cached plan (a scorer or a field reader) refers to a segment's indexes and keeps its files mapped. So a segment's
+plans are dropped when its files change, and none are cached once the file cache has to evict files.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +27,13 @@ from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
 from elanus.segment.sealed import SealedSegment
 
 RAW_VECTORS_SHARE: Final = 3
-"""Recall is measured while the raw vectors take at most the process's memory divided by this."""
+"""The least ratio of the process's memory limit to the size of the raw vectors at which recall is measured."""
 IN_MEMORY_SHARE: Final = 2
-"""Files read into memory may use the process's memory divided by this; further ones are memory-mapped anyway."""
+"""The divisor of the process's memory limit that bounds the files copied into memory. Further ones are mapped."""
 
 
 class LoadedSegments:
-    """The `segments` that can be read, and the `files` of those and of the ones that are being loaded, by id."""
+    """A query node's sealed segments by id. `segments` are ready for reads; `files` also covers those still loading."""
 
     def __init__(
         self, runtime: Runtime, objects: ObjectStore, execution: SegmentExecutor, process_bytes_max: int
@@ -37,7 +41,7 @@ class LoadedSegments:
         self.segments: dict[int, SealedSegment] = {}
         self.files: dict[int, CachedSegmentFiles] = {}
         self.manifest_versions: dict[int, int] = {}
-        """The manifest from which each segment was last loaded."""
+        """By segment id, the version of the manifest from which the segment was last loaded."""
         self.file_cache = FileCache(runtime, objects, self._stop_caching_plans)
         self.interims = InterimMemory(process_bytes_max)
         self.graphs = execution.graphs
@@ -76,17 +80,19 @@ class LoadedSegments:
         """Drop these segments with their files, masks and plans."""
         self._execution.masks.forget(*segment_ids)
         for segment_id in segment_ids:
-            segment, files = self.segments.pop(segment_id, None), self.files.pop(segment_id, None)
+            segment = self.segments.pop(segment_id, None)
+            files = self.files.pop(segment_id, None)
             self.manifest_versions.pop(segment_id, None)
             self.interims.forget(segment_id)
             if segment is not None:
                 self.page_cache.replace_entry(segment.entry, None)
-                segment.is_resident, segment.prepared = False, {}
+                segment.is_resident = False
+                segment.prepared = {}
                 self.bundles.forget(segment)
             if files is not None:
                 files.drop(files.all)
         if self._is_cache_full:
-            needed_bytes = sum(file.size_bytes for held in self.files.values() for file in held.all)
+            needed_bytes = sum(file.size_bytes for segment_files in self.files.values() for file in segment_files.all)
             self._is_cache_full = needed_bytes > self.file_cache.bytes_max
 
     def find_ready(self, read: SegmentRead) -> list[SealedSegment]:
@@ -114,15 +120,17 @@ class LoadedSegments:
         segment.prepared = {}
 
     def update_plan_caching(self, segment: SealedSegment) -> None:
-        """Let a segment cache plans and be read inline, unless a limited cache has to see each use of its files.
+        """Decide whether a segment may cache plans and be read on the event loop, and set its `is_resident`.
 
-        That is so while an index waits to be fetched, and once it evicts files, which a plan would keep mapped.
+        It may not while a size-limited file cache must see each use of its files: while an index waits to be fetched,
+        and once the cache evicts files, which a cached plan would keep mapped.
         """
         is_resident = not self._is_cache_full and not segment.awaits_index
         if is_resident or not self.file_cache.is_limited:
             segment.is_resident = True
         else:
-            segment.is_resident, segment.prepared = False, {}
+            segment.is_resident = False
+            segment.prepared = {}
 
     @contextmanager
     def _pin_files(self, segments: Sequence[SealedSegment]) -> Iterator[None]:
@@ -144,7 +152,7 @@ class LoadedSegments:
         return self.page_cache.residency is Residency.DISK
 
     def _apply_residency(self) -> None:
-        """Have all searches planned again, for where their vectors are now."""
+        """Tell all segments whether their vectors now fit into memory, and drop their cached search plans."""
         residency = self.page_cache.residency
         self._execution.vectors_exceed_memory = residency is not Residency.MEMORY
         for segment in self.segments.values():

@@ -1,6 +1,6 @@
 """The query node: loads sealed segments into `loaded_segments`, and has `sealed_reader` read them.
 
-It tracks which sealed segments are loaded, which of their files are resident (`segment.file_cache`), and the WAL
+It tracks which sealed segments are loaded, which of their files are resident (`segment.cache.file_cache`), and the WAL
 position through which each segment's deletes are applied. It has no durable state: everything comes from the object
 store and the delegators.
 
@@ -59,17 +59,19 @@ from elanus.segment.reader import Visibility
 from elanus.segment.sealed import BuiltScalar, SealedSegment
 
 LOADS_AT_ONCE: Final = 4
-"""Segments opened concurrently, since their files come over the network."""
+"""The most segments that one load opens concurrently, since their files come over the network."""
 FAILOVER_LOADS_AT_ONCE: Final = 32
-"""More in a failover, which waits only for their footers."""
+"""The most segments that one load opens concurrently in a failover, which waits only for their files' footers."""
 REPORTED_FILES_MAX: Final = 16_384
+"""The most files in the disk cache that the node reports."""
 LOADING_COLLECTIONS_MAX: Final = 256
+"""The most collections for which the time of the last segment load is remembered."""
 LOADING_PAUSE_S_MAX: Final = 5.0
-"""A collection counts as loading for this long after a segment was added, while the next call may be on its way."""
+"""The seconds for which a collection still counts as loading after a segment was added, since more may follow."""
 
 
 class QueryNode(LocalSegments):
-    """Implements `contracts.Query`."""
+    """Loads sealed segments, applies deletes to them, and serves their reads. Implements `contracts.Query`."""
 
     def __init__(
         self,
@@ -118,28 +120,32 @@ class QueryNode(LocalSegments):
         at_once = FAILOVER_LOADS_AT_ONCE if outage.done() else LOADS_AT_ONCE
         for start in range(0, len(entries), at_once):
             loads = [self._load(entry, load, outage) for entry in entries[start : start + at_once]]
-            failed = [one for one in await asyncio.gather(*loads, return_exceptions=True) if one is not None]
+            failed = [error for error in await asyncio.gather(*loads, return_exceptions=True) if error is not None]
             if failed:
                 raise failed[0]
 
     async def _load(self, entry: SegmentEntry, load: SegmentLoad, outage: Outage) -> None:
         segment_id = entry.segment_id
         async with self._loading.setdefault(segment_id, asyncio.Lock()), self._journaled(entry, load):
-            known = self._loaded.segments.get(segment_id)
+            loaded = self._loaded.segments.get(segment_id)
             self._loaded.manifest_versions.pop(segment_id, None)
             files = self._loaded.files.setdefault(
                 segment_id, CachedSegmentFiles(self._loaded.file_cache, load.manifest.collection_id)
             )
             try:
-                in_memory = [one for one in load.in_memory_fields if self._loaded.has_memory(entry.vectors.get(one))]
-                segment = known or await load_segment(
+                in_memory = [
+                    field_id
+                    for field_id in load.in_memory_fields
+                    if self._loaded.has_memory(entry.vectors.get(field_id))
+                ]
+                segment = loaded or await load_segment(
                     self._runtime, self._objects, files, entry, load.schema, in_memory
                 )
                 await self._bring_up_to_date(segment, files, entry, load, outage)
                 if self._loaded.files.get(segment_id) is not files:
                     raise UnavailableError(f"segment {segment_id} was released while it was being loaded")
                 self._loaded.publish(segment, load.manifest.version)
-                if known is None:
+                if loaded is None:
                     self._loaded_s.put(files.collection_id, self._runtime.clock.monotonic_s())
             finally:
                 if segment_id not in self._loaded.segments:
@@ -156,7 +162,8 @@ class QueryNode(LocalSegments):
         async def advance_one(segment_id: int) -> None:
             async with self._loading.setdefault(segment_id, asyncio.Lock()):
                 if self._loaded.manifest_versions.get(segment_id) == since_version:
-                    segment, files = self._loaded.segments[segment_id], self._loaded.files[segment_id]
+                    segment = self._loaded.segments[segment_id]
+                    files = self._loaded.files[segment_id]
                     await self._bring_up_to_date(segment, files, segment.entry, load, outage)
                     if self._loaded.files.get(segment_id) is files:
                         self._loaded.manifest_versions[segment_id] = load.manifest.version
@@ -167,8 +174,8 @@ class QueryNode(LocalSegments):
 
     def _journaled(self, entry: SegmentEntry, load: SegmentLoad) -> AbstractAsyncContextManager[None]:
         """Return the crash journal's record of a load that opens files; one that only adds deletes needs none."""
-        known = self._loaded.segments.get(entry.segment_id)
-        if known is not None and known.entry.indexes == entry.indexes:
+        loaded = self._loaded.segments.get(entry.segment_id)
+        if loaded is not None and loaded.entry.indexes == entry.indexes:
             return nullcontext()
         subject = f"load {load.load_id} of segment {entry.segment_id}"
         return self.crashes.running((subject,), "release the collection and load it to try again")
@@ -187,21 +194,27 @@ class QueryNode(LocalSegments):
         self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage
     ) -> None:
         """Replace the segment's indexes with the entry's. The old ones serve until the new ones are warmed up."""
-        known = {file.ref: file for file in files.all}
-        readable = [one for one in entry.indexes if is_readable(one)]
+        files_by_ref = {file.ref: file for file in files.all}
+        readable = [index for index in entry.indexes if is_readable(index)]
         # Fields with an unreadable index are scanned until the coordinator has it rebuilt.
         opened = [
-            (one, known.get(one.file) or self._index_files.add(segment, files, one, one.index_id in load.in_memory))
-            for one in readable
+            (
+                index,
+                files_by_ref.get(index.file)
+                or self._index_files.add(segment, files, index, index.index_id in load.in_memory),
+            )
+            for index in readable
         ]
         await self._warmer.warm(files, entry, load, outage)
-        segment.indexes = {one.field_id: near for one, near in opened if not is_scalar(one.resolved_type)}
+        segment.indexes = {index.field_id: cached for index, cached in opened if not is_scalar(index.resolved_type)}
         segment.scalar_indexes = tuple(
-            BuiltScalar(one, near) for one, near in opened if is_scalar(one.resolved_type) or one.match_field_id
+            BuiltScalar(index, cached)
+            for index, cached in opened
+            if is_scalar(index.resolved_type) or index.match_field_id
         )
         segment.index_ids = tuple(sorted(index.index_id for index in entry.indexes))
         self._loaded.adopt_files(segment, entry)
-        needed = {*entry.data_files, *(one.file for one in entry.indexes)}
+        needed = {*entry.data_files, *(index.file for index in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in needed])
 
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
@@ -244,7 +257,11 @@ class QueryNode(LocalSegments):
         return True
 
     def _find_undeleted(self, deletes: DeleteRange, segment_ids: Iterable[int]) -> Iterator[SealedSegment]:
-        """Yield the segments that lack exactly these deletes and may have their keys, and advance the others."""
+        """Yield the segments to which a range of deletes must be applied.
+
+        Segments that already have the range, or lack earlier deletes, are skipped. A segment that holds none of the
+        keys is marked as up to date instead of being yielded.
+        """
         candidates = None if deletes.candidate_ids is None else set(deletes.candidate_ids)
         for segment_id in segment_ids:
             segment = self._loaded.segments.get(segment_id)
@@ -290,8 +307,14 @@ class QueryNode(LocalSegments):
     def _loading_collections(self) -> tuple[int, ...]:
         """Return the ids of the collections of which a segment is being loaded, or has just been."""
         since_s = self._runtime.clock.monotonic_s() - LOADING_PAUSE_S_MAX
-        opening = {files.collection_id for one, files in self._loaded.files.items() if one not in self._loaded.segments}
-        return tuple(sorted(opening.union(one for one, at_s in self._loaded_s.items() if at_s >= since_s)))
+        opening = {
+            files.collection_id
+            for segment_id, files in self._loaded.files.items()
+            if segment_id not in self._loaded.segments
+        }
+        return tuple(
+            sorted(opening.union(collection_id for collection_id, at_s in self._loaded_s.items() if at_s >= since_s))
+        )
 
     async def list_cached_files(self) -> tuple[int, ...]:
         if not isinstance(self._objects, CachedObjectStore):
@@ -306,7 +329,11 @@ class QueryNode(LocalSegments):
             sizes={segment_id: segment.entry.size_bytes for segment_id, segment in self._loaded.segments.items()},
             memory_bytes=sum(footprint(segment.entry) for segment in self._loaded.segments.values()),
             memory_bytes_max=self._memory_bytes_max,
-            deleted={one: count for one, segment in self._loaded.segments.items() if (count := segment.deleted_count)},
+            deleted={
+                segment_id: count
+                for segment_id, segment in self._loaded.segments.items()
+                if (count := segment.deleted_count)
+            },
             cold_bytes=self._warmer.cold_bytes(),
             loading=self._loading_collections(),
             is_beyond_memory=self._loaded.is_beyond_memory,

@@ -1,11 +1,12 @@
 """Decides whether a query node's vectors and indexes fit into the page cache, and keeps its graphs there if not.
 
-The page cache can have what the processes of the machine or the cgroup do not hold. That changes with every build, so a
-node goes by the least that it has measured lately, and returns to memory only with room to spare.
+The page cache gets the memory that the processes of the machine or the cgroup do not hold. That amount changes with
+every index build, so a node uses its lowest recent measurement. To avoid flapping, it takes the files to fit again only
+once they are well below the size at which they stopped fitting.
 
-The operating system evicts the pages that were used least recently, and a walk uses few. So beyond memory, the node
-touches the links and codes of its graphs again and again. Whatever else streams through the page cache, such as the
-scrubber, a compaction or a backup, then displaces only vectors.
+The operating system evicts the pages that were used least recently, and a walk uses few. So while the files do not
+fit, the node periodically touches the links and quantized vectors of its graphs. Whatever else streams through the page
+cache, such as the scrubber, a compaction or a backup, then displaces only full vectors.
 """
 
 from __future__ import annotations
@@ -27,20 +28,28 @@ from elanus.segment.memory_estimate import search_footprint, walk_footprint
 from elanus.segment.sealed import SealedSegment
 
 FULL_SHARE: Final = 0.9
-"""The files fit into this share of the page cache. Libraries, scalar fields and the WAL need the rest."""
+"""The fraction of the page cache that vectors and indexes may fill. Libraries, scalar fields and the WAL need the rest.
+"""
 RETURN_SHARE: Final = 0.75
-"""Once they have exceeded it, they must fall below this share."""
+"""The fraction of the page cache below which vectors and indexes must fall for searches to return from disk to memory.
+"""
 CHECK_S: Final = 2.0
+"""The shortest interval between two measurements of the page cache, in seconds."""
 REMEMBERED_CHECKS: Final = 300
+"""The number of recent page cache measurements of which the smallest counts."""
 MEASURED_BYTES_MIN: Final = 32 * MIB
-"""Less fits beside any process."""
+"""The least size of vectors and indexes, in bytes, for which the page cache is measured. Less always fits."""
 PAGE_BYTES_MIN: Final = 4096
+"""The smallest size of a memory page, in bytes: the stride at which graphs are touched."""
 TOUCHED_BYTES_PER_S: Final = 2 * GIB
-"""Larger graphs are touched less often, so that it takes about a hundredth of a core."""
+"""The most bytes of graphs that are touched per second to keep them cached: about a hundredth of a core's time."""
 
 
 class ResidencyMonitor:
-    """Counts the files of the loaded `segments`, and calls `on_change` whenever their `residency` has changed."""
+    """Decides whether the vectors and indexes of the loaded `segments` fit into the page cache.
+
+    The answer is `residency`, and `on_change` is called whenever it changes.
+    """
 
     def __init__(
         self,
@@ -58,14 +67,14 @@ class ResidencyMonitor:
         self._on_change = on_change
         self.residency = Residency.MEMORY
         self.vector_bytes = 0
-        """The size of the vector files."""
+        """The total size of the loaded segments' vector files, in bytes."""
         self._searched_bytes = 0
         self._walked_bytes = 0
         self._page_cache_sizes: deque[int] = deque(maxlen=REMEMBERED_CHECKS)
         self._watching: Job | None = None
 
     def replace_entry(self, old: SegmentEntry | None, new: SegmentEntry | None) -> None:
-        """Account for a segment that was loaded, was released or has got other files."""
+        """Account for a segment that was loaded (`old` is None), was released (`new` is None), or has changed files."""
         for entry, sign in ((old, -1), (new, 1)):
             if entry is not None:
                 self.vector_bytes += sign * sum(file.size_bytes for file in entry.vectors.values())
@@ -78,7 +87,7 @@ class ResidencyMonitor:
         self._decide()
 
     def warn_of_graphs(self) -> list[StatusWarning]:
-        """Return a warning if even the links and codes exceed the page cache."""
+        """Return a warning if the page cache cannot even hold the links and quantized vectors of the loaded graphs."""
         if self._do_graphs_fit():
             return []
         message = (
@@ -109,7 +118,8 @@ class ResidencyMonitor:
             self._on_change()
 
     async def _watch(self, measure: Callable[[], int]) -> None:
-        runtime, did_fit = self._runtime, True
+        runtime = self._runtime
+        did_fit = True
         while self._searched_bytes >= MEASURED_BYTES_MIN:
             await runtime.clock.sleep(max(CHECK_S, self._walked_bytes / TOUCHED_BYTES_PER_S))
             with suppress_transient():  # The thread pool may be full.
@@ -127,9 +137,10 @@ class ResidencyMonitor:
 
 
 def _keep_in_memory(parts: Sequence[Bytes], do_fit: bool) -> None:
-    """Touch each page of these parts if they fit. Otherwise have their page faults read one page each.
+    """Keep memory-mapped `parts` in the page cache by touching each page, if they fit (`do_fit`).
 
-    Linux ignores the uses of pages that have no read-ahead, and so would evict those that fit, too.
+    If they do not fit, turn read-ahead off, so that a page fault reads one page. It stays on for parts that fit,
+    because Linux ignores the uses of pages without read-ahead, and would evict them.
     """
     for part in parts:
         SYSTEM.set_mapped_read_ahead(part.ctypes.data, part.nbytes, is_enabled=do_fit)

@@ -1,4 +1,8 @@
-"""Reads a query node's sealed segments, for a delegator in this process or in another."""
+"""Reads a query node's sealed segments, for a delegator in this process or in another.
+
+A read normally runs as one plan over all its segments, whose cache misses are fetched together. If the file cache
+cannot hold what the plan needs, the read starts again and takes a few segments at a time, so that few files are pinned.
+"""
 
 from __future__ import annotations
 
@@ -40,19 +44,27 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 READS_AT_ONCE: Final = 4
-"""Segments read concurrently, across all requests, when the cache is too small. A lone request reads one more."""
+"""The most segments read concurrently, across all requests, when the cache is too small. A lone request reads one more.
+"""
 THREADED_US_MIN: Final = 150.0
-"""A cheaper read takes the event loop no longer than its hand-off to a thread would."""
+"""The cost above which a busy node moves a read to a thread, in microseconds.
+
+A cheaper read takes the event loop no longer than the hand-off would.
+"""
 WINDOW_S: Final = 0.05
+"""The period over which the cost of reads is summed to tell whether the event loop is busy, in seconds."""
 BUSY_US: Final = 0.4e6 * WINDOW_S
-"""The estimated cost of the small reads in one window at which the loop, with its other work, is nearly full."""
+"""The estimated cost of the small reads in one window, in microseconds, from which the event loop counts as busy.
+
+Together with its other work, the loop is then nearly full.
+"""
 _IS_RESIDENT: Final = attrgetter("is_resident")
 
 _Planner: TypeAlias = "partial[FilteredPlan[Any]]"
 
 
 class _NoSpaceError(Exception):
-    """The cache cannot hold what a read has missed while the read views its segments."""
+    """The file cache has no space for a read's missing data while the read pins the files of all its segments."""
 
 
 class SealedReader:
@@ -89,7 +101,10 @@ class SealedReader:
         return await finish(self.start(request, filter_, visibility, self._new_budget(), "steps"))
 
     def _new_budget(self) -> LoopBudget:
-        """Return a call's budget. The loop is cheapest, but once it is busy, threads let the node use all cores."""
+        """Return how much work a read may do on the event loop.
+
+        The loop is the cheapest place to run. Once it is busy, the budget shrinks, so that threads use the other cores.
+        """
         now_s = self._now_s()
         if now_s >= self._window_end_s:
             is_recent = now_s < self._window_end_s + WINDOW_S
@@ -109,7 +124,12 @@ class SealedReader:
         stage_name: str,
         growing: Sequence[GrowingReader] = (),
     ) -> StartedRead:
-        """Implement `LocalSegments.start_read`. A profile shows the work as `stage_name`."""
+        """Start a read of loaded sealed segments and of `growing`.
+
+        Return its result, or a pending read if it must wait.
+
+        A profile shows the work as `stage_name`.
+        """
         read = request.read
         loaded = self._loaded
         if read.vector is not None and read.vector.params.get(BACKGROUND) and not loaded.can_hold_vectors(request):
@@ -145,7 +165,11 @@ class SealedReader:
         stage_name: str,
         started: list[FilteredPlan[Any]] | None = None,
     ) -> StartedRead:
-        """Finish a read. Its plan is taken out of `started`, so that no caller holds the plan's views."""
+        """Finish a read that had to wait: all segments at once or, if the file cache is too small, a few at a time.
+
+        `started` may hold the plan that has begun. It is removed from the list, so that no caller keeps its files
+        mapped.
+        """
         try:
             with suppress(_NoSpaceError):
                 new_plan = partial(plan_of, [*segments, *growing], read)
@@ -169,7 +193,8 @@ class SealedReader:
         started: list[FilteredPlan[Any]] | None,
     ) -> StartedRead:
         """Run one plan for all segments, whose misses are fetched together."""
-        execution, cache = self._execution, self._loaded.file_cache
+        execution = self._execution
+        cache = self._loaded.file_cache
         viewed = list(map(self._files_of, segments)) if cache.is_limited else []
         fetch = partial(self._fetch, segments)
         if started and False in map(_IS_RESIDENT, segments):  # A file that it views may have been evicted since.
@@ -184,7 +209,7 @@ class SealedReader:
                     plan = new_plan()
                     plan.fetch = fetch
                     return await finish(execution.start(plan, LoopBudget(execution.inline_us_max), stage_name))
-                except CacheMissError as miss:  # of the merge, between its steps
+                except CacheMissError as miss:  # The merge missed between two of its steps.
                     await fetch(miss)
 
     async def _fetch(self, segments: Sequence[SealedSegment], miss: CacheMissError) -> None:
@@ -192,7 +217,7 @@ class SealedReader:
         if not await self._loaded.file_cache.try_fetch(list(map(self._files_of, segments)), miss):
             raise _NoSpaceError
         if self._loaded.file_cache.is_limited:
-            for segment in segments:  # Their plans were priced with these blocks absent.
+            for segment in segments:  # The costs of their plans assumed that these blocks were absent.
                 self._loaded.forget_plans(segment)
 
     def _files_of(self, segment: SealedSegment) -> CachedSegmentFiles:
@@ -221,7 +246,8 @@ class SealedReader:
             return await run_or_offload(self._compute, merging_us(parts), merged_on_node, parts, vector)
         if len(parts) == 1:
             return parts[0]
-        schema, filter_ = plan_of.keywords["schema"], plan_of.keywords["filter_"]
+        schema = plan_of.keywords["schema"]
+        filter_ = plan_of.keywords["filter_"]
         if needs_newest_check(read, filter_):
 
             async def read_some(other: ShardRead, bound: Filter, numbers: Sequence[int]) -> list[Any]:
@@ -229,8 +255,8 @@ class SealedReader:
                 return await self._lanes.each([segments[number] for number in numbers], read_one)
 
             newest = [segment.timestamp_max for segment in segments]
-            found = cast("list[QueryResult]", parts)
-            return await merge_first_rows(self._compute, read, schema, filter_, found, newest, read_some)
+            results = cast("list[QueryResult]", parts)
+            return await merge_first_rows(self._compute, read, schema, filter_, results, newest, read_some)
         return await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
 
     async def _read_segment(self, read: ShardRead, plan_of: _Planner, segment: SegmentReader) -> ReadResult:

@@ -1,8 +1,8 @@
 """Warmup: fetches a loaded segment's files ahead of its reads, as the `warmup` properties say.
 
-With a disk cache it runs in the background. A load waits for the `sync` files of a new segment or index, since others
-serve those rows meanwhile. During a failover nobody does, so no load of that collection waits any longer. A move
-goes on waiting, unless its own segment has lost its node.
+With a disk cache, warmup runs in the background. A load waits for the `sync` files of a new segment or index, because
+other segments or the old index serve those rows meanwhile. During a failover some rows are not served at all, so all
+loads of that collection stop waiting. A segment that is being moved here goes on waiting, unless it has lost its node.
 """
 
 from __future__ import annotations
@@ -32,13 +32,14 @@ from elanus.segment.memory_estimate import file_footprints
 from elanus.segment.sealed import SealedSegment
 
 DEFERRED_BYTES_MIN: Final = 16 * MIB
-"""An index of this size is large."""
+"""The least size, in bytes, of an index file that is opened only on first use while its collection is not being read.
+"""
 BACKGROUND_SEGMENTS_MAX: Final = 4
-"""Segments that are warmed up concurrently while no load waits for them."""
+"""The most segments that are warmed up concurrently in the background."""
 
 _Step: TypeAlias = Callable[[], Awaitable[None]]
 Outage: TypeAlias = "asyncio.Future[None]"
-"""Done once a load must stop waiting for warmup."""
+"""A future that completes when a failover begins, at which a load must stop waiting for warmup."""
 
 
 class Warmer:
@@ -56,17 +57,21 @@ class Warmer:
         self._interim_indexes = interim_indexes
         self._index_files = index_files
         self._outages: WeakValueDictionary[int, Outage] = WeakValueDictionary()
-        """By collection id, while one of its loads is in flight."""
+        """By collection id, the future that ends the loads' wait for warmup. It exists while a load is in flight."""
         self._move_outages: WeakValueDictionary[int, Outage] = WeakValueDictionary()
-        """By segment id, while it is being moved here."""
+        """By segment id, the future that ends the wait for warmup of a segment that is being moved to this node."""
         self._background_slots = asyncio.Semaphore(BACKGROUND_SEGMENTS_MAX)
         self._jobs: dict[int, Job] = {}
         """The background warmups, by segment id."""
         self._cold_files: dict[int, list[CachedFile[Any]]] = {}
-        """The files without warmup, by segment id."""
+        """The files whose warmup is disabled, by segment id."""
 
     def begin(self, load: SegmentLoad) -> Outage:
-        """Return the outage that this load shares with the collection's others. A failover makes it happen."""
+        """Return the future that tells this load to stop waiting for warmup.
+
+        The loads of a collection share one, and a move has its own. With a disk cache, a failover load completes the
+        collection's future, and those of the moves of its segments.
+        """
         collection_id = load.manifest.collection_id
         if load.is_move:
             return self._move_outages.setdefault(load.manifest.segments[0].segment_id, create_detached_future())
@@ -79,7 +84,10 @@ class Warmer:
         return outage
 
     async def warm(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage) -> None:
-        """Fetch the entry's `sync` files, and what opening its other indexes needs."""
+        """Fetch the segment's files whose warmup is `sync`, and the parts needed to open its other indexes.
+
+        With a disk cache, return early once `outage` completes.
+        """
         await self._run_until(outage, partial(self._fetch_sync_files, files, entry, load))
 
     async def finish(
@@ -91,7 +99,7 @@ class Warmer:
         *,
         has_new_files: bool,
     ) -> None:
-        """Build the segment's interim indexes, and leave all that is still absent to the background."""
+        """Build the segment's interim indexes, and start fetching its remaining files in the background."""
         entry = segment.entry
         fetch_sync_files = partial(self._fetch_sync_files, files, entry, load)
         build_interims = partial(self._build_interims, segment, files, load)
@@ -115,18 +123,18 @@ class Warmer:
         self._cold_files[entry.segment_id] = list(self._due(files, entry, load, Warmup.DISABLE))
 
     def cold_bytes(self) -> int:
-        """Implement `NodeStatus.cold_bytes`."""
+        """Return the estimated memory, in bytes, of the unfetched parts of the files whose warmup is disabled."""
         return int(sum(absent_bytes for _, absent_bytes, _ in self._measure_cold_files()))
 
     def fetched_cold_bytes(self) -> dict[int, int]:
-        """Implement `NodeStatus.fetched_cold_bytes`."""
+        """Return, by segment id, the estimated memory in bytes of the fetched parts of files without warmup."""
         fetched = Counter[int]()
         for segment_id, _, present_bytes in self._measure_cold_files():
             fetched[segment_id] += int(present_bytes)
         return dict(+fetched)
 
     def warm_bytes(self) -> int:
-        """Implement `NodeStatus.warm_bytes`."""
+        """Return the total size, in bytes, of the loaded segments' evictable files whose warmup is not disabled."""
         total_bytes = 0
         for segment_id, cold_files in self._cold_files.items():
             if segment_id in self._loaded.segments:
@@ -135,7 +143,7 @@ class Warmer:
         return total_bytes
 
     def _measure_cold_files(self) -> Iterator[tuple[int, float, float]]:
-        """Yield for each file without warmup its segment's id, and the absent and the present part of its footprint."""
+        """Yield (segment id, unfetched bytes, fetched bytes) of the memory footprint of each file without warmup."""
         for segment_id in self._cold_files.keys() & self._loaded.segments.keys():
             footprints = dict(file_footprints(self._loaded.segments[segment_id].entry))
             for file in self._cold_files[segment_id]:
@@ -151,7 +159,7 @@ class Warmer:
                 job.cancel()
 
     async def _run_until(self, outage: Outage, work: _Step) -> None:
-        """Run `work`, and cancel it if the outage comes first. The blocks that it has fetched stay cached."""
+        """Run `work`, and cancel it if the future `outage` completes first. The blocks that it fetched stay cached."""
         if not self._loaded.file_cache.is_limited:
             await work()
             return
@@ -178,7 +186,7 @@ class Warmer:
                 absent_bytes = _absent_bytes(files)
                 await try_prefetch(self._runtime, step)
                 if _absent_bytes(files) != absent_bytes:
-                    self._loaded.forget_plans(segment)  # They were priced with these blocks absent.
+                    self._loaded.forget_plans(segment)  # Their costs assumed that these blocks were absent.
 
     async def _fetch_sync_files(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> None:
         indexes = {index.file for index in entry.indexes if not is_default_index(index.index_id)}
@@ -219,10 +227,14 @@ class Warmer:
 
         Once a collection is being read, a new index is opened in advance, so that no search has to wait for it.
         """
-        mapped = (one.file for one in entry.indexes if one.index_id not in load.in_memory)
+        mapped = (index.file for index in entry.indexes if index.index_id not in load.in_memory)
         large = [file for file in mapped if file.size_bytes >= DEFERRED_BYTES_MIN]
         others = self._loaded.files.values() if large else ()
-        return [] if any(one.was_read and one.collection_id == files.collection_id for one in others) else large
+        return (
+            []
+            if any(other_files.was_read and other_files.collection_id == files.collection_id for other_files in others)
+            else large
+        )
 
 
 def _absent_bytes(files: CachedSegmentFiles) -> int:

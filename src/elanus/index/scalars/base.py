@@ -30,7 +30,7 @@ class MappedIndex:
 
     @cached_property
     def index_type(self) -> str:
-        """The concrete type's name."""
+        """The name of the index type, as stored in the file."""
         return self.trailer.index_type
 
     @cached_property
@@ -40,7 +40,7 @@ class MappedIndex:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the file."""
+        """The size of the index file in bytes."""
         return len(self.file.data)
 
     @cached_property
@@ -49,7 +49,10 @@ class MappedIndex:
         return self.file.mask(VALID)
 
     def known(self) -> Mask | None:
-        """Return the rows on which a predicate is not UNKNOWN."""
+        """Return the mask of rows on which a predicate is TRUE or FALSE, not UNKNOWN: the non-NULL rows.
+
+        None means all.
+        """
         return self.valid
 
     def null_rows(self) -> Mask:
@@ -57,6 +60,6 @@ class MappedIndex:
         return np.zeros(self.row_count, np.bool_) if self.valid is None else ~self.valid
 
     def flags(self, mask: Callable[[], Mask]) -> Lookup:
-        """Return a lookup for a mask stored in the file, which is never UNKNOWN."""
+        """Return a lookup whose result is the row mask that `mask` returns. The result is never UNKNOWN."""
         count = self.row_count
         return Lookup(self.index_type, MASK_COST * count, count, mask, lambda: None)

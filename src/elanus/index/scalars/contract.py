@@ -1,7 +1,7 @@
 """The interface between scalar index types and their users.
 
-Rows are offsets in the column. Flat values are NumPy arrays (BOOL as uint8) or large_string. "Places" are ordinals in
-the sorted distinct values.
+Rows are offsets in the column. Flat values are NumPy arrays (BOOL as uint8) or large_string. An index's *keys* are
+its sorted distinct values, and an *ordinal* is a position among them.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ScalarIndex(Protocol):
 
     @property
     def index_type(self) -> str:
-        """The concrete type's name."""
+        """The name of the index type, such as INVERTED."""
         ...
 
     @property
@@ -58,5 +58,5 @@ class ScalarIndex(Protocol):
         ...
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """Return a lookup for a predicate on its field (never `!=`), or None if the index cannot answer it."""
+        """Return a lookup for a predicate (never `!=`) on the indexed field, or None if the index cannot answer it."""
         ...

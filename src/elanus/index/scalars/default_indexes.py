@@ -25,20 +25,28 @@ from elanus.model.segment import IndexFile, SegmentEntry
 from elanus.model.types import DataType
 
 LABEL: Final = "DEFAULT_INDEX"
-"""The method that EXPLAIN names."""
+"""The index type by which EXPLAIN names a default index."""
 FIRST_ID: Final = 1 << 61
-"""A definition's id is this plus its field's: above the allocated ids, and below those of `text_index`."""
+"""The base of default index ids, to which the field id is added.
+
+The ids lie above all allocated ids, and below those of `text_index`.
+"""
 FIELDS_MAX: Final = 16
+"""The most fields of a collection that get a default index."""
 PATHS_MAX: Final = 32
+"""The most paths of a JSON field that its default index covers."""
 PATH_DEPTH_MAX: Final = 4
+"""The most nested keys in a JSON path that a default index covers."""
 PATH_SHARE_MIN: Final = 0.05
-"""A path is frequent if this share of the sampled documents has it."""
+"""The least fraction of the sampled documents that must have a JSON path for it to be indexed."""
 SAMPLE_ROWS_MAX: Final = 512
+"""The most documents that are sampled to choose the JSON paths to index."""
 ROWS_MIN: Final = 4096
-"""A smaller segment is scanned in about the time that a lookup takes."""
+"""The fewest rows of a segment with default indexes. A smaller one is scanned in about the time of a lookup."""
 STRING_BYTES_MAX: Final = 128
+"""The largest mean size of strings that get a default index, in bytes. An index would only repeat longer content."""
 ARRAY_BYTES_MAX: Final = 1024
-"""The largest mean size of the indexed values. Larger ones are content, which an index would only repeat."""
+"""The largest mean size of arrays that get a default index, in bytes. An index would only repeat longer content."""
 _OFFSET_BYTES: Final = 8
 _ELEMENT_TYPES: Final = (DataType.VARCHAR, DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64)
 
@@ -46,7 +54,7 @@ _ELEMENT_TYPES: Final = (DataType.VARCHAR, DataType.INT8, DataType.INT16, DataTy
 def define_default_indexes(
     schema: CollectionSchema, requested: Sequence[IndexDefinition], properties: Mapping[str, str]
 ) -> tuple[IndexDefinition, ...]:
-    """Return the definitions for the fields that the `requested` indexes do not cover. JSON fields have priority."""
+    """Return default index definitions for the fields that no `requested` index covers. JSON fields have priority."""
     if not is_enabled(properties, DEFAULT_INDEXES_PROPERTY):
         return ()
     fields = [field for field in schema.fields if _is_eligible(field)]
@@ -109,7 +117,8 @@ def choose_paths(column: Column) -> list[Path]:
     # Evenly spaced rows could miss a kind of document that recurs periodically.
     rows = np.random.default_rng(0).choice(len(column), sample_count, replace=False)
     pending: list[tuple[Path, Any]] = [((), document) for document in decoded_values(column.take(rows), ())]
-    counts, excess_bytes = Counter[Path](), Counter[Path]()
+    counts = Counter[Path]()
+    excess_bytes = Counter[Path]()
     while pending:
         path, value = pending.pop()
         if isinstance(value, dict):
@@ -124,7 +133,7 @@ def choose_paths(column: Column) -> list[Path]:
 
 
 def _measure_excess(value: object) -> int:
-    """Return by how many bytes a value exceeds the limit for its kind; negative if it is smaller."""
+    """Return by how many bytes a JSON value exceeds the size limit for arrays or for strings; negative if smaller."""
     if isinstance(value, list):
         return sum(_OFFSET_BYTES + _measure_string(element) for element in value) - ARRAY_BYTES_MAX
     return _measure_string(value) - STRING_BYTES_MAX

@@ -17,9 +17,9 @@ from elanus.index.scalars.contract import KeyOrdinals
 from elanus.model.columns import Rows, Values
 
 EXACT_MAX = 1 << 53
-"""An integer of smaller magnitude is exact as a double, and no other integer rounds to it."""
+"""The magnitude below which an integer is exact as a double, and no other integer rounds to it."""
 _BISECTED_STRINGS_MAX: Final = 48
-"""Up to this many strings, searching for each is cheaper than calling Arrow."""
+"""The most strings for which a binary search for each is cheaper than calling Arrow."""
 
 
 class Distinct(NamedTuple):
@@ -45,19 +45,19 @@ def distinct(values: Values) -> Distinct:
 
 
 def _distinct_numbers(values: npt.NDArray[Any]) -> Distinct:
-    """Compute what `np.unique` does, which would hold the GIL for 100 ms per million values."""
+    """Dictionary-encode numbers without `np.unique`, which would hold the GIL for 100 ms per million values."""
     order = np.argsort(values, kind="stable")
     ordered = values[order]
-    other = np.ones(len(values), np.bool_)
-    other[1:] = ordered[1:] != ordered[:-1]
-    firsts = np.flatnonzero(other)
+    is_first = np.ones(len(values), np.bool_)
+    is_first[1:] = ordered[1:] != ordered[:-1]
+    firsts = np.flatnonzero(is_first)
     positions: Rows = np.empty(len(values), np.int64)
     positions[order] = repeat_in_chunks(np.arange(len(firsts)), np.diff(np.append(firsts, len(values))))
     return Distinct(ordered[firsts], positions)
 
 
 def in_relation(keys: Values, symbol: str, value: Any) -> range:
-    """Return the keys that satisfy `key <symbol> value`, for any comparison except `!=`."""
+    """Return the positions of the sorted `keys` that satisfy `key <symbol> value`, for any comparison except `!=`."""
     if symbol == "==" and isinstance(value, str):
         ordinal, is_found = bisect_strings(*view_strings(keys), value.encode(), 0, len(keys))
         return range(ordinal, ordinal + is_found)
@@ -65,7 +65,7 @@ def in_relation(keys: Values, symbol: str, value: Any) -> range:
 
 
 def _find_strings(keys: pa.Array, strings: list[str]) -> list[int]:
-    """Return the ordinals of those of a few strings that are keys."""
+    """Return the positions in the sorted `keys` of the `strings` that occur there. Meant for a few strings."""
     offsets, text = view_strings(keys)
     ordinals = []
     for needle in map(str.encode, strings):
@@ -82,7 +82,10 @@ def within(first: range, second: range) -> range:
 
 
 def with_prefix(keys: pa.Array, prefix: str) -> range:
-    """Return the strings with this prefix. UTF-8 has no byte 0xFF, so they all sort below prefix + 0xFF."""
+    """Return the positions of the sorted `keys` that start with `prefix`.
+
+    UTF-8 has no byte 0xFF, so all of them sort below the prefix followed by 0xFF.
+    """
     start, _ = sorted_span(keys, ">=", prefix)
     beyond = pa.array([prefix.encode() + b"\xff"], pa.large_binary())
     stop = search_sorted(keys.cast(pa.large_binary()), beyond)
@@ -90,7 +93,7 @@ def with_prefix(keys: pa.Array, prefix: str) -> range:
 
 
 def members(keys: Values, probes: ValueSet) -> KeyOrdinals:
-    """Return the keys that are in `probes`, whose members must have the keys' type."""
+    """Return the positions of the sorted `keys` that are in `probes`, whose members must have the keys' type."""
     if isinstance(probes, StringSet):
         if len(probes.values) <= _BISECTED_STRINGS_MAX:
             return np.array(_find_strings(keys, probes.values.to_pylist()), np.int64)
@@ -101,7 +104,10 @@ def members(keys: Values, probes: ValueSet) -> KeyOrdinals:
 
 
 def count_preceding(keys: Values, probes: ValueSet) -> Rows:
-    """Return how many keys are at most each member of `probes` that could be a key."""
+    """Return, for each member of `probes`, how many of the sorted `keys` are less than or equal to it.
+
+    Members that the keys' type cannot represent are skipped. A set of booleans is treated as having both values.
+    """
     if isinstance(probes, StringSet):
         return search_sorted(keys, probes.values, "right")
     values = np.arange(2) if isinstance(probes, BoolSet) else _narrow(probes, np.asarray(keys).dtype)
@@ -109,7 +115,7 @@ def count_preceding(keys: Values, probes: ValueSet) -> Rows:
 
 
 def _narrow(probes: NumberSet, dtype: np.dtype[Any]) -> npt.NDArray[Any]:
-    """Return the members that `dtype` can represent."""
+    """Return the members of `probes` as `dtype`, without the integers outside its range."""
     values = probes.values
     if dtype.kind == "i" and values.dtype != dtype:
         limits = np.iinfo(dtype)
@@ -123,6 +129,7 @@ def _found(keys: Values, probes: Values) -> KeyOrdinals:
     else:
         positions = search_sorted(keys, probes)
     inside = np.flatnonzero(positions < len(keys))
-    positions, probes = positions[inside], take_values(probes, inside)
-    found: Rows = positions[compare_values(take_values(keys, positions), "==", probes)]
-    return found
+    positions = positions[inside]
+    probes = take_values(probes, inside)
+    ordinals: Rows = positions[compare_values(take_values(keys, positions), "==", probes)]
+    return ordinals

@@ -22,7 +22,10 @@ LIST_PREFIX: Final = "ARRAY_"
 
 
 class Cast(NamedTuple):
-    """What a JSON path index covers. With `numeric_texts`, numeric strings count as numbers."""
+    """The values that a JSON path index covers: those at `path` of `value_type`, in arrays if `is_list`.
+
+    With `numeric_texts`, numeric strings count as numbers.
+    """
 
     path: Path
     value_type: DataType
@@ -52,15 +55,15 @@ def path_values(column: Column, cast: Cast) -> IndexedValues:
     """Extract the values at a JSON path that have the cast's type."""
     if cast.is_list:
         return _list_values(column, cast)
-    found = json_shredding.shred_column(column, cast.path)
+    shred = json_shredding.shred_column(column, cast.path)
     if cast.numeric_texts:
-        found = json_shredding.with_numbers(found)
-    solid = found.solid if column.valid is None else found.solid & column.valid
-    selected = of_type(found, cast.value_type)
+        shred = json_shredding.with_numbers(shred)
+    solid = shred.solid if column.valid is None else shred.solid & column.valid
+    selected = of_type(shred, cast.value_type)
     if column.valid is not None:
         selected &= column.valid
     owners = np.arange(len(column))
-    values = shredded(found, cast.value_type)
+    values = shredded(shred, cast.value_type)
     indexed = IndexedValues(
         len(column), cast.value_type, values, owners, False, cast.path, cast.numeric_texts, column.valid, solid
     )
@@ -68,12 +71,12 @@ def path_values(column: Column, cast: Cast) -> IndexedValues:
 
 
 def _list_values(column: Column, cast: Cast) -> IndexedValues:
-    found = json_shredding.shred_lists(column, cast.path)
-    owners = repeat_in_chunks(np.arange(len(column)), np.diff(found.offsets))
-    selected = of_type(found.elements, cast.value_type)
+    lists = json_shredding.shred_lists(column, cast.path)
+    owners = repeat_in_chunks(np.arange(len(column)), np.diff(lists.offsets))
+    selected = of_type(lists.elements, cast.value_type)
     if column.valid is not None:
         selected &= column.valid[owners]
-    values = shredded(found.elements, cast.value_type)
+    values = shredded(lists.elements, cast.value_type)
     indexed = IndexedValues(
         len(column), cast.value_type, values, owners, is_list=True, path=cast.path, valid=column.valid
     )
@@ -81,7 +84,7 @@ def _list_values(column: Column, cast: Cast) -> IndexedValues:
 
 
 def of_type(found: json_shredding.Shred, value_type: DataType) -> Mask:
-    """Return the mask of shredded values that have this type."""
+    """Return the mask of the JSON values in `found` that have `value_type`. Integers count as DOUBLE."""
     match value_type:
         case DataType.BOOL:
             return np.asarray(found.kinds == json_shredding.BOOL)
@@ -91,7 +94,7 @@ def of_type(found: json_shredding.Shred, value_type: DataType) -> Mask:
 
 
 def shredded(found: json_shredding.Shred, value_type: DataType) -> Values:
-    """Return the shredded values of this type, with placeholders for the others."""
+    """Return the JSON values in `found` as an array of `value_type`, with placeholders for values of other types."""
     match value_type:
         case DataType.BOOL:
             return found.integers.astype(np.uint8)
@@ -108,8 +111,8 @@ def _select(indexed: IndexedValues, selected: Mask | None) -> IndexedValues:
     """Drop the values outside `selected`, and NaN, which fails every comparison."""
     values: Values = indexed.values
     if isinstance(values, np.ndarray) and values.dtype.kind == "f":
-        numbers = ~np.isnan(values)
-        selected = numbers if selected is None else selected & numbers
+        is_number = ~np.isnan(values)
+        selected = is_number if selected is None else selected & is_number
     if selected is None or selected.all():
         return indexed
     positions: Rows = np.flatnonzero(selected)
@@ -122,5 +125,5 @@ def pack_bits(mask: Mask) -> npt.NDArray[Any]:
 
 
 def unpack_bits(bits: npt.NDArray[np.uint8], count: int) -> Mask:
-    """Invert `pack_bits`."""
+    """Unpack the first `count` bits of a bitmap, least significant bit first, into a mask."""
     return np.unpackbits(bits, count=count, bitorder="little").view(np.bool_)

@@ -24,10 +24,10 @@ SOLID: Final = "solid"
 
 
 class DocumentPath(msgspec.Struct, frozen=True):
-    """One path of a JSON document index.
+    """Where a JSON document index stores the values of one path.
 
-    `spans` holds the path's (start, stop) keys in each value section, then its range of rows where EXISTS is true of
-    some other value.
+    `spans` has a (start, stop) range of keys for each value type's section. Its last range is in the section of rows
+    where the path exists with a value of no indexed type, such as an object.
     """
 
     path: Path
@@ -35,11 +35,13 @@ class DocumentPath(msgspec.Struct, frozen=True):
 
 
 class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The description of a scalar index file; see also `contract.IndexedValues`.
+    """The metadata at the end of a scalar index file.
 
-    `gram_lengths` are the indexed n-gram lengths in bytes. `level_count` is the height of an R-tree. `analyzer` is the
-    version of the analyzer that produced the terms. `is_documents` marks an index of everything below `path`; `paths`
-    lists the paths it covers, and with `knows_all` no document has any other.
+    `value_type` is the data type of one value, and with `is_list` a row may have many. `path` is their JSON path, if
+    any; with `numeric_texts`, numeric strings are indexed as numbers. `gram_lengths` are the indexed n-gram lengths in
+    bytes. `level_count` is the height of an R-tree. `analyzer` is the version of the analyzer that produced the terms.
+    `is_documents` marks an index of everything below `path`; `paths` lists the paths it covers, and with `knows_all` no
+    document has any other.
     """
 
     index_type: str
@@ -95,16 +97,16 @@ class MappedFile(SectionReader):
         return unpack_bits(self.array(name), self.trailer.row_count) if self.has(name) else None
 
     def texts(self, name: str) -> pa.Array:
-        """Return a zero-copy view of strings stored by `value_arrays`."""
+        """Return a zero-copy view of the strings stored under `name`."""
         return self.read_strings(name)
 
     def values(self, name: str) -> Values:
-        """Return values stored by `value_arrays`."""
+        """Return the numbers or strings stored under `name`."""
         return self.array(name) if self.has(name) else self.texts(name)
 
 
 def value_arrays(name: str, values: Values) -> dict[str, npt.NDArray[Any]]:
-    """Convert values to file sections."""
+    """Return the file sections that store `values` under `name`: one for numbers, or offsets and bytes for strings."""
     if isinstance(values, np.ndarray):
         return {name: values}
     if not len(values):

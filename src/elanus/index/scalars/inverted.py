@@ -36,18 +36,21 @@ KEYS: Final = "keys"
 
 def keyed_file(index_type: str, indexed: IndexedValues, *, has_bitmaps: bool = False) -> Sequence[memoryview]:
     """Build an inverted index file over these values."""
-    found = distinct(indexed.values)
-    arrays = keyed_arrays(indexed, found, BITMAP_KEYS_MAX if has_bitmaps else -1)
-    return write_scalar_index(arrays | build_fences(KEYS, found.keys), trailer_of(index_type, indexed), indexed)
+    dictionary = distinct(indexed.values)
+    arrays = keyed_arrays(indexed, dictionary, BITMAP_KEYS_MAX if has_bitmaps else -1)
+    return write_scalar_index(arrays | build_fences(KEYS, dictionary.keys), trailer_of(index_type, indexed), indexed)
 
 
 def keyed_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int = -1) -> dict[str, npt.NDArray[Any]]:
-    """Return the file sections for the keys and their rows."""
+    """Return the file sections for the distinct values `found` and the rows of each.
+
+    The rows are stored as bitmaps for at most `bitmap_keys_max` values, and otherwise as posting lists.
+    """
     return {**value_arrays(KEYS, found.keys), **posting_arrays(indexed, found, bitmap_keys_max)}
 
 
 class KeyedIndex(MappedIndex):
-    """A memory-mapped file from `keyed_file`. Implements `contract.ScalarIndex`."""
+    """A memory-mapped inverted index: sorted distinct values and their rows. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
         super().__init__(data, verifier)
@@ -61,7 +64,10 @@ class KeyedIndex(MappedIndex):
             self._keys = KeyPages(file, KEYS, "", range(len(file.view("starts")) - 1), is_partition=is_partition)
 
     def lookups(self, leaf: KeyPredicate | None = None) -> KeyLookups:
-        """Return an evaluator for this predicate, or for any. Caching it would keep the file mapped by a cycle."""
+        """Return an evaluator over the keys that `leaf` may match, or over all keys if it is None.
+
+        The evaluator is not cached, because the reference cycle would keep the file mapped.
+        """
         keys, postings = self._keys.read(leaf) if isinstance(self._keys, KeyPages) else self._keys
         return KeyLookups(self.index_type, self.row_count, *self._key_type, keys, postings, self.known)
 

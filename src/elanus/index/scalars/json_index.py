@@ -54,7 +54,7 @@ PATHS_MAX: Final = 1024
 
 
 Spans: TypeAlias = tuple[tuple[int, int], ...]
-"""See `file.DocumentPath`."""
+"""The (start, stop) range that one JSON path occupies in each section of the index file."""
 
 
 class _Section(NamedTuple):
@@ -73,9 +73,10 @@ SECTIONS: Final = tuple(
 _TYPED_SECTIONS: Final = tuple(
     (number, section, KeyType(section.value_type, of_json=True)) for number, section in enumerate(SECTIONS)
 )[::-1]
-"""Strings come first, as most constants are."""
+"""Each section with its number and key type. Strings come first, because most constants in filters are strings."""
 OTHERS: Final = "others"
-"""The section of a path's last span: the rows where EXISTS is true of some other value, such as an object."""
+"""The name of the section that lists the rows where a path exists with a value of no indexed type, such as an object.
+"""
 _NO_ROWS: Final[Rows] = np.zeros(0, np.int64)
 _EMPTY: Final[dict[DataType, Values]] = {
     DataType.BOOL: np.zeros(0, np.uint8),
@@ -92,7 +93,7 @@ class _Values(NamedTuple):
 
 
 class _PathValues:
-    """Collects one path's values by section, and the rows where EXISTS is true of some other value."""
+    """Collects one JSON path's values by type, and the rows where the path exists with a value of no indexed type."""
 
     def __init__(self) -> None:
         self.parts: list[list[_Values]] = [[] for _ in SECTIONS]
@@ -100,12 +101,12 @@ class _PathValues:
 
     def add(self, rows: Rows, found: json_shredding.Shred, values: list[Any]) -> None:
         """Add this path's values from some documents, given both shredded (`found`) and as Python objects."""
-        lists = found.kinds == json_shredding.LIST
+        is_array = found.kinds == json_shredding.LIST
         self.others.append(rows[found.solid & ~self._add(rows, found, is_list=False)])
-        if lists.any():
-            owned = list(compress(values, lists.tobytes()))
-            owners = repeat_in_chunks(rows[lists], np.fromiter(map(len, owned), np.int64, len(owned)))
-            self._add(owners, json_shredding.classify_values(list(chain.from_iterable(owned))), is_list=True)
+        if is_array.any():
+            arrays = list(compress(values, is_array.tobytes()))
+            owners = repeat_in_chunks(rows[is_array], np.fromiter(map(len, arrays), np.int64, len(arrays)))
+            self._add(owners, json_shredding.classify_values(list(chain.from_iterable(arrays))), is_list=True)
 
     def _add(self, owners: Rows, found: json_shredding.Shred, *, is_list: bool) -> Mask:
         """Add the values that fit a section and return their mask. NaN is skipped, as it fails every comparison."""
@@ -134,23 +135,23 @@ def _flatten_documents(column: Column, prefix: Path) -> tuple[dict[Path, _PathVa
 
     Within each block of rows, the most frequent paths are taken first.
     """
-    laid: defaultdict[Path, _PathValues] = defaultdict(_PathValues)
+    by_path: defaultdict[Path, _PathValues] = defaultdict(_PathValues)
     knows_all = True
     for start in range(0, len(column), json_shredding.BLOCK_ROWS):
         block = column.slice(start, min(start + json_shredding.BLOCK_ROWS, len(column)))
-        numbers = count()
+        tie_breakers = count()
         first = _Members(prefix, start + np.arange(len(block)), json_shredding.decoded_values(block, prefix))
-        pending = [(-len(block), next(numbers), first)]
+        pending = [(-len(block), next(tie_breakers), first)]
         while pending:
-            at = heappop(pending)[-1]
-            if at.path not in laid and len(laid) >= PATHS_MAX:
+            members = heappop(pending)[-1]
+            if members.path not in by_path and len(by_path) >= PATHS_MAX:
                 knows_all = False
                 continue
-            found = json_shredding.classify_values(at.values)
-            laid[at.path].add(at.rows, found, at.values)
-            for beneath in _members(at, found.kinds == json_shredding.OBJECT):
-                heappush(pending, (-len(beneath.rows), next(numbers), beneath))
-    return laid, knows_all
+            shred = json_shredding.classify_values(members.values)
+            by_path[members.path].add(members.rows, shred, members.values)
+            for child in _members(members, shred.kinds == json_shredding.OBJECT):
+                heappush(pending, (-len(child.rows), next(tie_breakers), child))
+    return by_path, knows_all
 
 
 def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
@@ -199,19 +200,20 @@ def _write_documents(
     fences: dict[str, npt.NDArray[Any]] = {}  # They come last, so that they tend to arrive with the trailer.
     bounds = []
     for number, section in enumerate(SECTIONS):
-        keyed = [_keyed(one.parts[number], section.value_type) for one in laid.values()]
-        bounds.append(np.cumsum([0, *(len(one.keys) for one in keyed)]))
-        keys = _concatenate([_EMPTY[section.value_type], *(one.keys for one in keyed)])
+        keyed = [_keyed(collected.parts[number], section.value_type) for collected in laid.values()]
+        bounds.append(np.cumsum([0, *(len(entry.keys) for entry in keyed)]))
+        keys = _concatenate([_EMPTY[section.value_type], *(entry.keys for entry in keyed)])
         arrays |= _section_arrays(section, keys, keyed)
         fences |= build_fences(section.name, keys)
-    rows = [np.concatenate(one.others) for one in laid.values()]
+    rows = [np.concatenate(collected.others) for collected in laid.values()]
     bounds.append(np.cumsum([0, *map(len, rows)]))
     arrays[OTHERS] = np.concatenate([_NO_ROWS, *rows]).astype(np.uint32)
-    known = tuple(
-        DocumentPath(path, tuple((int(ends[at]), int(ends[at + 1])) for ends in bounds)) for at, path in enumerate(laid)
+    paths = tuple(
+        DocumentPath(path, tuple((int(ends[position]), int(ends[position + 1])) for ends in bounds))
+        for position, path in enumerate(laid)
     )
     trailer = ScalarTrailer(
-        index_type, len(column), int(DataType.JSON), path=prefix, is_documents=True, paths=known, knows_all=knows_all
+        index_type, len(column), int(DataType.JSON), path=prefix, is_documents=True, paths=paths, knows_all=knows_all
     )
     return write_scalar_index(
         arrays | fences, trailer, IndexedValues(len(column), DataType.JSON, np.zeros(0), _NO_ROWS, valid=column.valid)
@@ -229,15 +231,15 @@ class _Keyed(NamedTuple):
 def _keyed(parts: Sequence[_Values], value_type: DataType) -> _Keyed:
     if not parts:
         return _Keyed(_EMPTY[value_type], _NO_ROWS, _NO_ROWS)
-    found = distinct(_concatenate([one.values for one in parts]))
-    groups = group_rows_by_label(found.ordinals, np.concatenate([one.owners for one in parts]))
-    return _Keyed(found.keys, np.diff(groups.starts), groups.rows)
+    dictionary = distinct(_concatenate([part.values for part in parts]))
+    groups = group_rows_by_label(dictionary.ordinals, np.concatenate([part.owners for part in parts]))
+    return _Keyed(dictionary.keys, np.diff(groups.starts), groups.rows)
 
 
 def _section_arrays(section: _Section, keys: Values, keyed: Sequence[_Keyed]) -> dict[str, npt.NDArray[Any]]:
     """Return one section's arrays: the values of all paths, their posting offsets, and the postings."""
-    starts = np.cumsum(np.concatenate([np.zeros(1, np.int64), *(one.counts for one in keyed)]))
-    rows = np.concatenate([_NO_ROWS, *(one.rows for one in keyed)]).astype(np.uint32)
+    starts = np.cumsum(np.concatenate([np.zeros(1, np.int64), *(entry.counts for entry in keyed)]))
+    rows = np.concatenate([_NO_ROWS, *(entry.rows for entry in keyed)]).astype(np.uint32)
     return {**value_arrays(section.name, keys), f"{section.name}_starts": starts, f"{section.name}_rows": rows}
 
 
@@ -246,15 +248,15 @@ def _concatenate(parts: Sequence[Values]) -> Values:
 
 
 class DocumentIndex(MappedIndex):
-    """A memory-mapped file from `document_file`. Implements `contract.ScalarIndex`."""
+    """A memory-mapped index of the values at many paths of a JSON field. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
         super().__init__(data, verifier)
         self._prefix = self.trailer.path or ()
-        self._spans = {one.path: one.spans for one in self.trailer.paths}
+        self._spans = {entry.path: entry.spans for entry in self.trailer.paths}
         self._nowhere = tuple((0, 0) for _ in (*SECTIONS, OTHERS))
         self._pages: dict[tuple[str, int, int], KeyPages] = {}
-        """By section and span, for the paths that filters have used."""
+        """The key readers of the paths that filters have used, by section name and (start, stop) range of keys."""
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
         match leaf:
@@ -287,8 +289,12 @@ class DocumentIndex(MappedIndex):
         return self._pages[key]
 
     def _lookups(self, operand: Operand, leaf: KeyPredicate) -> KeyLookups | None:
-        """Return the evaluator of the constants' type. Numbers have none if numeric strings must count as numbers."""
-        spans, is_list = self._spans_at(operand), isinstance(leaf, Contains)
+        """Return the evaluator for the operand's path and the type of the predicate's constants, or None.
+
+        There is none for numbers if numeric strings must count as numbers.
+        """
+        spans = self._spans_at(operand)
+        is_list = isinstance(leaf, Contains)
         if spans is None:
             return None
         for number, section, key_type in _TYPED_SECTIONS:
@@ -306,10 +312,10 @@ class DocumentIndex(MappedIndex):
         parts = [*map_gathering_misses(KeyPages.read_rows, pages), self.file.read(OTHERS, *spans[-1])]
 
         def mask() -> Mask:
-            found = np.zeros(self.row_count, np.bool_)
+            exists = np.zeros(self.row_count, np.bool_)
             for rows in parts:
-                found[rows] = True
-            return found
+                exists[rows] = True
+            return exists
 
         count = sum(map(len, parts))
         cost = MASK_COST * self.row_count + SCATTER_COST * count

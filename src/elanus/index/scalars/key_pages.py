@@ -25,14 +25,18 @@ from elanus.index.scalars.postings import Postings
 from elanus.model.columns import Mask, Values
 
 PAGE_KEYS: Final = 512
+"""The number of keys in a page, which is the unit in which keys are read from a partly cached file."""
 WHOLE_PAGES_MAX: Final = 4
-"""So few pages are read together, which spares later lookups the fences."""
+"""The most pages of keys that are read whole, so that later lookups need not select pages."""
 
 KeyPredicate: TypeAlias = Compare | Between | InSet | Like | Contains
 
 
 def build_fences(name: str, keys: Values) -> dict[str, npt.NDArray[Any]]:
-    """Return the sections with the fences of these keys and, for strings, with the byte offsets of the pages."""
+    """Return the sections with each page's first key (its fence) and, for strings, the pages' byte offsets.
+
+    Keys that fit one page get no sections.
+    """
     arrays = value_arrays(f"{name}_fences", take_values(keys, np.arange(0, len(keys), PAGE_KEYS)))
     if not isinstance(keys, np.ndarray):
         offsets = value_arrays(name, keys)[f"{name}_offsets"]
@@ -41,11 +45,17 @@ def build_fences(name: str, keys: Values) -> dict[str, npt.NDArray[Any]]:
 
 
 class KeyPages:
-    """The keys `span` of the section `name`, with their lists in the sections PREFIXstarts and PREFIXrows."""
+    """Reads the range `span` of the sorted keys in section `name`, and their posting lists, page by page.
+
+    The posting lists are in the sections named `prefix` + "starts" and `prefix` + "rows". `is_partition` means that
+    every row has exactly one key.
+    """
 
     def __init__(self, file: MappedFile, name: str, prefix: str, span: range, *, is_partition: bool = False) -> None:
         self._file = file
-        self._name, self._starts_name, self._rows_name = name, f"{prefix}starts", f"{prefix}rows"
+        self._name = name
+        self._starts_name = f"{prefix}starts"
+        self._rows_name = f"{prefix}rows"
         self._span = span
         self._is_partition = is_partition
         self._first_page = span.start // PAGE_KEYS
@@ -53,10 +63,10 @@ class KeyPages:
         self._has_fences = file.has(f"{name}_fences") or file.has(f"{name}_pages")
         self._all: tuple[Values, Postings] | None = None
         self._is_verified = False
-        """Whether all keys and postings are, so that `read` names no range."""
+        """Whether the checksums of all keys and posting lists are verified, so that reads need no more checks."""
 
     def read(self, leaf: KeyPredicate | None = None) -> tuple[Values, Postings]:
-        """Return sorted keys, with their postings, among which are all that satisfy a predicate of their type."""
+        """Return sorted keys and their posting lists: at least all keys that satisfy `leaf`, or all if it is None."""
         if self._all is not None and self._is_verified:
             return self._all
         if self._file.is_cached:
@@ -76,20 +86,23 @@ class KeyPages:
 
     @cached_property
     def _fences(self) -> Values:
-        """Those between the pages of the span."""
-        file, name = self._file, self._name
+        """The first key of each page in the span, except the first page."""
+        file = self._file
+        name = self._name
         if not file.has(name):
             file.verify(file.locate(f"{name}_{part}") for part in ("fences_offsets", "fences_bytes", "pages"))
         return file.values(f"{name}_fences")[self._first_page + 1 : self._first_page + len(self._was_read)]
 
     def read_rows(self) -> npt.NDArray[Any]:
         """Return the rows of all keys, without reading the keys."""
-        file, ends = self._file, (self._span.start, self._span.stop)
+        file = self._file
+        ends = (self._span.start, self._span.stop)
         file.verify(file.locate(self._starts_name, end, end + 1) for end in ends)
         return file.read(self._rows_name, *file.view(self._starts_name)[list(ends)].tolist())
 
     def _verify_all(self) -> tuple[Values, Postings]:
-        file, span = self._file, self._span
+        file = self._file
+        span = self._span
         keys, _ = self._read_runs([span])
         self.read_rows()
         starts = file.view(self._starts_name)[span.start : span.stop + 1]
@@ -101,8 +114,9 @@ class KeyPages:
         return whole
 
     def _read_runs(self, runs: list[range]) -> tuple[Values, Postings]:
-        """Verify and join runs of keys."""
-        file, name = self._file, self._name
+        """Verify the checksums of these ranges of keys, and return their concatenated keys and posting lists."""
+        file = self._file
+        name = self._name
         ranges = [file.locate(self._starts_name, run.start, run.stop + 1) for run in runs]
         keys: Values
         if file.has(name):
@@ -118,7 +132,7 @@ class KeyPages:
         return keys, _UnverifiedPostings(file, self._rows_name, starts)
 
     def _bound_bytes(self, run: range) -> list[int]:
-        """Return the start and stop of the bytes of the pages with these strings; nothing if those are all bytes."""
+        """Return the start and stop byte offsets of the pages with the strings `run`; [] if the keys have no pages."""
         if not self._has_fences:
             return []
         pages = self._file.read(f"{self._name}_pages")
@@ -146,10 +160,14 @@ def _select_pages(fences: Values, leaf: KeyPredicate) -> Mask:
 
 
 class _UnverifiedPostings(Postings):
-    """The lists of some runs of keys, which are verified as they are read. `runs` has each run's list bounds."""
+    """The posting lists of some ranges of keys, whose checksums are verified as they are read.
+
+    `runs` has, for each range, the offsets at which its lists start and the last one ends.
+    """
 
     def __init__(self, file: MappedFile, name: str, runs: list[npt.NDArray[Any]]) -> None:
-        self._file, self._name = file, name
+        self._file = file
+        self._name = name
         starts = runs[0]
         self._firsts = starts[:-1]
         if len(runs) > 1:

@@ -29,11 +29,11 @@ from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 
 _TEXT_COST: Final = 24.0
-"""Cost of matching a pattern against one distinct string."""
+"""The cost of matching a pattern against one distinct string, in numeric comparisons."""
 _MEMBER_COST: Final = 400.0
-"""Cost of finding one constant among the keys."""
+"""The cost of finding one constant among an index's keys, in numeric comparisons."""
 _MEMBERS_FOUND_MAX: Final = 256
-"""IN lists up to this size are looked up while estimating the cost; for larger ones the cost is approximated."""
+"""The most members of an IN list that are looked up during planning. A longer list's cost is approximated."""
 
 
 class KeyType(NamedTuple):
@@ -98,11 +98,11 @@ class KeyLookups:
 
     # --- one value per row ------------------------------------------------------------------------------------------
     def of_values(self, leaf: Compare | Between | InSet | Like) -> Lookup | None:
-        """Look up a predicate on a single-valued field."""
+        """Look up a predicate on a single-valued field. Return None if the keys' type cannot decide it."""
         return self.look_up_values(leaf) if KeyType(self.value_type, self.of_json).accepts(leaf) else None
 
     def look_up_values(self, leaf: Compare | Between | InSet | Like) -> Lookup:
-        """Like `of_values`, for a predicate that the keys' type accepts."""
+        """Look up a predicate on a single-valued field. The caller must have checked it with `KeyType.accepts`."""
         if isinstance(leaf, Compare):
             value = leaf.value
             return self.match(in_relation(self.keys, leaf.operator, int(value) if isinstance(value, bool) else value))
@@ -119,9 +119,10 @@ class KeyLookups:
         mask = partial(postings.mask, ordinals)
         if not isinstance(postings, Postings):
             return Lookup(self.index_type, postings.cost(ordinals), count, mask, self.known)
-        cost = (
-            postings.cost(ordinals) if 2 * count > self.row_count else MASK_COST * self.row_count + SCATTER_COST * count
-        )
+        if 2 * count > self.row_count:
+            cost = postings.cost(ordinals)
+        else:
+            cost = MASK_COST * self.row_count + SCATTER_COST * count
         return Lookup(self.index_type, cost, count, mask, self.known, rows=partial(postings.sorted_rows, ordinals))
 
     def _of_many(self, probes: NumberSet | StringSet) -> Lookup:
@@ -183,12 +184,12 @@ class KeyLookups:
         if len(ordinals) < sum(map(_size, leaf.sets)):
             return self.match(range(0))  # No row has one of the values.
         spans = [range(ordinal, ordinal + 1) for ordinal in ordinals.tolist()]
-        responses = sorted((self.match(span) for span in spans), key=lambda one: one.row_estimate)
+        lookups = sorted((self.match(span) for span in spans), key=lambda lookup: lookup.row_estimate)
         return Lookup(
             self.index_type,
-            sum(one.cost for one in responses),
-            responses[0].row_estimate,
-            lambda: _intersect(responses),
+            sum(lookup.cost for lookup in lookups),
+            lookups[0].row_estimate,
+            lambda: _intersect(lookups),
             self.known,
         )
 

@@ -33,37 +33,39 @@ from elanus.index.scalars.postings import Groups, concatenate_groups, group_rows
 from elanus.model.columns import Rows
 
 GRAM_BYTES_MAX: Final = 8
+"""The longest indexed n-gram, in bytes, so that it fits a 64-bit integer."""
 PASS_WINDOWS_MAX: Final = 1 << 25
-"""Grams sorted per pass; each takes about 40 bytes of memory."""
+"""The most n-grams that a build sorts in one pass. Each takes about 40 bytes of memory."""
 SAMPLE_WINDOWS: Final = 1 << 16
+"""The number of n-grams that are sampled to divide a large build into passes."""
 NUMBERS_END: Final = (1 << 64) - 1
-"""Greater than any gram, since UTF-8 never contains the byte 0xFF."""
+"""An integer greater than that of any n-gram, since UTF-8 never contains the byte 0xFF."""
 LISTS_MAX: Final = 4
-"""Posting lists to intersect; more would rule out few additional candidates."""
+"""The most posting lists that a lookup intersects. More would rule out few additional candidates."""
 _FIXED_COST: Final = 50_000.0
 """Fixed cost of a lookup, in numeric comparisons."""
 _TEXT_COST: Final = 40.0
-"""Cost of fetching and testing one candidate string."""
+"""The cost of fetching and testing one candidate string, in numeric comparisons."""
 
 
 def gram_file(index_type: str, indexed: IndexedValues, lengths: Sequence[int]) -> Sequence[memoryview]:
     """Build an n-gram index file over these strings, with gram `lengths` in bytes."""
-    found = distinct(indexed.values)
-    arrays = keyed_arrays(indexed, found)
-    used = tuple(sorted({min(length, GRAM_BYTES_MAX) for length in lengths}))
-    text = value_arrays("", found.keys)
-    for length in used:
+    dictionary = distinct(indexed.values)
+    arrays = keyed_arrays(indexed, dictionary)
+    gram_lengths = tuple(sorted({min(length, GRAM_BYTES_MAX) for length in lengths}))
+    text = value_arrays("", dictionary.keys)
+    for length in gram_lengths:
         arrays |= _gram_arrays(text["_bytes"], text["_offsets"], length)
     return write_scalar_index(
-        arrays, msgspec.structs.replace(trailer_of(index_type, indexed), gram_lengths=used), indexed
+        arrays, msgspec.structs.replace(trailer_of(index_type, indexed), gram_lengths=gram_lengths), indexed
     )
 
 
 def _gram_arrays(data: npt.NDArray[np.uint8], offsets: Rows, length: int) -> dict[str, npt.NDArray[Any]]:
     """Return the file sections for the grams of one length."""
-    found = gram_lists(data, offsets, length)
-    lists, texts = found.narrowed()
-    return {f"grams_{length}": found.labels, f"gram_starts_{length}": lists, f"gram_texts_{length}": texts}
+    grams = gram_lists(data, offsets, length)
+    lists, texts = grams.narrowed()
+    return {f"grams_{length}": grams.labels, f"gram_starts_{length}": lists, f"gram_texts_{length}": texts}
 
 
 def gram_lists(data: npt.NDArray[np.uint8], offsets: Rows, length: int, windows_max: int = PASS_WINDOWS_MAX) -> Groups:
@@ -83,9 +85,9 @@ def gram_lists(data: npt.NDArray[np.uint8], offsets: Rows, length: int, windows_
     bounds = np.unique(sample[np.arange(1, len(blocks)) * len(sample) // len(blocks)])
     parts = []
     for span in pairwise([0, *bounds[bounds > 0].tolist(), NUMBERS_END]):
-        found = [_grams_of(data, offsets, length, block, span) for block in blocks]
-        labels = np.concatenate([repeat_in_chunks(one.labels, np.diff(one.starts)) for one in found])
-        parts.append(group_rows_by_label(labels, np.concatenate([one.rows for one in found])))
+        block_grams = [_grams_of(data, offsets, length, block, span) for block in blocks]
+        labels = np.concatenate([repeat_in_chunks(grams.labels, np.diff(grams.starts)) for grams in block_grams])
+        parts.append(group_rows_by_label(labels, np.concatenate([grams.rows for grams in block_grams])))
     return concatenate_groups(parts)
 
 
@@ -105,7 +107,8 @@ def _grams_of(
     numbers = _numbers(data, starts, length)
     if span != (0, NUMBERS_END):
         chosen = np.flatnonzero((numbers >= np.uint64(span[0])) & (numbers < np.uint64(span[1])))
-        numbers, texts = numbers[chosen], texts[chosen]
+        numbers = numbers[chosen]
+        texts = texts[chosen]
     return group_rows_by_label(numbers, texts)
 
 
@@ -126,7 +129,7 @@ class GramLookups(KeyLookups):
     def matching(self, pattern: LikePattern) -> Lookup:
         """Look up the rows that match a pattern, testing only the strings that contain its grams, if it has any."""
         text = pattern.text.encode()
-        length = max((one for one in self.file.trailer.gram_lengths if one <= len(text)), default=0)
+        length = max((size for size in self.file.trailer.gram_lengths if size <= len(text)), default=0)
         if not length or pattern.shape not in (LikeShape.INFIX, LikeShape.SUFFIX):
             return KeyLookups.matching(self, pattern)
         lists = GramLists(self.file, length, text)
@@ -142,10 +145,10 @@ class GramLookups(KeyLookups):
 
 
 class GramIndex(KeyedIndex):
-    """A memory-mapped file from `gram_file`."""
+    """A memory-mapped inverted index of strings that also stores their n-grams, to speed up LIKE."""
 
     def lookups(self, leaf: KeyPredicate | None = None) -> KeyLookups:
-        """Return an evaluator that also uses the n-grams, which refer to all keys."""
+        """Return an evaluator that also uses the n-grams. It reads all keys, since an n-gram may refer to any."""
         keys = super().lookups()
         return GramLookups(
             keys.index_type,

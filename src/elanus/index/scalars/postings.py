@@ -21,13 +21,16 @@ from elanus.index.scalars.file import MappedFile
 from elanus.model.columns import Mask, Rows
 
 BITMAP_KEYS_MAX: Final = 64
-"""Above this cardinality posting lists are used: bitmaps would be twice as large, and short lists are fast."""
+"""The most distinct keys that get bitmaps.
+
+With more, bitmaps are twice as large as posting lists, which are then short and fast.
+"""
 SCATTER_COST: Final = 8.0
 """Cost of setting one row of a mask, in numeric comparisons (0.5 ns each)."""
 _SLICED_KEYS_MAX: Final = 128
-"""Up to this many posting lists are copied one by one, which is cheaper than computing every position."""
+"""The most posting lists for which copying each is cheaper than computing the position of every row."""
 _BITS_COST: Final = 1 / 64
-"""Cost per row of one bitmap."""
+"""The cost per row of reading one bitmap, in numeric comparisons."""
 
 
 class KeyPostings(Protocol):
@@ -55,27 +58,32 @@ class Groups(NamedTuple):
 
     def narrowed(self) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
         """Return the starts and rows as uint32 where they fit."""
-        few = len(self.rows) <= np.iinfo(np.uint32).max
-        return self.starts.astype(np.uint32 if few else np.int64), self.rows.astype(np.uint32)
+        fits_uint32 = len(self.rows) <= np.iinfo(np.uint32).max
+        return self.starts.astype(np.uint32 if fits_uint32 else np.int64), self.rows.astype(np.uint32)
 
 
 def concatenate_groups(parts: Sequence[Groups]) -> Groups:
     """Concatenate groups whose labels are in ascending order."""
     counts = np.concatenate([np.diff(part.starts) for part in parts])
     starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
-    return Groups(np.concatenate([one.labels for one in parts]), starts, np.concatenate([one.rows for one in parts]))
+    return Groups(
+        np.concatenate([part.labels for part in parts]), starts, np.concatenate([part.rows for part in parts])
+    )
 
 
 def group_rows_by_label(labels: npt.NDArray[Any], owners: Rows) -> Groups:
     """Group rows by non-negative integer labels. `owners` must be ascending within each label."""
     order = stable_order(labels)
-    labels, rows = labels[order], owners[order]
-    other = np.ones(len(rows), np.bool_)
-    other[1:] = labels[1:] != labels[:-1]
-    fresh = other.copy()
-    fresh[1:] |= rows[1:] != rows[:-1]
-    labels, rows, other = labels[fresh], rows[fresh], other[fresh]
-    firsts = np.flatnonzero(other)
+    labels = labels[order]
+    rows = owners[order]
+    starts_label = np.ones(len(rows), np.bool_)
+    starts_label[1:] = labels[1:] != labels[:-1]
+    is_distinct = starts_label.copy()
+    is_distinct[1:] |= rows[1:] != rows[:-1]
+    labels = labels[is_distinct]
+    rows = rows[is_distinct]
+    starts_label = starts_label[is_distinct]
+    firsts = np.flatnonzero(starts_label)
     return Groups(labels[firsts], np.append(firsts, len(rows)), rows)
 
 
@@ -91,14 +99,15 @@ class Postings:
 
     @staticmethod
     def arrays(indexed: IndexedValues, found: Distinct) -> dict[str, npt.NDArray[Any]]:
-        """Build the file sections."""
+        """Return the file sections that store a posting list for each distinct value in `found`."""
         starts, rows = group_rows_by_label(found.ordinals, indexed.owners).narrowed()
         return {"starts": starts, "rows": rows}
 
     @classmethod
     def of(cls, file: MappedFile) -> Postings:
         """Open the posting lists of a file."""
-        rows, count = file.array("rows"), file.trailer.row_count
+        rows = file.array("rows")
+        count = file.trailer.row_count
         return cls(file.array("starts"), rows, count, not file.trailer.is_list and len(rows) == count)
 
     def count(self, ordinals: KeyOrdinals) -> int:
@@ -150,7 +159,7 @@ class Bitmaps:
     def __init__(
         self, bits: npt.NDArray[Any], counts: npt.NDArray[Any], row_count: int, file: MappedFile | None = None
     ) -> None:
-        """`file` verifies `bits` as they are read."""
+        """If `file` is given, the checksums of `bits` are verified through it as they are read."""
         self._file = file
         self._bits = bits
         self._counts = counts
@@ -158,7 +167,7 @@ class Bitmaps:
 
     @staticmethod
     def arrays(indexed: IndexedValues, found: Distinct) -> dict[str, npt.NDArray[Any]]:
-        """Build the file sections."""
+        """Return the file sections that store a row bitmap and a row count for each distinct value in `found`."""
         _, starts, rows = group_rows_by_label(found.ordinals, indexed.owners)
         bits = np.zeros((len(found.keys), -(-indexed.row_count // 8)), np.uint8)
         for position in range(len(found.keys)):  # at most `BITMAP_KEYS_MAX`
@@ -191,10 +200,10 @@ def _chosen(ordinals: KeyOrdinals) -> slice | Rows:
 
 def posting_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int) -> Mapping[str, npt.NDArray[Any]]:
     """Build the sections for bitmaps if there are few keys, otherwise for posting lists."""
-    kind = Bitmaps if len(found.keys) <= bitmap_keys_max else Postings
-    return kind.arrays(indexed, found)
+    postings_class = Bitmaps if len(found.keys) <= bitmap_keys_max else Postings
+    return postings_class.arrays(indexed, found)
 
 
 def open_postings(file: MappedFile) -> KeyPostings:
-    """Open whichever of the two the file contains."""
+    """Open the file's bitmaps if it has them, and otherwise its posting lists."""
     return Bitmaps.of(file) if file.has("bits") else Postings.of(file)

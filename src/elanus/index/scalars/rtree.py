@@ -26,8 +26,9 @@ from elanus.model.columns import Mask, Rows
 
 Boxes = npt.NDArray[np.float64]
 NODE_BOXES: Final = 16
+"""The number of child boxes that one R-tree node covers."""
 COARSE_NODES: Final = 256
-"""The minimum size of the level used to estimate how many boxes intersect."""
+"""The fewest nodes of the R-tree level from which the number of intersecting boxes is estimated."""
 _CANDIDATE_COST: Final = 40.0
 """Cost of reading and testing one geometry, in numeric comparisons."""
 
@@ -35,8 +36,8 @@ _CANDIDATE_COST: Final = 40.0
 def box_file(index_type: str, indexed: IndexedValues) -> Sequence[memoryview]:
     """Build an R-tree file over geometries in their stored form."""
     boxes = Shapes.of(indexed.values).boxes
-    there = np.flatnonzero(~np.isnan(boxes).any(axis=1))
-    order = there[tiled_order(boxes[there])]
+    non_empty = np.flatnonzero(~np.isnan(boxes).any(axis=1))
+    order = non_empty[tiled_order(boxes[non_empty])]
     levels = [boxes[order]]
     while len(levels[-1]) > NODE_BOXES:
         levels.append(_parents(levels[-1]))
@@ -63,7 +64,7 @@ def _parents(boxes: Boxes) -> Boxes:
 
 
 class BoxIndex(MappedIndex):
-    """A memory-mapped file from `box_file`. Implements `contract.ScalarIndex`."""
+    """A memory-mapped R-tree of the bounding boxes of a geometry field. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
@@ -89,9 +90,9 @@ class BoxIndex(MappedIndex):
 
     def _estimate(self, box: Box) -> int:
         """Estimate how many boxes intersect `box`."""
-        level = next((one for one in self._levels if len(one) >= COARSE_NODES), self._levels[-1])
-        met = int(np.count_nonzero(_intersects(level, box)))
-        return min(len(self._rows), met * -(-len(self._rows) // len(level)))
+        level = next((boxes for boxes in self._levels if len(boxes) >= COARSE_NODES), self._levels[-1])
+        intersecting_count = int(np.count_nonzero(_intersects(level, box)))
+        return min(len(self._rows), intersecting_count * -(-len(self._rows) // len(level)))
 
     def _intersecting(self, box: Box) -> Mask:
         """Return the rows whose bounding box intersects `box`."""

@@ -31,16 +31,19 @@ from elanus.text.positions import Occurrences
 from elanus.text.token_cache import chunk_rows
 
 WORDS: Final = "WORDS"
-"""The index type's name."""
+"""The type name of the text match index."""
 TERMS: Final = "terms"
 FIRST_ID: Final = 1 << 62
-"""The first id of these implicit definitions, far above the allocated ids."""
+"""The lowest id of a text match index's implicit definition, far above all allocated ids."""
 FUZZY_EFFORT: Final = 10
-"""Comparing one term with one word, relative to marking one row."""
+"""The cost of comparing one indexed term with one word of a fuzzy match, as a multiple of setting one row of a mask."""
 FUZZY_ROW_EFFORT_MAX: Final = 100
-"""Keeps a fuzzy lookup cheaper than a scan of all rows, which compares the same terms after analyzing the texts."""
+"""The highest estimated cost per row of a fuzzy lookup, as a multiple of setting one row of a mask.
+
+The cap keeps the lookup cheaper than a scan of all rows, which compares the same terms after analyzing the texts.
+"""
 SPAN_CACHE_MAX: Final = 1 << 12
-"""The size of each index's cache of term locations, since filters tend to repeat their terms."""
+"""The most terms whose locations each index caches. Filters tend to repeat their terms."""
 
 
 def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
@@ -48,35 +51,45 @@ def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
 
     A field gets none if its analyzer needs a library that is missing here; its text is analyzed at query time.
     """
-    found = []
+    definitions = []
     for field in schema.fields:
         if is_matched(field):
             with suppress(AnalyzerError):
                 identity = f"{field.field_id} {field_analyzer(field).version}".encode()
                 number = int.from_bytes(hashlib.blake2b(identity, digest_size=8).digest()) % FIRST_ID
-                found.append(IndexDefinition(FIRST_ID + number, "", field.field_id, field.name, {"index_type": WORDS}))
-    return tuple(found)
+                definitions.append(
+                    IndexDefinition(FIRST_ID + number, "", field.field_id, field.name, {"index_type": WORDS})
+                )
+    return tuple(definitions)
 
 
 def invert_texts(field: FieldSchema, column: Column) -> Occurrences:
     """Analyze a column in chunks. NULLs have no terms."""
     analyzer = field_analyzer(field)
-    count, step = len(column), chunk_rows(column)
+    count = len(column)
+    step = chunk_rows(column)
     chunks = (blank_nulls(column.slice(first, first + step)) for first in range(0, max(1, count), step))
     return Occurrences.merged([Occurrences.of(analyzer.tokens(texts)) for texts in chunks])
 
 
 def words_file(index_type: str, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-    """Build the file for a segment of a format before 4. The others get one of `inverted_index.text_format`."""
-    analyzer, count, found = field_analyzer(field), len(column), invert_texts(field, column)
-    indexed = IndexedValues(count, field.data_type, found.terms, np.arange(count), is_list=True, valid=column.valid)
+    """Build the text match index file for a segment of a format version before 4.
+
+    Later segments use `inverted_index.text_format` instead.
+    """
+    analyzer = field_analyzer(field)
+    count = len(column)
+    occurrences = invert_texts(field, column)
+    indexed = IndexedValues(
+        count, field.data_type, occurrences.terms, np.arange(count), is_list=True, valid=column.valid
+    )
     trailer = msgspec.structs.replace(trailer_of(index_type, indexed), analyzer=analyzer.version)
-    arrays = {"starts": found.starts, "texts": found.texts, "positions": found.positions}
-    return write_scalar_index({**value_arrays(TERMS, found.terms), **arrays}, trailer, indexed)
+    arrays = {"starts": occurrences.starts, "texts": occurrences.texts, "positions": occurrences.positions}
+    return write_scalar_index({**value_arrays(TERMS, occurrences.terms), **arrays}, trailer, indexed)
 
 
 class TextMatchIndex(MappedIndex):
-    """A memory-mapped file from `words_file`. Implements `contract.ScalarIndex`."""
+    """A memory-mapped index of a text field's terms, rows and positions. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
@@ -90,23 +103,25 @@ class TextMatchIndex(MappedIndex):
         """Look up a text match, unless the index was built by another analyzer version, whose terms may differ."""
         if not isinstance(leaf, MatchText) or leaf.analyzer.version != self.trailer.analyzer:
             return None
-        test, occurrences = leaf.test, self._occurrences
+        test = leaf.test
+        occurrences = self._occurrences
         spans = self._spans_of(test.terms)
-        effort = test.effort(spans)
+        work = test.effort(spans)
         if isinstance(test, FuzzyMatch):
             comparisons = FUZZY_EFFORT * len(test.words) * len(occurrences.terms)
-            effort = min(self.row_count + comparisons, FUZZY_ROW_EFFORT_MAX * self.row_count)
-        cost = MASK_COST * self.row_count + SCATTER_COST * effort
-        rows = min(effort, self.row_count)
+            work = min(self.row_count + comparisons, FUZZY_ROW_EFFORT_MAX * self.row_count)
+        cost = MASK_COST * self.row_count + SCATTER_COST * work
+        rows = min(work, self.row_count)
         return Lookup(self.index_type, cost, rows, lambda: test.passing(occurrences, spans), self.known)
 
     def _spans_of(self, terms: Sequence[str]) -> list[slice]:
-        """Return cached `Occurrences.spans`. Thread-safe: at worst a term is looked up twice."""
-        known = self._spans
-        unknown = [term for term in terms if term not in known]
-        if unknown:
-            if len(known) + len(unknown) > SPAN_CACHE_MAX:
-                known, unknown = {}, list(terms)
-                self._spans = known
-            known.update(zip(unknown, self._occurrences.spans(unknown), strict=True))
-        return [known[term] for term in terms]
+        """Return the cached range of each term's occurrences. Thread-safe: at worst a term is looked up twice."""
+        cached = self._spans
+        uncached = [term for term in terms if term not in cached]
+        if uncached:
+            if len(cached) + len(uncached) > SPAN_CACHE_MAX:
+                cached = {}
+                uncached = list(terms)
+                self._spans = cached
+            cached.update(zip(uncached, self._occurrences.spans(uncached), strict=True))
+        return [cached[term] for term in terms]

@@ -126,7 +126,7 @@ def test_redpanda_topic_is_judged_by_the_settings_that_redpanda_has() -> None:
 
 
 # --- Pulsar ---------------------------------------------------------------------------------------------------------
-STATS = b'{"cursors": {"replay": {"markDeletePosition": "9:1"}}}'
+STATS = b'{"cursors": {"replay": {"markDeletePosition": "9:1"}}, "lastConfirmedEntry": "9:5"}'
 
 
 def reply(status: int, body: bytes) -> bytes:

@@ -38,13 +38,14 @@ class Source(msgspec.Struct, frozen=True):
     """The rows of one segment that a search may return.
 
     `position` is the segment's index among the read's readers. `mask` selects the rows (None: all), `passing` is their
-    number, and `scorer` searches them.
+    number, and `scorer` searches them. If `is_estimated`, the vectors are on disk, and scores are estimated from codes.
     """
 
     position: int
     scorer: SegmentScorer
     mask: RowMask | None
     passing: int
+    is_estimated: bool = False
 
 
 class Candidates(msgspec.Struct, frozen=True):

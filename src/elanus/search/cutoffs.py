@@ -10,28 +10,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 from operator import gt, lt
 
+import msgspec
 import numpy as np
 
 from elanus.index.contract import BestRows
 
 
-class Cutoffs:
+class Cutoffs(msgspec.Struct):
     """For each query, the best k-th score that any one segment has reached so far. No worse row can be a hit."""
 
-    __slots__ = ("_k", "_larger_is_better", "_scores")
-
-    def __init__(self, k: int, larger_is_better: bool) -> None:
-        self._k = k
-        self._larger_is_better = larger_is_better
-        self._scores: Sequence[float] = ()
+    k: int
+    larger_is_better: bool
+    _scores: Sequence[float] = ()
 
     def admit(self, nearest: BestRows, may_repeat_keys: bool) -> bool:
         """Return whether one of a segment's nearest rows may be a hit. If so, tighten the cutoffs by its k-th rows."""
-        is_worse, better = (lt, max) if self._larger_is_better else (gt, min)
+        is_worse, better = (lt, max) if self.larger_is_better else (gt, min)
         cutoffs = self._scores
         if cutoffs and all(map(is_worse, nearest.scores[:, 0].tolist(), cutoffs)):
             return False
-        if not may_repeat_keys and nearest.rows.shape[1] == self._k and nearest.is_full:
+        if not may_repeat_keys and nearest.rows.shape[1] == self.k and nearest.is_full:
             last = nearest.scores[:, -1].tolist()
             self._scores = list(map(better, cutoffs, last)) if cutoffs else last
         return True

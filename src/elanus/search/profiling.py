@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from elanus.base.telemetry.profile import Span
 from elanus.expr import Filter
+from elanus.index.contract import VectorIndex
 from elanus.index.planner import EXACT
 from elanus.model.reads import VectorQuery
-from elanus.model.types import Metric
-from elanus.search.scoring import find_index
 from elanus.segment.bundle import BundleReader
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment, is_on_disk
@@ -22,18 +21,22 @@ def note_segment(span: Span | None, reader: SegmentReader) -> None:
         span.note(segment_id=name, rows=reader.row_count)
 
 
-def note_vector_search(span: Span | None, reader: SegmentReader, vector: VectorQuery) -> None:
+def note_vector_search(
+    span: Span | None, reader: SegmentReader, vector: VectorQuery, index: VectorIndex | None = None
+) -> None:
     """Record in a profile whether the vectors are on disk, and the index type or that the search is exact.
 
-    The planner may still choose a scan over the recorded index.
+    `index` defaults to the field's. The planner may still choose a scan over the recorded index.
     """
     if span is None:
         return
+    if index is None:
+        index = reader.index(vector.field_id)
     if is_on_disk(reader):
         span.note(vectors="on disk")
     if vector.params.get(EXACT):
         span.note(exact=True)
-    elif (index := find_index(reader, vector, Metric(vector.metric))) is not None:
+    elif index is not None:
         span.note(index=index.index_type)
 
 

@@ -64,15 +64,14 @@ class SegmentScorer(msgspec.Struct, frozen=True):
         return masks[mask]
 
 
-def find_index(reader: SegmentReader, vector: VectorQuery, metric: Metric) -> VectorIndex | None:
-    """Return the index for a search: an interim graph if it may use one, or else the field's built or interim index."""
-    graph = reader.graph_index(vector.field_id, metric) if vector.may_walk else None
-    return reader.index(vector.field_id) if graph is None else graph
-
-
 def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key: str) -> SegmentScorer | None:
-    """Return the segment's scorer for a search, cached under `key`, or None if all vectors are null."""
-    index = find_index(reader, vector, metric)
+    """Return the segment's scorer for a search, cached under `key`, or None if all vectors are null.
+
+    It uses an interim graph if the search may walk one, and otherwise the field's built or interim index.
+    """
+    index = reader.graph_index(vector.field_id, metric) if vector.may_walk else None
+    if index is None:
+        index = reader.index(vector.field_id)
     scorers: dict[str, SegmentScorer] = reader.prepared.get((_SCORERS, vector.field_id)) or {}
     scorer = scorers.get(key)
     if scorer is not None and scorer.is_current(index, reader.row_count):

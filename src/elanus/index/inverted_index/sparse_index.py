@@ -280,7 +280,15 @@ def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str,
     else:
         maxima = weights
     rows = rows[order]
-    sections = (ordered[first], starts, blocks, rows, weights, maxima, *_dense(starts, rows, weights, len(column)))
+    sections: tuple[np.ndarray, ...] = (
+        ordered[first],
+        starts,
+        blocks,
+        rows,
+        weights,
+        maxima,
+        *_dense(starts, rows, weights, len(column)),
+    )
     named_sections = dict(zip(_SECTIONS, sections, strict=True))
     if saturation is None:
         return named_sections

@@ -307,7 +307,7 @@ class GroupCollector:
             distinct, inverse = np.unique(locations, return_inverse=True)
         located = LocatedRows(self._readers, distinct)
         groups = located.compute(self._take_groups)
-        keys = self._take_keys(located) if self._needs_keys else None
+        keys = located.compute(_take_keys) if self._needs_keys else None
         if inverse is not None:
             groups = groups.take(inverse)
             keys = None if keys is None else keys.take(inverse)
@@ -332,10 +332,6 @@ class GroupCollector:
     def _take_groups(self, reader: SegmentReader, rows: Rows) -> Column:
         return group_values(reader, self._grouping, rows)
 
-    def _take_keys(self, located: LocatedRows) -> Column:
-        (keys,) = located.take((self._readers[0].primary_id,)).values()
-        return keys
-
     def _as_hits(self, parts: Sequence[Entries]) -> Hits:
         parts = [part for part in parts if len(part.scores)] or parts[:1]
         hits = parts[0]
@@ -346,7 +342,7 @@ class GroupCollector:
         groups = hits.groups
         if keys is None:
             located = LocatedRows(self._readers, hits.locations)
-            keys = self._take_keys(located)
+            keys = located.compute(_take_keys)
             if self._known_codes is not None:
                 groups = located.compute(self._take_groups)
         return Hits(
@@ -364,3 +360,7 @@ def _halve(entries: Entries) -> list[Entries]:
     queries = np.unique(entries.queries)
     is_later = entries.queries >= queries[len(queries) // 2]
     return [entries.take(is_later.nonzero()[0]), entries.take((~is_later).nonzero()[0])]
+
+
+def _take_keys(reader: SegmentReader, rows: Rows) -> Column:
+    return reader.field_reader(reader.primary_id).take(rows)

@@ -41,9 +41,9 @@ class GroupedSources:
         units = [
             Unit([source], has_ties=not searcher.readers[source.position].may_repeat_keys)
             for source in sources
-            if not searcher.is_estimated(source)
+            if not source.is_estimated
         ]
-        if estimated := list(filter(searcher.is_estimated, sources)):
+        if estimated := [source for source in sources if source.is_estimated]:
             units.append(Unit(estimated, has_ties=True))
         if not held:
             return (yield from self._collect_in_turns(searcher, units, read))
@@ -67,7 +67,8 @@ class GroupedSources:
             check_response_size(read, hit_count * hit_bytes)
         if len(parts) == 1:
             return parts[0]
-        return (yield merging_us(parts), partial(of_all_chunks, parts))
+        hits: Hits = yield merging_us(parts), partial(of_all_chunks, parts)
+        return hits
 
     def _new_collector(
         self, searcher: SourceSearcher, vector: VectorQuery, units: Sequence[Unit]

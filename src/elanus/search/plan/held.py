@@ -5,25 +5,24 @@ Candidates are returned in segment order, whichever segment finished first, so t
 
 from __future__ import annotations
 
+import msgspec
+
 from elanus.index.rescoring import EstimatedRows
 from elanus.search.candidates import Candidates, Source
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.sources import SourceSearcher
 
 
-class HeldCandidates:
+class HeldCandidates(msgspec.Struct):
     """The search candidates of each segment so far, by the segment's position.
 
     `exact` has those with exact scores, and `estimates` those that need rescoring. The caller keeps their number in
     `count`.
     """
 
-    __slots__ = ("count", "estimates", "exact")
-
-    def __init__(self) -> None:
-        self.exact: dict[int, Candidates] = {}
-        self.estimates: dict[int, tuple[Source, EstimatedRows]] = {}
-        self.count = 0
+    exact: dict[int, Candidates] = {}
+    estimates: dict[int, tuple[Source, EstimatedRows]] = {}
+    count: int = 0
 
     def __bool__(self) -> bool:
         return bool(self.exact or self.estimates)

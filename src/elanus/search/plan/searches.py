@@ -116,7 +116,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             request=request,
             threads=self.threads,
             count_idle_threads=self.count_idle_threads,
-            are_vectors_on_disk=self.are_vectors_on_disk,
         )
         return request
 
@@ -172,7 +171,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if scorer.lists is not None:
             mask = among_elements(reader, self.filter, scorer.lists.elements_in(mask), self.masking.cache)
         passing = scorer.planner.row_count if mask is None else mask.count
-        return Source(position, scorer, mask, passing) if passing else None
+        if not passing:
+            return None
+        is_estimated = self.are_vectors_on_disk and scorer.codes is not None
+        return Source(position, scorer, mask, passing, is_estimated)
 
     def _hold_top_k(self, source: Source, budget: LoopBudget) -> Steps[bool]:
         """Search one segment, and keep its candidates for the merge. Return False if none of them can be a hit."""
@@ -180,7 +182,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         request = searcher.request
         if self._shares is not None:
             request = yield from self._wait_for_share(self._shares, source)
-        if searcher.is_estimated(source):
+        if source.is_estimated:
             self._held.estimates[source.position] = source, (yield from searcher.estimate(source, request))
             return True
         nearest = yield from searcher.score(source, request, budget)
@@ -214,7 +216,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         request = searcher.request
         if self._shares is not None:
             request = yield from self._wait_for_share(self._shares, source)
-        if searcher.is_estimated(source):
+        if source.is_estimated:
             self._held.estimates[position] = source, (yield from searcher.estimate(source, request))
         else:
             self._held.exact[position] = yield from searcher.find_candidates(source, request, budget)
@@ -241,7 +243,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                 check_response_size(self.read, size_bytes)
         if len(parts) == 1:
             return parts[0]
-        return (yield merging_us(parts), partial(of_all_chunks, parts))
+        hits: Hits = yield merging_us(parts), partial(of_all_chunks, parts)
+        return hits
 
     def _search_and_rank(self, source: Source, queries: np.ndarray) -> Steps[Hits]:
         """Return one segment's top k hits for `queries`, after applying the boosts and the segment's function chain."""

@@ -47,17 +47,12 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     request: VectorSearch
     threads: int
     count_idle_threads: Callable[[], int] | None
-    are_vectors_on_disk: bool
     _floor: ScoreFloor | None = None
-
-    def is_estimated(self, source: Source) -> bool:
-        """Return whether the source's scores are estimated from quantized vectors, because its vectors are on disk."""
-        return self.are_vectors_on_disk and source.scorer.codes is not None
 
     def search(self, sources: Sequence[Source], queries: np.ndarray, depth: int) -> Steps[Candidates]:
         """Return the `depth` nearest rows of one source, or of several whose scores are all estimated and rescored."""
         request = self.request.for_queries(queries, depth)
-        if self.is_estimated(sources[0]):
+        if sources[0].is_estimated:
             return self._estimate_and_rescore(sources, request)
         return self.find_candidates(sources[0], request)
 
@@ -110,7 +105,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         queries = request.queries
         with stage("vector_search", k=request.k) as span:
             if span is not None:
-                note_vector_search(span, self.readers[source.position], self.vector)
+                note_vector_search(span, self.readers[source.position], self.vector, source.scorer.vector_index)
             if self.vector.is_merged:  # A scan is cheaper for many queries, and would find other rows than an index.
                 single = request.for_queries(queries[:1], request.k)
                 plan = plan_with_effort(planner, single, source.mask)
@@ -137,7 +132,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         request = apply_effort(source.scorer.planner.index, request)
         with stage("vector_search", k=request.k) as span:
             if span is not None:
-                note_vector_search(span, self.readers[source.position], self.vector)
+                note_vector_search(span, self.readers[source.position], self.vector, source.scorer.vector_index)
             plan = codes.plan(request, source.mask)
             estimates: BestRows = yield SEGMENT_US + plan.cost_us, partial(plan.run, request)
         return EstimatedRows.of(codes, estimates, request, source.mask)

@@ -229,13 +229,14 @@ def _vector_query(
     if index is None:
         raise RequestError(f"field {field.name} is not loaded, please reload the collection")
     metric = _metric(params.get("metric_type") or str(engine.get("metric_type") or ""), index.metric_type)
-    checked = validate_search(index.index_type, metric, engine)
+    index_type = index.index_type
+    checked = validate_search(index_type, metric, engine)
     # Elsewhere a search may not have both a target and parameters. Earlier releases accepted that for AUTOINDEX.
-    if index.index_type == Auto.name and engine.get(TARGET_RECALL) is None:
+    if index_type == Auto.name and engine.get(TARGET_RECALL) is None:
         checked |= validate_auto_search(index.params, field, engine)
     ignored = engine.keys() - checked.keys() - _CONTROL_KEYS - _OTHER_ENGINE_KEYS
-    entry.warn_of_ignored("search", index.index_type, sorted(ignored))
-    refusal = search_refusal(index.index_type, checked, k)
+    entry.warn_of_ignored("search", index_type, sorted(ignored))
+    refusal = search_refusal(index_type, checked, k)
     if field.data_type is DataType.ARRAY_OF_VECTOR:
         _check_vector_list(request, checked, metric)
     target = _target_recall(entry, engine, checked)

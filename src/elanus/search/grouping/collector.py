@@ -363,4 +363,4 @@ def _halve(entries: Entries) -> list[Entries]:
 
 
 def _take_keys(reader: SegmentReader, rows: Rows) -> Column:
-    return reader.field_reader(reader.primary_id).take(rows)
+    return reader.key_column.take(rows)

@@ -204,7 +204,8 @@ class PostFilter(IndexPlanner):
     def _attempt_us(self, attempt: Attempt, query_count: int) -> float:
         """Estimate an attempt's microseconds, including rescoring.
 
-        A calibrated attempt costs infinity if it fetches more than half of the rows, or more than the index can find.
+        If the attempt relies on the index's recall calibration, its cost is infinite when it fetches more than half of
+        the rows, or more rows than the index can return.
         """
         index = self.index
         vectors = self.vectors

@@ -57,9 +57,9 @@ DEPTH_FACTOR_MAX: Final = 27
 A query that needs more shows that the scores are too inaccurate, and the segment finds its top k without them.
 """
 DEPTH_MAX: Final = 50_000
-"""The largest k that rescoring requests from a segment by quantized scores, in rows.
+"""The most candidates per query that are fetched from one segment by their quantized scores, to be rescored.
 
-A query that needs more shows that the scores are too inaccurate, and the segment finds its top k without them.
+If a query needs more, those scores are too inaccurate, and the segment is searched without them.
 """
 
 

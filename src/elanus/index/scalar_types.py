@@ -89,7 +89,7 @@ class Inverted(PagedType):
         return super().build(definition, field, column)
 
     def load(self, data: memoryview) -> ScalarIndex:
-        """Open a document index or an inverted index, whichever the file holds."""
+        """Open the file as an index of whole JSON documents, or as one of scalar values, whichever it holds."""
         return DocumentIndex(data) if is_of_documents(data) else KeyedIndex(data)
 
 

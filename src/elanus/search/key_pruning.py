@@ -25,7 +25,10 @@ KEYS_PER_SEGMENT_MAX: Final = 2
 TESTS_MAX: Final = 1 << 17
 """The most pairs of a key and a segment that pruning tests. More would block the event loop."""
 _PASS_ALL: Final = (0, 1)
-"""The (offset, length) used for a Bloom filter that is not loaded: the first word, which has all bits set."""
+"""The (offset, length), in the array of all Bloom filters, that stands for a filter that is not loaded.
+
+The array's first word has all bits set, so every key passes.
+"""
 
 
 class KeyFilters:

@@ -35,9 +35,10 @@ EQUAL_SQUARE_RATIO: Final = 1.02
 SHORT_QUERY_SHARE: Final = 0.95
 """The share of the rows' common length below which an L2 query is scaled up to that length."""
 OFFSET_SHARE_MAX: Final = 0.95
-"""The largest norm of the rows' mean, as a share of the rows' length, at which short queries are scaled up.
+"""The largest ratio of the norm of the mean row to the norm of a row at which rows count as normalized.
 
-Rows with a larger mean, such as coordinates, lie far from the origin and only seem to have one length.
+Among normalized rows, an L2 query with a small norm is scaled up to their norm, which makes its PQ distances more
+accurate. Rows with a larger ratio, such as coordinates, have similar norms only because they lie far from the origin.
 """
 
 Advance: TypeAlias = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]

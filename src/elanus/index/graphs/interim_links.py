@@ -77,9 +77,9 @@ class RowIdentities(NamedTuple):
         return len(distinct(self.hashes[self.non_null]))
 
     def match(self, other: RowIdentities) -> Rows:
-        """Map each row that is the first with its vector to the first row of `other` with the same vector.
+        """Return, for each row (n,), the number of the first row in `other` that has the same vector.
 
-        Returns (n,), with -1 for nulls, for repeated vectors, and for vectors that `other` lacks.
+        The number is -1 if the row is null, repeats the vector of an earlier row, or has no match in `other`.
         """
         rows, other_rows = np.flatnonzero(self.non_null), np.flatnonzero(other.non_null)
         _, positions, other_positions = np.intersect1d(self.hashes[rows], other.hashes[other_rows], return_indices=True)

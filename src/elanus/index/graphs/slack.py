@@ -56,7 +56,10 @@ SLACK_MARGIN: Final = 1.1
 FIXED_RECALL_LOSS_MAX: Final = 0.01
 """The most recall that a walk with slack may lose against a walk with a fixed `ef`, if both reach the goal."""
 FIXED_EF_MAX: Final = 256
-"""The largest calibrated `ef` that is taken as representative. A larger one was set by a few hard sample queries."""
+"""The largest calibrated `ef` whose recall a walk with slack must nearly match.
+
+A larger `ef` is ignored, since a few hard sample queries have caused it.
+"""
 STANDARD_ERRORS: Final = 3
 """The standard errors subtracted from the sample's recall when walks with slack and with fixed `ef` are compared.
 

@@ -33,7 +33,10 @@ STEP_ROWS_PER_THREAD: Final = 2048
 ROUND_GROWTH: Final = 0.5
 """The rows that one round of a build inserts, as a share of the rows that are linked already."""
 FAR_SHARE: Final = 1 / 16
-"""The share of the rows that count as *far*: those with the largest inner products with the rows' common offset."""
+"""The share of the rows that get extra links among each other in an inner product graph whose rows are not centred.
+
+These *far* rows lie farthest from the origin in the direction of the mean row, where many queries' hits are.
+"""
 FAR_LINK_SHARE: Final = 3 / 4
 """The largest share of a far row's links that is taken from a separate graph over the far rows."""
 MERGED_ROWS: Final = 4096

@@ -296,7 +296,7 @@ def gap_of(graph: Graph, walk: Walk, key: int) -> float:
 
 
 def score_batch(graph: Graph, walk: Walk, count: int) -> None:
-    """Score the first `count` rows of `walk.batch` against the query, and replace each row number by its key.
+    """Replace each of the first `count` rows of `walk.batch` by an int64 that packs its distance and its number.
 
     Rows are read at random, so scoring mostly waits for memory. Prefetching the first cache line of every row at once
     overlaps their TLB misses, and the rest of a row is prefetched while an earlier one is scored.

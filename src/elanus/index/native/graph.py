@@ -73,9 +73,13 @@ _idle_scratch: Final[list[np.ndarray]] = []
 class Widths(NamedTuple):
     """The pool sizes and the slack of a walk.
 
-    The pool starts at `first_ef`, and the walk gives up if it needs more than `ef_max`. Under a filter, the pool must
-    reach `ef` + `ef_per_rank` (r - k) if the k-th passing row has rank r, and grows twice as fast beyond `usual_rank`.
-    With a `slack`, the pool also grows while an unvisited row is nearly as close as the k-th best.
+    The pool is the list of the best rows seen so far. It starts with `first_ef` entries, and grows for two reasons:
+
+    - A filter. If the k-th passing row has rank r in the pool, the pool needs `ef + ef_per_rank * (r - k)` entries.
+      Each rank beyond `usual_rank` counts twice.
+    - A `slack`. The pool grows while an unvisited row is at most this share farther away than the k-th best.
+
+    The walk gives up if it needs more than `ef_max` entries.
     """
 
     ef: int

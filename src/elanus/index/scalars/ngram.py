@@ -69,7 +69,7 @@ def _gram_arrays(data: npt.NDArray[np.uint8], offsets: Rows, length: int) -> dic
 
 
 def gram_lists(data: npt.NDArray[np.uint8], offsets: Rows, length: int, windows_max: int = PASS_WINDOWS_MAX) -> Groups:
-    """Return the grams, as integers, of the strings data[offsets[i]:offsets[i + 1]], and the strings of each.
+    """Return each n-gram, as an integer, with its posting list. String i is data[offsets[i]:offsets[i + 1]].
 
     Large inputs take several passes, each over one range of gram values, so that about `windows_max` grams are in
     memory at once.

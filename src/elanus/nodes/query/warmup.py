@@ -69,8 +69,9 @@ class Warmer:
     def begin(self, load: SegmentLoad) -> Outage:
         """Return the future that tells this load to stop waiting for warmup.
 
-        The loads of a collection share one, and a move has its own. With a disk cache, a failover load completes the
-        collection's future, and those of the moves of its segments.
+        A collection's loads share one future, except that a load for rebalancing (a move) has its own. If `load`
+        replaces a lost node, and a disk cache can fetch data on demand, the call completes the collection's future and
+        those of the moves of the same segments, so that searches resume at once.
         """
         collection_id = load.manifest.collection_id
         if load.is_move:
@@ -223,9 +224,9 @@ class Warmer:
         return [file for file in files.all if warmups.get(file.ref) == when]
 
     def _deferred_indexes(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> list[FileRef]:
-        """Return the index files that are opened on first use, so that a start does not read them.
+        """Return the index files whose opening is left to the first search, which keeps the node's startup short.
 
-        Once a collection is being read, a new index is opened in advance, so that no search has to wait for it.
+        A new index of a collection that is already being read is not among them, so that no search has to wait for it.
         """
         mapped = (index.file for index in entry.indexes if index.index_id not in load.in_memory)
         large = [file for file in mapped if file.size_bytes >= DEFERRED_BYTES_MIN]

@@ -123,9 +123,10 @@ class GroupFilter(NamedTuple):
 
 
 class DeeperSearch(NamedTuple):
-    """A further search of one unit of segments, for the `depth` nearest rows of `queries` that pass `groups`.
+    """A repeated search of a `Unit` (one segment, or several that are rescored together) for more candidates.
 
-    `frontiers` are the indexes of the last candidates of the earlier searches that it supersedes.
+    It finds the `depth` nearest rows of `queries`, among the rows whose group passes the filter `groups`. `frontiers`
+    are the positions, in the round's `Entries`, of the worst candidate of each search that it replaces.
     """
 
     unit: int

@@ -27,8 +27,8 @@ from elanus.search.sizing import HIT_BYTES, check_response_size, of_all_chunks
 class GroupedSources:
     """The searchable rows of each segment (`sources`) in one grouped search, by the position of the segment.
 
-    In a search within given groups (`Grouping.among`), `sources` have only the rows of those groups, and `unmasked` has
-    the rows of all groups.
+    If the search is restricted to given groups (`Grouping.among`), `sources` have only the rows of those groups, and
+    `unmasked` has all rows that pass the filter, without that restriction.
     """
 
     def __init__(self) -> None:

@@ -36,10 +36,10 @@ _NO_BUDGET: Final = LoopBudget(-1.0)
 
 
 class SourceSearcher(msgspec.Struct, kw_only=True):
-    """Searches the selected rows of each segment (its *source*) for one read.
+    """Runs the vector searches of one read, each on a `Source`: the rows of one segment that pass the filter.
 
-    `request` is the query `vector` in the form that indexes take. A step may split its search among `threads` threads;
-    `count_idle_threads` returns how many of them are free.
+    `vector` is the read's vector query, and `request` is the same query in the form that indexes take. One search may
+    be split among `threads` threads; `count_idle_threads` returns how many of them are free.
     """
 
     readers: Sequence[SegmentReader]
@@ -152,7 +152,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
 
 
 def _trim_padding(nearest: BestRows) -> BestRows:
-    """Drop the columns that hold only padding, except one, which shows that no row is left."""
+    """Cut the trailing padding (row -1) off the (queries, k) result. One padded slot stays, to mark the end."""
     rows = nearest.rows
     width = 1 + bisect_left(range(rows.shape[1]), True, key=lambda column: bool(rows[:, column].max() < 0))
     if width >= rows.shape[1]:

@@ -42,11 +42,11 @@ SEED: Final = 1234
 SHORT: Final = 1e-15
 """The norm below which a vector's angle is treated as unknown, because its square underflows in float32."""
 ANYWHERE: Final = (1e200, -1.0)
-"""The radius and cosine of a sphere that contains every vector."""
+"""The radius, and the minimum cosine between centre and vector, of a bounding sphere that contains every vector."""
 
 
 def region_of(vectors: Vectors) -> Region:
-    """Compute the bounding spheres of these vectors; the region is empty if there are none."""
+    """Compute bounding spheres that together contain all `vectors`. Without vectors, the result has no spheres."""
     count = min(SPHERES_MAX, max(1, CODE_BYTES_MAX // vectors.dimension), len(vectors))
     if not count:
         return Region()
@@ -99,7 +99,10 @@ def _means(vectors: Vectors, count: int) -> Floats:
 
 
 def _sizes(vectors: Vectors, centres: Floats) -> tuple[Doubles, Doubles, Rows]:
-    """Return the radius, minimum cosine and vector count of the sphere around each centre."""
+    """Return the radius, minimum cosine and vector count of the bounding sphere around each centre.
+
+    Each vector belongs to its nearest centre. The cosine is that of the widest angle between a centre and its vectors.
+    """
     owners = nearest_centres(vectors, centres)
     directions = normalize(centres)
     squares = np.zeros(len(centres))
@@ -123,7 +126,10 @@ def _spans(vectors: Vectors) -> Sequence[tuple[int, int]]:
 
 
 def _tolerance(dimension: int) -> float:
-    """Return the relative error bound of a dot product, more than doubled to cover both sides of a comparison."""
+    """Return a bound on the relative rounding error of a float32 dot product.
+
+    The bound is more than doubled, because both of two compared values may be in error.
+    """
     return 4 * (dimension + 4) * UNIT_ROUNDOFF
 
 
@@ -159,9 +165,10 @@ class BoundingSpheres:
         return _lengths_of(self.centres)[:, None]
 
     def scores(self, queries: Floats, metric: Metric) -> tuple[Doubles, Doubles]:
-        """Return, per segment and query, the nearest centre's approximate score, and a score that no vector can beat.
+        """Return two arrays (segments, q) that say how well each segment can score for each query.
 
-        Both arrays have shape (segments, q). The metric must be L2, IP or COSINE.
+        The first has the approximate score of the segment's nearest sphere centre. The second has a score that no
+        vector of the segment can beat. The metric must be L2, IP or COSINE.
         """
         tolerance = _tolerance(self.centres.shape[1])
         radii = self.radii[:, None]

@@ -20,15 +20,25 @@ from elanus.index.vectors import Vectors
 from elanus.model.segment import Cells, Region
 
 CELLS_MAX: Final = 1024
-"""The most cells in an ordering. It bounds the cost of partitioning, which compares each vector with every centre."""
+"""The most cells (Voronoi regions) into which the vector space is divided in order to sort vectors by proximity.
+
+Surplus cells are merged. The limit bounds the cost of assigning vectors to cells, which compares each vector with every
+cell's centre.
+"""
 LEAST_SHARE: Final = 0.25
-"""The smallest share of the vectors that a bisection leaves on either side."""
+"""The smallest share of the vectors that each side must get when a set of cluster centres is split in two."""
 POWER_ITERATIONS: Final = 8
-"""The number of power iterations that find a bisection's direction, which does not have to be optimal."""
+"""The number of power iterations that find the direction of greatest variance, along which centres are split.
+
+The direction does not have to be exact.
+"""
 
 
 def cells_of(regions: Sequence[Region], dimension: int, order_id: int) -> Cells:
-    """Divide the vector space into cells, ordered so that neighbours are adjacent, from segments' bounding spheres."""
+    """Divide the vector space into Voronoi cells around the centres of the segments' bounding spheres, `regions`.
+
+    The cells are ordered so that cells that are close in space tend to get consecutive numbers.
+    """
     centres = np.concatenate([np.empty((0, dimension), np.float32), *map(centres_of, filter(_has_balls, regions))])
     if not len(centres):
         centres = np.zeros((1, dimension), np.float32)
@@ -69,7 +79,10 @@ def _order_centres(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
 
 
 def _bisect(positions: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
-    """Split the centres by a hyperplane at the widest gap that leaves each side at least a quarter of the vectors."""
+    """Split the centres at `positions` in two, at the widest gap along their direction of greatest variance.
+
+    Centre i stands for `counts[i]` vectors. Each side gets at least a quarter of the vectors, if a gap allows that.
+    """
     weights = counts[positions] / counts[positions].sum()
     offsets = centres[positions] - weights @ centres[positions]
     direction = offsets[np.einsum("ij,ij->i", offsets, offsets).argmax()]

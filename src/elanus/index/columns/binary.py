@@ -37,7 +37,7 @@ ROW_NS: Final = 10.0
 COUNT_ROWS: Final = 1 << 14
 """The number of rows whose set bits are counted at a time."""
 MOVED_BITS: Final = np.uint8(0b00010001)
-"""The bits of each byte that a perturbed calibration query takes from another row."""
+"""The mask of the bits in each byte that are replaced by another row's, to turn a row into a calibration query."""
 
 
 @dataclass(frozen=True)
@@ -91,7 +91,10 @@ def _jaccard(counted: Floats, differing: Floats) -> Floats:
 
 
 def sample_bits(values: Bytes, metric: Metric) -> Sample:
-    """Build calibration queries: leave-one-out rows, and rows with some bits taken from other rows."""
+    """Build queries for measuring recall: stored rows, and stored rows with some bits taken from other rows.
+
+    A query that equals a stored row does not count that row as its neighbour.
+    """
     rows, partners = sample_rows(len(values))
     perturbed = values[rows] ^ ((values[rows] ^ values[partners]) & MOVED_BITS)
     column = BinaryVectors(values)

@@ -87,9 +87,9 @@ def share_of(equal_counts: npt.NDArray[Any], position_count: int) -> Floats:
 
 @dataclass(frozen=True)
 class Signatures:
-    """A column of signatures, set up for one search. Implements `whole_query_scan.ScoredVectors`.
+    """A column of MinHash signatures, set up for one search. Implements `whole_query_scan.ScoredVectors`.
 
-    If `band_count` is 0 every row is a hit; otherwise only rows that share a whole band with the query are.
+    If `band_count` is 0, any row can be a hit. Otherwise a row must equal the query in at least one whole LSH band.
     """
 
     numbers: Numbers

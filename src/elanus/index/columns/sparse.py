@@ -36,7 +36,10 @@ ROW_NS: Final = 4.0
 SCANNED_NS: Final = 10.0
 """The cost of scanning one entry, in nanoseconds per query. Measured on 100k rows of 50 entries."""
 _KEPT_ENTRIES_MAX: Final = 4096
-"""The most matching entries that a column caches from one lookup for the next."""
+"""The most matching (dimension, weight) entries for which a sparse column caches the result of its last lookup.
+
+A BM25 search makes the same lookup twice: for its statistics, and then for its scores.
+"""
 _SIEVE_BITS: Final = 1 << 16
 """The number of slots in the table that prefilters entries by the low 16 bits of their dimension."""
 
@@ -45,9 +48,9 @@ Sums = npt.NDArray[np.float64]
 
 
 class FoundEntries(NamedTuple):
-    """The column entries that match a query's dimensions, in row order.
+    """The non-zero entries of a sparse column whose dimension also occurs in a query, in row order.
 
-    Each has its row, the index of its dimension within the query, and its weight.
+    For each entry, `rows` has its row, `positions` the position of its dimension in the query, and `weights` its value.
     """
 
     rows: Rows
@@ -55,7 +58,10 @@ class FoundEntries(NamedTuple):
     weights: Floats
 
     def summed(self, products: Sums, row_count: int, rows: Rows | None) -> ScoredRows:
-        """Sum `products` per row, for the matching rows that are in `rows` (None: all)."""
+        """Return the score of each matching row in `rows` (None: all): the sum of `products` over the row's entries.
+
+        `products` has one value per entry.
+        """
         touched = np.zeros(row_count, np.bool_)
         touched[self.rows] = True
         sums = np.bincount(self.rows, products, minlength=row_count)
@@ -154,9 +160,9 @@ class SparseVectors:
 
 
 class UnreadSparseVectors(SparseVectors):
-    """A placeholder for a sparse column that is not opened, because postings answer the search.
+    """A placeholder for a sparse vector column that is not opened, because the inverted index answers the search.
 
-    It has only a length.
+    It knows only its row count.
     """
 
     def __init__(self, row_count: int) -> None:

@@ -166,7 +166,10 @@ class MultiVectors:
         return ScoredRows(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
 
     def _pairs(self, prepared: Floats, metric: Metric, members: Rows | slice) -> Floats:
-        """Return the scores (m, query vectors) of the stored vectors `members` with the query's vectors, `prepared`."""
+        """Return the score of every pair of a stored vector and a query vector, with shape (members, query vectors).
+
+        `members` selects the stored vectors, and `prepared` holds the vectors of one query.
+        """
         match metric:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:
                 return np.asarray(self._units[members] @ normalize(prepared).T)
@@ -198,7 +201,7 @@ def pack_vector_array_queries(queries: Sequence[bytes], vector_type: DataType = 
 
 
 def _dimensions(stored: Stored) -> Stored:
-    """Return one number per dimension: unpack bits, and decode bfloat16."""
+    """Return stored vector data as one number per dimension, by unpacking bits or decoding bfloat16 where needed."""
     if stored.dtype == np.uint8:
         return np.unpackbits(stored)
     return as_float32(stored[None])[0] if stored.dtype == np.uint16 else stored

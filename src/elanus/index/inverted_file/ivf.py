@@ -54,7 +54,10 @@ NPROBE_DEFAULT: Final = 8
 NPROBE_MARGIN: Final = 1.3
 """The safety factor on the calibrated nprobe and candidate count. With few lists, one list more or less matters."""
 ROWS_READ_PER_RANK: Final = 8
-"""The fewest rows that an IVF search scans for each row requested. It matters for a k far beyond the calibration."""
+"""The fewest rows that an IVF search scans, as a multiple of k.
+
+This minimum raises nprobe when k is far larger than any k that the build calibrated.
+"""
 TRAIN_SEED: Final = 1234
 TRAINED_ROWS: Final = 1 << 16
 """The size of an IVF build's training sample, in rows, unless the number of centroids calls for more."""
@@ -192,7 +195,10 @@ class IvfType(Declaration):
 
 
 def _probes_needed(index: FaissIndex, sample: Sample) -> Rows:
-    """Return the lowest nprobe (q, largest rank) at which each sample query scans the list of each true neighbour."""
+    """Return, for each sample query and each of its true neighbours, the lowest nprobe that scans the neighbour's list.
+
+    The shape is (queries, neighbours), for the largest k in `sample.truths`.
+    """
     faiss = library()
     lists = faiss.extract_index_ivf(index)
     queries = sample.queries
@@ -218,9 +224,10 @@ class Probes(NamedTuple):
     row_count: int
 
     def needed(self, k: int, rank: int, params: SearchParams) -> int:
-        """Return the nprobe that finds the `rank` nearest rows, by the calibration.
+        """Return the nprobe that finds the `rank` nearest rows, according to the index's recall calibration.
 
-        If the user's `params` set a larger nprobe for the top k, it is scaled up from k to `rank` and used instead.
+        `params` belong to a top-k search. If they set an nprobe above the calibrated one for k, the result is raised in
+        the same proportion.
         """
         needed = self._of(rank)
         requested = params.get("nprobe", 1)

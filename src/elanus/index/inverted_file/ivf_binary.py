@@ -40,9 +40,10 @@ PLAIN_FACTOR: Final = 10.0
 """How many times slower a search is without its numba kernel."""
 
 COMPILED_BYTES_MIN: Final = 512 * KIB
-"""The size of the indexed vectors, in bytes, from which a search requests the numba kernel.
+"""The smallest size of the indexed vectors, in bytes, for which a search starts compiling the numba kernel.
 
-A smaller index does not justify numba's memory: see `Kernel.now`.
+A smaller index does not justify the memory that numba takes, so it uses the kernel only if that is compiled already
+(`Kernel.now`).
 """
 
 
@@ -61,7 +62,10 @@ class BinaryLists:
         return len(self._lists.centroids)
 
     def search(self, queries: Bytes, k: int, nprobe: int, metric: Metric, keep: np.ndarray | None) -> BestRows:
-        """Return the top k rows within `keep` from the nearest lists, for each query (q, width)."""
+        """Return each query's top k rows from its `nprobe` nearest lists, among the rows in the mask `keep`.
+
+        A `keep` of None allows all rows. `queries` has shape (q, dim / 8).
+        """
         passing = np.empty(0, np.uint8) if keep is None else keep.view(np.uint8)
         options = BitSearchOptions(min(k, len(self._lists.rows)), nprobe, metric is Metric.JACCARD, passing)
         result = empty_best_rows(len(queries), k, metric)

@@ -71,11 +71,14 @@ class IvfFlat(PlainListsType):
     data_types = FLOAT_TYPES | LIST_TYPES
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve with the scalar quantizer that matches the field's storage type."""
+        """Resolve the definition so that the lists store vectors in the field's own precision, such as float16."""
         return with_native_quantizer(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Return whether the lists hold a type narrower than float32, which only approximates normalized vectors."""
+        """Return whether the lists store a type smaller than float32, such as float16.
+
+        Such lists count as quantized, because vectors that were normalized for COSINE are rounded to fit the type.
+        """
         return "code" in params
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
@@ -116,7 +119,7 @@ class IvfSq8(PlainListsType):
 PART_NS: Final = 2.5
 """The cost of scanning one subvector of a PQ code, in nanoseconds."""
 LIST_SHARE_NS: Final = 2.0
-"""One scanned row's share of the work that IVF_PQ does for each list, in nanoseconds."""
+"""IVF_PQ's setup cost for scanning a list, averaged over the rows of the list, in nanoseconds per row."""
 
 
 class IvfPq(PlainListsType):

@@ -35,7 +35,7 @@ def zero_nans(estimates: BestRows) -> BestRows:
 
 
 class ListIndex(VectorIndex, Protocol):
-    """An index of inverted lists. `parameters` is a faiss object."""
+    """The interface of an IVF index that its planner uses. `parameters` is faiss's search parameter object."""
 
     def prepare_parameters(self, params: SearchParams, mask: RowMask | None = None) -> Any: ...
 
@@ -65,11 +65,17 @@ class CodedVectors(Vectors):
         return self.index.cost_us(1, _ALL_LISTS) + as_planning(self.index).fetch_us(1, _ALL_LISTS, 1)
 
     def scan_us(self, mask: RowMask | None) -> float:
-        """Estimate the microseconds for one query to scan all lists or read the passing rows, whichever is cheaper."""
+        """Estimate the microseconds of one query in `scan`.
+
+        That method scans all IVF lists or reads the raw vectors of the rows in `mask`, whichever is cheaper.
+        """
         return min(self._lists_us(), self._rows_us(len(self) if mask is None else mask.count))
 
     def scan(self, queries: Floats, k: int, mask: RowMask | None) -> BestRows:
-        """Return the top k of all passing rows: by their codes, or by their vectors if they are few."""
+        """Return the top k of the rows in `mask` (None: all), comparing the queries with every one of them.
+
+        The scores come from the quantized codes, or from the raw vectors if so few rows pass that this is cheaper.
+        """
         if mask is None or self._lists_us() < self._rows_us(mask.count):
             return self.index.search(queries, k, mask, _ALL_LISTS)
         self.stored.prefetch(mask.rows)
@@ -137,7 +143,7 @@ class ListPlanner(PostFilter):
 
 
 class _ListEstimatePlanner(ListPlanner):
-    """Returns approximate scores from the lists' codes, without rescoring."""
+    """A planner whose searches return approximate scores from an IVF index's quantized codes, without rescoring."""
 
     vectors: CodedVectors
 

@@ -27,9 +27,9 @@ _HEADER: Final = struct.Struct("<4sQQ4sQ")
 """The header of faiss's lists: `ilar`, the list count, the code size, `full` or `sprs`, and the size table's length."""
 _ID_BYTES: Final = 8
 _HEADERS_BYTES: Final = 4 * KIB
-"""The allowance, in bytes, for faiss's small headers before the lists."""
+"""An upper bound on the bytes of the small headers that precede the inverted lists in a faiss IVF file."""
 _QUANTIZER_VECTORS: Final = 2
-"""The size of SQ8's value ranges, which precede the lists, in vectors."""
+"""The number of float32 vectors that hold SQ8's value range of each dimension, before the lists in a faiss file."""
 
 
 class UnverifiedLists:
@@ -86,7 +86,10 @@ class UnverifiedLists:
 
 
 def _bounds(data: memoryview, position: int, row_count: int, verify: Verify) -> Rows | None:
-    """Return the offsets of the lists whose header is at `position`, or None if they do not hold all rows."""
+    """Return the byte offsets (lists + 1,) of the inverted lists, given the offset of their header, `position`.
+
+    Return None if the header is invalid, or if the lists do not hold exactly `row_count` rows within `data`.
+    """
     _, list_count, code_bytes, kind, count = _HEADER.unpack_from(data, position)
     start = position + _HEADER.size + 8 * count
     if ((kind, count) != (b"full", list_count) and kind != b"sprs") or start > len(data):

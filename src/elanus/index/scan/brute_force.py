@@ -110,11 +110,14 @@ ROW_BLOCK: Final = 8192
 QUERY_BLOCK_MAX: Final = 256
 """The most queries in one matrix product."""
 CANDIDATES_MAX: Final = 4 << 20
-"""The most hits (queries times k) that one block of queries collects."""
+"""The most hits (queries times k) that one matrix scan collects. A larger batch of queries is split."""
 GROUP_ROWS_MAX: Final = 64
-"""The most rows in one of the groups whose maxima bound the k-th best score."""
+"""The most rows per group when a scan splits rows into groups to get a cheap bound on the k-th best score.
+
+The k-th best of the groups' best scores is such a bound.
+"""
 PACKED_ROWS_MIN: Final = 256
-"""The fewest rows that are sorted by one integer that packs score and row, instead of by two keys."""
+"""The fewest rows for which sorting packs each score and row number into one integer, instead of using `lexsort`."""
 
 # The cost model, measured on 60k x 384 on one core, beyond its caches.
 CALL_US: Final = 15.0
@@ -135,12 +138,12 @@ SCORED_ROW_NS: Final = 40.0
 UNIT_ROUNDOFF: Final = 2.0**-24
 """The largest relative rounding error of one float32 operation."""
 TIED_FACTOR: Final = 4
-"""The candidates per query in one block, as a multiple of k, above which a partial scan tightens its score bound.
+"""The candidates per query, as a multiple of k, above which one thread of a split scan tightens its score bound.
 
-The tighter bound comes from a sample of all parts' rows.
+The candidates are counted per block of rows. The tighter bound comes from a sample of the rows of all threads.
 """
 WORST: Final = np.float32(-np.inf)
-"""The selection key of a row that must not be a hit. Larger keys are better."""
+"""The ranking value of a row that must not be a hit. Scans rank rows by values in which larger is better."""
 
 
 @dataclass(frozen=True)
@@ -274,9 +277,9 @@ def _sort_scored(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows
 
 
 def _order(badness: Floats, rows: Rows) -> Rows:
-    """Argsort distinct rows by `badness` (float32, NaN last), then by row.
+    """Return the indices that sort distinct `rows` by `badness` (float32, NaN last), and ties by row number.
 
-    Large inputs are sorted by one integer that packs both, which is several times as fast.
+    Large inputs are sorted by one integer that packs both values, which is several times as fast.
     """
     if len(rows) < PACKED_ROWS_MIN:
         return np.lexsort((rows, badness))
@@ -426,7 +429,7 @@ def _rows_near(task: _Task, position: int) -> Rows:
 
 
 def _scale(task: _Task, query: Floats, bound: float) -> float:
-    """Return the magnitude to which the rounding error of a query's scores near `bound` is proportional."""
+    """Return the factor that turns a relative rounding error into an absolute one, for scores near `bound`."""
     if task.metric is Metric.COSINE:
         return 1.0
     if task.metric is Metric.L2:
@@ -446,7 +449,11 @@ def _search_matrix(task: _Task) -> BestRows:
 
 
 def _search_block(task: _Task, start: int, stop: int) -> BestRows:
-    """Search the queries [start, stop): collect candidates block by block, then score the survivors once."""
+    """Return the exact top k of the queries [start, stop).
+
+    A matrix product over each block of rows selects candidates. Those that may still be in the top k after the last
+    block are then scored exactly.
+    """
     queries = task.queries[start:stop]
     transposed = np.ascontiguousarray(queries.T)
     largest_square = task.largest_square
@@ -480,10 +487,11 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
 
 
 def _sample_bound(task: _Task, transposed: Floats, tolerance: Floats) -> Floats:
-    """Return a lower bound (q,) on each query's k-th best key over all parts of a split scan, from a sample of rows.
+    """Return a lower bound (q,) on each query's k-th best ranking value (see `_key_blocks`), from a sample of rows.
 
-    `transposed` (dim, q) holds the queries. A part's own bound excludes nothing if its rows are copies of one vector,
-    or if fewer than k of them pass.
+    The scan is split among threads, and the sample covers the rows of all of them. The bound that one thread derives
+    from its own rows excludes nothing if those rows are copies of one vector, or if fewer than k of them pass.
+    `transposed` (dim, q) holds the queries.
     """
     rows = task.all_rows
     if rows is None:
@@ -494,9 +502,10 @@ def _sample_bound(task: _Task, transposed: Floats, tolerance: Floats) -> Floats:
 
 
 def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Iterator[tuple[Rows, Floats]]:
-    """Yield the row numbers of each block that has passing rows, and their keys (rows, q): larger is better.
+    """Yield the row numbers and the ranking values (rows, q) of each block of rows in which some row passes the mask.
 
-    `transposed` (dim, q) holds the queries. Rows that fail the mask get the key -inf.
+    A ranking value (key) orders the rows as their score for the query does, except that larger is always better. Rows
+    that fail the mask get -inf. `transposed` (dim, q) holds the queries.
     """
     vectors = task.vectors
     span = task.part.slice_of(task.row_count)
@@ -520,7 +529,10 @@ def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Itera
 
 
 def _tolerance(task: _Task, queries: Floats, largest_square: float) -> Floats:
-    """Return, per query, the largest gap between two rows' keys that rounding could reverse; inf if unknown."""
+    """Return, per query, how far apart two rows' ranking values (see `_key_blocks`) can be if rounding swapped them.
+
+    The result is inf if no bound is known.
+    """
     lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
     largest = np.sqrt(largest_square)
     match task.metric:
@@ -537,7 +549,10 @@ def _tolerance(task: _Task, queries: Floats, largest_square: float) -> Floats:
 
 
 def _group_rows(row_count: int, k: int) -> int:
-    """Return the number of rows per group: a power of two that gives at least 2 k groups, if possible."""
+    """Return the size of the groups into which `_maxima` splits `row_count` rows.
+
+    The size is a power of two that gives at least 2 * k groups, or 1 if there are too few rows for that.
+    """
     size = GROUP_ROWS_MAX
     while size > 1 and row_count // size < 2 * k:
         size //= 2
@@ -545,7 +560,10 @@ def _group_rows(row_count: int, k: int) -> int:
 
 
 def _maxima(keys: Floats, k: int) -> Floats:
-    """Split the rows of `keys` (rows, q) into equal groups, and return their maxima (groups, q), ignoring leftovers."""
+    """Split the rows of `keys` (rows, q) into equal groups, and return each group's maximum per query, (groups, q).
+
+    Rows that are left over by the division are ignored.
+    """
     size = _group_rows(len(keys), k)
     groups = len(keys) // size
     if size == 1:
@@ -554,7 +572,10 @@ def _maxima(keys: Floats, k: int) -> Floats:
 
 
 def _best_maxima(best: Floats | None, maxima: Floats, k: int) -> Floats:
-    """Return up to k largest values of both arrays along the first axis, unordered."""
+    """Return, for each query, the k largest values in `best` and `maxima` together, unordered; all if there are fewer.
+
+    Both arrays have shape (any, q). `best` may be None.
+    """
     merged = maxima if best is None else np.concatenate([best, maxima])
     if len(merged) <= k:
         return merged
@@ -562,7 +583,7 @@ def _best_maxima(best: Floats | None, maxima: Floats, k: int) -> Floats:
 
 
 def _bound(keys: Floats, k: int) -> Floats:
-    """Return a lower bound (q,) on the k-th best key in each column of `keys` (rows, q)."""
+    """Return a lower bound (q,) on each query's k-th largest value in `keys` (rows, q)."""
     maxima = _maxima(keys, k)
     if len(maxima) < k:
         return np.full(keys.shape[1], WORST)

@@ -26,9 +26,9 @@ from elanus.model.types import Metric
 T = TypeVar("T")
 
 LONG_BYTES: Final = 16 * MIB
-"""The size of the vectors, in bytes, from which an index build takes seconds.
+"""The total size of the vectors, in bytes, at which an index build starts to take seconds.
 
-Such a build runs in steps, and chooses its threads and priority again for each.
+A build of at least this size runs in steps, and chooses its thread count and priority again for each step.
 """
 
 

@@ -39,7 +39,7 @@ Measured on embeddings of 384 and 768 dimensions.
 CODE_BYTES_MAX: Final = 16 * MIB
 """The size of a growing column's SQ8 codes, in bytes, above which it switches to two-bit codes."""
 INLINE_FLOATS_MAX: Final = BLOCK_FLOATS
-"""The most values that a search encodes on the event loop."""
+"""The most floats (new rows times dimension) that a search may quantize to SQ8 on the event loop."""
 RANGE_MARGIN: Final = 1.2
 """The value range that SQ8 codes cover, as a multiple of the range of the rows that were encoded first.
 
@@ -48,7 +48,7 @@ If a later row falls outside it, all rows are encoded again.
 RESCORED_SHARE_MAX: Final = 0.03
 """The largest share of the rows that a scan of SQ8 codes may have to rescore. Beyond it the codes are too coarse."""
 RESCORED_ROWS_MIN: Final = 250
-"""The number of rows that a scan of SQ8 codes may always rescore without the codes counting as too coarse."""
+"""The number of rescored rows per query up to which SQ8 codes count as accurate enough, however small the column."""
 PROBE_COUNT: Final = 5
 """The number of stored rows that serve as queries to test whether SQ8 codes are too coarse."""
 PROBED_RANK: Final = 10
@@ -74,10 +74,11 @@ def has_outgrown_codes(vectors: Vectors) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class GrowingCodes:
-    """The SQ8 codes of a growing column's first `row_count` rows, whose values are within `reach` of `middle`.
+    """The SQ8 codes of the first `row_count` vectors of a growing segment.
 
-    `buffer` (capacity, dim) is shared with the objects that `extended` returns. Threads that race write the same bytes
-    to it.
+    The codes cover the values from `middle - reach` to `middle + reach`. `buffer` (capacity, dim) holds them, and is
+    shared with the objects that `extended` returns. Threads that extend the codes concurrently write the same bytes to
+    it.
     """
 
     metric: Metric
@@ -182,7 +183,10 @@ def prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Flo
 
 
 class CodeScan(KernelSearchable, PlanningIndex):
-    """An interim index that presents a growing column's SQ8 codes to the graph kernel, as a graph without links."""
+    """An interim index that scans a growing column's SQ8 codes.
+
+    It presents the codes as a graph without links, so that Elanus's compiled graph search code can run the scan.
+    """
 
     index_type = "INTERIM"
     kernel_graph: KernelGraph

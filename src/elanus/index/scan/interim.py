@@ -26,28 +26,37 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 EXACT_US_MIN: Final = 400.0
-"""The estimated cost of a scan, in microseconds, from which a column gets two-bit interim codes.
+"""The smallest estimated cost of a brute-force query, in microseconds, for which a column gets an interim index.
 
-It corresponds to about 5000 rows of 384 dimensions.
+That index consists of two-bit codes. The cost corresponds to about 5000 rows of 384 dimensions.
 """
 TAIL_US_MIN: Final = 250.0
-"""The cost of scanning the rows that have no interim codes yet, in microseconds, from which they are encoded."""
-TAIL_SHARE_MIN: Final = 0.05
-"""The fewest new rows for which interim codes are extended, as a share of the encoded rows. Extending copies them."""
-UNLIKE_SHARE_MIN: Final = 0.5
-"""The fewest new rows for which interim codes that cannot be extended are rebuilt, as a share of the encoded rows.
+"""The smallest cost per query, in microseconds, of scanning a column's new rows for which they are encoded.
 
-Codes cannot be extended if later rows differ too much from the first.
+New rows are those that the interim index's two-bit codes do not cover yet.
+"""
+TAIL_SHARE_MIN: Final = 0.05
+"""The smallest ratio of new rows to encoded rows at which an interim index encodes the new rows.
+
+Adding rows copies all existing codes, so it should not happen often.
+"""
+UNLIKE_SHARE_MIN: Final = 0.5
+"""The smallest ratio of new rows to encoded rows at which an interim index that cannot be extended is rebuilt.
+
+An interim index cannot be extended if the new rows differ too much from those that set its quantization ranges.
 """
 SAMPLED_FACTOR: Final = 2
-"""The growth of the row count after which interim codes are rebuilt, so that they track the data distribution."""
+"""The factor by which a column must grow before its interim index is rebuilt with new quantization ranges.
+
+Rebuilding keeps the ranges in line with the distribution of the data.
+"""
 
 
 def build_head(vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> TwoBitCodes | None:
-    """Return two-bit interim codes (a head) for all `vectors`, or None if they would not speed up searches.
+    """Return two-bit codes of all `vectors` for an interim index, or None if they would not speed up searches.
 
-    `before` is the current head, if any, which is extended where possible. If extending it fails, it is returned with
-    `takes_more` false.
+    `before` holds the current codes, if any, which are extended to the new rows where possible. If extending them
+    fails, they are returned with `takes_more` false, and cover only the rows that they had.
     """
     if not can_be_coarse(vectors, metric):
         return None
@@ -61,7 +70,7 @@ def build_head(vectors: Vectors, metric: Metric, before: TwoBitCodes | None = No
 
 
 def _follows_data(head: TwoBitCodes, row_count: int) -> bool:
-    """Return whether the head's quantization ranges may still be used for `row_count` rows."""
+    """Return whether the codes `head` may keep their quantization ranges once the column has `row_count` rows."""
     return head.takes_more and row_count < SAMPLED_FACTOR * head.sampled_count
 
 
@@ -70,7 +79,10 @@ def _is_cheaper_than_scan(head: TwoBitCodes, vectors: Vectors) -> bool:
 
 
 def build_codes(vectors: Vectors, metric: Metric) -> TwoBitCodes | None:
-    """Build codes for searching rows whose vectors are not resident; None if the codes cannot separate rows."""
+    """Build two-bit codes with which to search `vectors` while the vectors themselves are not in memory.
+
+    Return None if such codes do not suit the vectors or the metric, or are too inaccurate to rule out most rows.
+    """
     if metric.extension is not None or not can_be_coarse(vectors, metric):
         return None
     head = TwoBitCodes(vectors, metric)
@@ -78,9 +90,9 @@ def build_codes(vectors: Vectors, metric: Metric) -> TwoBitCodes | None:
 
 
 def is_worth_a_head(vectors: Vectors, head: TwoBitCodes | None, metric: Metric) -> bool:
-    """Return whether it pays to build two-bit interim codes for all `vectors`, in place of the current `head`.
+    """Return whether it pays to build two-bit codes of all `vectors` for an interim index.
 
-    Plug-in metrics get no codes.
+    `head` holds the current codes, if any. Plug-in metrics get no codes.
     """
     if metric.extension is not None:
         return False

@@ -41,18 +41,21 @@ SCALAR_CODE: Final = ChoiceParameter(
 REFINE: Final = FlagParameter("refine", False)
 REFINE_K: Final = NumberParameter("refine_k", 1.0, FLOAT32_MAX, 1.0)
 PQ_NITER: Final = 12
-"""The number of k-means iterations that train each PQ subspace. More change recall by less than the noise."""
+"""The number of k-means iterations that train each PQ subspace. Further iterations do not measurably change recall."""
 
 
 def refine_type(*others: str) -> ChoiceParameter:
-    """Declare `refine_type` for an index type that accepts `others` in addition to the common values."""
+    """Declare the build parameter `refine_type`, which accepts `others` besides the values that every type accepts."""
     choices = (*others, "SQ6", "SQ8", "FP16", "BF16", "FP32", "FLAT")
     listed = ", ".join(choice.lower() for choice in choices)
     return ChoiceParameter("refine_type", choices, None, f"invalid refine type : {{}}, optional types are [{listed}]")
 
 
 def with_native_quantizer(resolved: ResolvedIndex, field: FieldSchema) -> ResolvedIndex:
-    """Add the parameter `code`: the scalar quantizer that stores the field's type losslessly, unless it is float32."""
+    """Return `resolved` with the parameter `code` set to the scalar quantizer that stores the field's type losslessly.
+
+    A float32 field needs no quantizer, so `resolved` is returned unchanged.
+    """
     code = _native_code(field.data_type, resolved.metric)
     if code is None:
         return resolved
@@ -60,7 +63,10 @@ def with_native_quantizer(resolved: ResolvedIndex, field: FieldSchema) -> Resolv
 
 
 def _native_code(data_type: DataType, metric: Metric | None) -> str | None:
-    """Choose the lossless quantizer. COSINE normalizes the vectors first, so int8 needs float16 there."""
+    """Return the name of the scalar quantizer that stores `data_type` losslessly, or None for float32.
+
+    COSINE normalizes the vectors first, so with that metric int8 vectors are stored as float16.
+    """
     match data_type:
         case DataType.FLOAT16_VECTOR:
             return "FP16"
@@ -88,8 +94,8 @@ def scalar_codes(values: Floats, metric: int, code: str) -> Any:
 def candidate_count(k: int, params: SearchParams, built: Mapping[str, Setting]) -> int:
     """Return the number of candidates that a top-k search of a quantized index rescores.
 
-    It is the largest of k, the planner's count, `reorder_k`, and `refine_k` * k. `refine_k` counts only if the build
-    parameters, `built`, have `refine`.
+    It is the largest of k, the calibrated `params[CANDIDATES]`, `reorder_k`, and `refine_k` * k. `refine_k` counts only
+    if the build parameters, `built`, enable `refine`.
     """
     planned = params.get(CANDIDATES, 0)
     reorder = params.get("reorder_k", 0)
@@ -123,7 +129,10 @@ def code_bits(requested: Setting, row_count: int) -> int:
 
 
 def training_rows(values: Floats, least: int) -> Floats:
-    """Return at least `least` training rows. Too few rows are repeated with shrinking norms, to keep them distinct."""
+    """Return `values`, extended to at least `least` rows for training a quantizer.
+
+    If there are too few rows, they are repeated and scaled by decreasing factors, which keeps the copies distinct.
+    """
     if len(values) >= least:
         return values
     if not len(values):

@@ -31,7 +31,7 @@ from elanus.index.vectors import FETCHED_BYTE_US, SAFE_SQUARE_MAX, SAFE_SQUARE_M
 from elanus.model.types import Metric
 
 BOUNDARY: Final = 0.9816
-"""The distance of the outer thresholds from the mean, in standard deviations."""
+"""The distance from a dimension's mean to its lowest and highest quantization threshold, in standard deviations."""
 RANGES: Final = 4
 """The number of value ranges that two bits distinguish in each dimension."""
 DIMENSION_MIN: Final = 32
@@ -51,13 +51,13 @@ CALL_US: Final = 100.0
 DECODED_BYTE_US: Final = 0.0002
 """The cost of copying one byte of stored codes to the heap, in microseconds."""
 CANDIDATES_MIN: Final = 100
-"""The lowest cap on the number of candidates that a query may rescore, however small the column is."""
+"""The number of candidates that a query may always rescore, even if that exceeds `CANDIDATES_SHARE_MAX` of the rows."""
 CANDIDATES_ROOT: Final = 0.6
-"""The number of candidates that a query's first scan fetches, as a multiple of sqrt(k * rows).
+"""The number of candidates that a query's first scan of two-bit codes fetches, as a multiple of sqrt(k * rows).
 
-The scan fetches more if a calibration query needed more. A query that needs still more scans the codes again, at the
-same cost. That happens to one query in several hundred (15k to 150k x 384, k from 1 to 100). Fetching 1000 takes 25%
-longer than fetching 250 (60k x 384).
+The first scan fetches more if a query needed more during calibration. A query for which the candidates are too few pays
+for a second scan of all codes. That happens to one query in several hundred (15k to 150k x 384, k from 1 to 100).
+Fetching 1000 candidates takes 25% longer than fetching 250 (60k x 384).
 """
 CANDIDATES_STEP: Final = 4
 """The factor by which a query's candidate count grows when its last candidate may still be in the top k."""
@@ -70,17 +70,25 @@ TRIAL_K: Final = 50
 TYPICAL_K: Final = 10
 """The k that cost estimates assume when they decide whether two-bit codes pay."""
 OUT_OF_DISTRIBUTION_RECALL: Final = 0.9
-"""The share of out-of-distribution queries' true neighbours that the calibrated error margin must cover."""
+"""The share of the true neighbours of out-of-distribution calibration queries that must become candidates.
+
+Calibration widens the error margin of two-bit scores until it includes this share.
+"""
 SLACK_FACTOR: Final = 1.5
-"""The error margin of two-bit scores, as a multiple of the largest lag of a true neighbour in calibration."""
+"""The safety factor on the error margin of two-bit scores.
+
+The margin is this factor times the largest gap, seen in calibration, by which a true neighbour's two-bit score was
+worse than the k-th best two-bit score.
+"""
 LENGTH_MIN: Final = 1e-30
-"""The smallest query length by which calibration divides, to avoid a division by zero."""
+"""The smallest query norm by which calibration divides score errors, to avoid a division by zero."""
 
 
 class Ranges(NamedTuple):
-    """Per-dimension quantization: the mean, the thresholds (3, dim) and each range's value (4, dim).
+    """The parameters of a two-bit quantizer, which divides each dimension into four value ranges.
 
-    `typical_length` is the median distance of a vector from the mean.
+    `mean` (dim,) is the mean vector, `borders` (3, dim) are the thresholds between the ranges, and `levels` (4, dim)
+    are the values that the ranges decode to. `typical_length` is the median distance of a vector from the mean.
     """
 
     mean: Floats
@@ -93,10 +101,10 @@ class TwoBitCodes:
     """Two-bit codes of some vectors, for a built-in metric. They hold no reference to the vectors."""
 
     def __init__(self, vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> None:
-        """Encode and calibrate, in about 2 µs per 384-dimensional row on one core. Requires `can_be_coarse`.
+        """Encode `vectors` and measure the codes' error, in about 2 µs per 384-dimensional row on one core.
 
-        If `vectors` are later rows of a column that has the codes `before`, its quantization ranges are reused.
-        Otherwise the ranges come from a sample.
+        `can_be_coarse` must be true of the vectors. If they are new rows of a column whose earlier rows have the codes
+        `before`, the quantization ranges of `before` are reused. Otherwise the ranges come from a sample of `vectors`.
         """
         self.metric = metric
         self.row_count = len(vectors)
@@ -113,7 +121,7 @@ class TwoBitCodes:
         self.size_bytes = codes.size
         self._scan = _fast_scan(self._ranges.levels, codes, metric)
         self._margin = 0.0
-        """How much worse than the k-th best a candidate's estimate may be, per unit of the query's length."""
+        """How much worse than the k-th best a candidate's two-bit score may be, divided by `_length(query)`."""
         self._candidates_for_one = math.inf
         """The typical number of candidates to rescore for each requested hit."""
         self._first_by_root = CANDIDATES_ROOT * math.sqrt(self.row_count)
@@ -121,9 +129,10 @@ class TwoBitCodes:
         self._calibrate(vectors, sample)
 
     def extended(self, vectors: Vectors) -> TwoBitCodes | None:
-        """Return codes extended to all of `vectors`, or None if they cannot separate the new rows.
+        """Return codes extended to all of `vectors`, or None if they would be too inaccurate for the new rows.
 
-        Only the new rows are read: they use the existing ranges and are calibrated separately.
+        Only the new rows are read. They are encoded with the existing quantization ranges, and their error is measured
+        separately.
         """
         new_vectors = Vectors(vectors.values[self.row_count :], vectors.squares[self.row_count :])
         new_codes = TwoBitCodes(new_vectors, self.metric, self)
@@ -147,9 +156,9 @@ class TwoBitCodes:
         return codes
 
     def candidates(self, query: Floats, k: int) -> Rows | None:
-        """Return candidates (1, m) that include nearly all of the top k of one query (1, dim), or None if too many.
+        """Return candidate rows (1, m) that include nearly all of the top k of one query (1, dim).
 
-        `k` must not exceed the row count.
+        Return None if the codes leave too many candidates to be worth rescoring. `k` must not exceed the row count.
         """
         if math.isinf(self._margin):
             return None
@@ -167,7 +176,7 @@ class TwoBitCodes:
             needed = min(limit, CANDIDATES_STEP * needed)
 
     def cost_us(self, vectors: Vectors, k: int) -> float:
-        """Estimate the microseconds of one query on one core; infinite if the codes cannot separate rows."""
+        """Estimate the microseconds of one query on one core; infinite if the codes leave too many rows to rescore."""
         count = max(k * self._candidates_for_one, k)
         if count >= self._limit(k):
             return math.inf
@@ -202,9 +211,10 @@ class TwoBitCodes:
         return np.pad(values, ((0, 0), (0, padding))) if padding else values
 
     def _search(self, queries: Floats, count: int) -> BestRows:
-        """Return the estimated keys (smaller is better) and the rows of each query's `count` best codes.
+        """Return each query's `count` best rows by their two-bit codes, with approximate scores.
 
-        If all codes are equal, keys may be infinite and rows -1.
+        Similarities are negated, so that smaller is always better. If all codes are equal, scores may be infinite and
+        rows -1.
         """
         scores, rows = self._scanner().search(queries, count)
         keys = -scores if self.metric.larger_is_better else scores
@@ -212,13 +222,16 @@ class TwoBitCodes:
         return BestRows(keys, rows)
 
     def _length(self, query: Floats) -> float:
-        """Return the magnitude that a query's estimation errors are proportional to."""
+        """Return the norm to which the errors of `query`'s two-bit scores are proportional.
+
+        For L2, it is the query's distance from the mean vector, but at least the rows' median distance from that mean.
+        """
         if self.metric is Metric.L2:
             return max(float(np.linalg.norm(query - self._ranges.mean)), self._ranges.typical_length)
         return float(np.linalg.norm(query))
 
     def _calibrate(self, vectors: Vectors, sample: Floats) -> None:
-        """Measure the error margin of the estimates, and how many candidates per requested hit lie within it."""
+        """Measure the error margin of two-bit scores, and how many rows per requested hit a search must rescore."""
         k = min(TRIAL_K, self.row_count)
         rows = _spread(vectors, TRIAL_QUERIES)
         unusual_queries = _out_of_distribution_queries(sample, len(rows))
@@ -290,16 +303,20 @@ class StoredCodes(TwoBitCodes):
 
 
 def can_be_coarse(vectors: Vectors, metric: Metric) -> bool:
-    """Return whether two-bit codes are useful: enough dimensions, and norms away from the limits of float32."""
+    """Return whether two-bit codes suit the vectors and the metric.
+
+    The vectors must have enough dimensions, and their largest squared norm must be far from the limits of float32.
+    """
     has_enough_dimensions = vectors.dimension >= DIMENSION_MIN
     square = vectors.largest_square
     return has_enough_dimensions and metric in FLOAT_METRICS and SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX
 
 
 def _lags(keys: Floats, found: Rows, truth: Rows) -> Floats:
-    """Return how much worse than the k-th best estimate each of one query's k true neighbours is estimated, (k,).
+    """Return (k,) by how much the approximate score of each true neighbour is worse than the k-th best such score.
 
-    `keys` are the ascending estimates of the rows `found`. A neighbour in `truth` that was not found lags by infinity.
+    `truth` holds one query's k true neighbours. `keys` are the approximate scores of the rows `found`, in ascending
+    order, where smaller is better. A neighbour that is not in `found` gets infinity.
     """
     lags = np.full(len(truth), np.inf, np.float32)
     true_keys = keys[np.isin(found, truth) & np.isfinite(keys)]
@@ -308,13 +325,19 @@ def _lags(keys: Floats, found: Rows, truth: Rows) -> Floats:
 
 
 def _out_of_distribution_queries(sample: Floats, count: int) -> Floats:
-    """Return out-of-distribution vectors within the data's bounds, taking each dimension from a different row."""
+    """Return `count` vectors that are unlike the rows of `sample`, but whose values are within the same bounds.
+
+    Each dimension of such a vector is copied from a different row.
+    """
     rows = (np.arange(count)[:, None] * 61 + np.arange(sample.shape[1]) * 97) % len(sample)
     return np.take_along_axis(sample, rows, axis=0)
 
 
 def _spread(vectors: Vectors, count: int) -> Rows:
-    """Return `count` evenly spaced rows, if possible without zero vectors, which is how nulls are stored."""
+    """Return up to `count` evenly spaced row numbers.
+
+    Nulls are stored as zero vectors, so zero vectors are skipped unless there are no others.
+    """
     rows = np.flatnonzero(vectors.squares) if vectors.squares.any() else np.arange(len(vectors))
     return rows[np.unique(np.linspace(0, len(rows) - 1, min(count, len(rows)), dtype=np.int64))]
 
@@ -334,12 +357,12 @@ def _borders(sample: Floats) -> Floats:
 
 
 def _range_indices(values: Floats, borders: Floats) -> Bytes:
-    """Return the range index of each value, with shape (n, dim)."""
+    """Return the two-bit code of each of `values` (n, dim): how many of its dimension's `borders` it exceeds."""
     return np.asarray(sum((values > boundary).view(np.uint8) for boundary in borders), np.uint8)
 
 
 def _levels(sample: Floats, borders: Floats) -> Floats:
-    """Return the value of each range, (4, dim): the mean of the sample values in it."""
+    """Return the value (4, dim) that each two-bit code decodes to: the mean of `sample`'s values with that code."""
     positions = _range_indices(sample, borders)
     levels = np.empty((RANGES, sample.shape[1]), np.float32)
     edges = np.concatenate((borders[:1], borders, borders[-1:]))

@@ -45,45 +45,63 @@ from elanus.index.vectors import Vectors, normalize, prepare
 from elanus.model.types import Metric
 
 POINTS_VERSION: Final = 2
-"""The file format version (`contract.IndexType.file_version`) of all index types that store calibration points.
+"""The file format version (`contract.IndexType.file_version`) of all index types that store a recall calibration.
 
-Increasing it has every index rebuilt. A better measurement needs no new version: older files keep their points.
+Increasing the version causes all those indexes to be rebuilt. A better calibration method needs no new version: older
+files keep the calibration that they have.
 """
 RECALL: Final = 0.95
 """The recall guaranteed for filtered searches."""
 WIDTH_RECALL: Final = 0.99
-"""The recall that a quantized index's candidates must have at the highest `ef` or `nprobe`.
+"""The share of the true neighbours that a quantized index's candidates must include, given a high `ef` or `nprobe`.
 
-It leaves room for a lower `ef` or `nprobe` to still reach `RECALL`.
+A build chooses the number of candidates to rescore by this share. It exceeds `RECALL`, so that a lower `ef` or `nprobe`
+can still reach `RECALL`.
 """
 WIDTH_RECALL_MIN: Final = 0.98
-"""The lowest recall that is accepted from a quantized index when it returns the most candidates that a build tries."""
+"""The lowest recall that a build accepts from a quantized index at the largest candidate count that it tries.
+
+Below this recall, the calibration records that no candidate count is enough.
+"""
 RANKS: Final = (10, 30, 100)
 """The values of k for which a build measures a calibration point."""
 WIDTH_FACTORS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 """The candidate counts that a build tries for a quantized index, as multiples of k."""
 WIDTHS_TRIED: Final = (3, 6, 12)
-"""Indexes into `WIDTH_FACTORS`: the largest factor of the first attempt and of each retry."""
-SCAN_EFFORT_SHARE: Final = 0.25
-"""The largest `ef` that a build tries, as a share of the rows. A wider graph search is slower than a scan."""
-REACHED_SHARE: Final = 0.99
-"""The share of the true neighbours whose IVF lists are scanned when a build measures the candidate count."""
-SAMPLE_QUERIES: Final = 128
-"""The number of sample queries of each kind in a full calibration."""
-SPOT_CHECK_QUERIES: Final = 16
-"""The number of sample queries of each kind that check whether another segment's calibration can be reused."""
-SPOT_CHECK_RATIO_MAX: Final = 1.5
-"""The largest ratio between a spot check's result and another segment's calibration that still allows reuse.
+"""The positions in `WIDTH_FACTORS` that set how many candidates each successive calibration search fetches.
 
-A spot check has few queries, and therefore overestimates by a factor of about 1.2.
+The next, larger search runs only if the candidates of the previous one miss too many true neighbours.
+"""
+SCAN_EFFORT_SHARE: Final = 0.25
+"""The largest `ef` that calibration tries, as a share of the row count. Beyond it, brute force is faster."""
+REACHED_SHARE: Final = 0.99
+"""The share of the true neighbours whose IVF lists must be scanned while calibration counts candidates to rescore.
+
+Calibration searches with the lowest `nprobe` that covers this share.
+"""
+SAMPLE_QUERIES: Final = 128
+"""The number of queries of each kind (stored rows, perturbed rows and so on) in a full recall calibration."""
+SPOT_CHECK_QUERIES: Final = 16
+"""The number of queries of each kind in a spot check, which tests whether another segment's calibration fits.
+
+The kinds of query are stored rows, perturbed rows and so on.
+"""
+SPOT_CHECK_RATIO_MAX: Final = 1.5
+"""The largest factor by which a spot check may differ from another segment's calibration for that to be reused.
+
+A spot check is a calibration with few queries. It therefore overestimates `nprobe` and the candidate count by a factor
+of about 1.2.
 """
 SPREAD_ROWS: Final = 1024
 """The number of rows from which the data's mean and covariance are estimated."""
 SAMPLE_SEED: Final = 1905
 DUPLICATE_SQUARE_SHARE: Final = 0.1
-"""The squared distance below which a row's neighbour is a near-duplicate, as a share of the 100th neighbour's."""
+"""The threshold below which a row's neighbour counts as a near-duplicate of the row.
+
+It applies to the ratio (squared distance to that neighbour) / (squared distance to the 100th neighbour).
+"""
 OFFSET_SQUARE_SHARE: Final = 0.05
-"""The squared norm of the rows' mean above which the mean counts as an offset, as a share of their total variance."""
+"""The ratio (squared norm of the mean row) / (total variance of the rows) above which rows count as not centred."""
 NORM_SQUARE_RATIO: Final = 1.05
 """The largest ratio of the 90th to the 10th percentile of squared norms at which rows count as normalized."""
 TIE_TOLERANCE: Final = 2e-6
@@ -96,11 +114,11 @@ Search: TypeAlias = Callable[[np.ndarray, int, int], BestRows]
 
 @dataclass(frozen=True)
 class Sample:
-    """Calibration queries and their ground truth.
+    """The queries with which a build measures an index's recall, and their true nearest neighbours.
 
-    `queries` has shape (q, ...). `own` (q,) is the stored row that each query equals, or -1. `truths` maps a rank to
-    each query's true nearest rows excluding its own, with shape (q, rank). `kinds` (q,) gives each query the number of
-    its kind. If `kinds` is None, there are two kinds: stored rows and all other queries.
+    `queries` has shape (q, ...). `own` (q,) is the number of the stored row that each query equals, or -1. `truths[k]`
+    (q, k) holds each query's k nearest rows, excluding the row in `own`. `kinds` (q,) labels each query by how it was
+    generated. If `kinds` is None, there are two kinds: stored rows, and all other queries.
     """
 
     queries: np.ndarray
@@ -116,11 +134,14 @@ class Sample:
         return _ranks_of_truth(found, self.truths[rank])
 
     def bound_recall(self, is_found: Bools, ignored_share: float = 0.0, errors: int = 1) -> float:
-        """Return the mean recall of the hardest kind of query, minus `errors` standard errors.
+        """Return a cautious estimate of recall: the mean recall minus `errors` standard errors.
 
-        `is_found` (q, rank) says which true neighbours each query found. The standard error matters because a sample in
-        which a few queries miss everything, as with IVF, is less certain than one in which all miss a little. The worst
-        `ignored_share` of each kind's queries is left out.
+        The estimate is computed for each kind of query (see `kinds`), and the lowest is returned. In each kind, the
+        fraction `ignored_share` of the queries with the worst recall is left out. `is_found` (q, rank) says which true
+        neighbours each query found.
+
+        The standard error matters because a sample in which a few queries miss everything, as with IVF, is less certain
+        than a sample in which all queries miss a little.
         """
         kinds = (self.own < 0) if self.kinds is None else self.kinds
         recalls = is_found.mean(axis=1)
@@ -245,10 +266,10 @@ def sample_column(
 
 
 def offset_of(vectors: Floats, metric: Metric) -> Floats | None:
-    """Return the rows' mean (dim,) if it is large enough to dominate their inner products, or else None.
+    """Return the mean row (dim,) if its norm is large enough to dominate the rows' inner products, or else None.
 
-    The result is also None for any other metric, and for normalized rows, where the inner product ranks like a
-    distance.
+    The result is always None for a metric other than IP. It is also None for normalized rows, because the inner product
+    ranks them as a distance would.
     """
     if metric is not Metric.IP or not len(vectors):
         return None
@@ -275,10 +296,10 @@ def _draw_positions(total: int, count: int) -> Rows:
 
 
 def _perturb(column: Vectors, mask: RowMask | None, anchors: Floats, drawn: Floats, metric: Metric) -> Floats:
-    """Return queries made by moving each of the `anchors` by the distance to its nearest neighbour in `column`.
+    """Return one query for each vector in `anchors`, as far from that vector as its nearest neighbour in `column` is.
 
-    Each anchor is rotated in a random direction about the mean of `drawn`, a random sample of the rows. The anchors are
-    already normalized for COSINE.
+    The query is the vector rotated in a random direction about the mean of `drawn`, a random sample of the rows. For
+    COSINE, `anchors` must be normalized already.
     """
     spread = prepare(drawn, metric).astype(np.float64)
     count = min(len(column) if mask is None else mask.count, RANKS[-1] + 1)
@@ -322,15 +343,16 @@ def calibrate(
     coded_rows: int = 0,
     scan_effort: int = 0,
 ) -> tuple[Effort, ...]:
-    """Measure, for each rank, the `ef` or `nprobe` and the candidate count with which an index reaches `RECALL`.
+    """Measure the `ef` or `nprobe`, and the number of candidates to rescore, with which an index reaches `RECALL`.
 
-    `search(queries, k, value)` searches the index with `value` as its `ef` or `nprobe`. `ladder(rank)` gives the values
-    to try, in ascending order. If none is enough, the point gets the last value or `scan_effort`, whichever is larger.
-    A graph passes its row count as `scan_effort`, which makes the planner scan instead. `coded_rows` is the row count
-    of a quantized index, or 0 if scores are exact.
+    The result has one calibration point for each k in `sample.truths`. `search(queries, k, value)` searches the index
+    with `value` as its `ef` or `nprobe`, and `ladder(k)` returns the values to try, in ascending order. If no value is
+    enough, the point records the last value or `scan_effort`, whichever is larger. A graph index passes its row count
+    as `scan_effort`, because so large an `ef` makes the planner choose brute force. `coded_rows` is the row count of a
+    quantized index, or 0 if the index's scores are exact.
 
-    If all ranks share one ladder, as with binary IVF, the search does not depend on the number of results. The largest
-    rank then runs first and the others reuse its results.
+    If `ladder` returns the same values for every k, as for binary IVF, the rows that a search visits do not depend on
+    k. The search for the largest k then runs first, and the smaller ones reuse its results.
     """
     is_shared = ladder(RANKS[0]) == ladder(RANKS[-1])
     responses: dict[int, Rows] = {}
@@ -362,14 +384,16 @@ def calibrate(
 
 
 def calibrate_probes(search: Search, sample: Sample, probes: Rows, coded_rows: int) -> tuple[Effort, ...]:
-    """Measure, for each rank, the `nprobe` and the candidate count with which an IVF index reaches `RECALL`.
+    """Measure the `nprobe`, and the number of candidates to rescore, with which an IVF index reaches `RECALL`.
 
-    `probes` (q, largest rank) is the lowest nprobe at which each query scans the list of each of its true neighbours.
-    `coded_rows` is the row count of a quantized index, or 0 if scores are exact.
+    The result has one calibration point for each k in `sample.truths`. `probes[i, j]` is the lowest nprobe at which
+    query i scans the list that holds its j-th true neighbour. `coded_rows` is the row count of a quantized index, or 0
+    if the index's scores are exact.
 
-    A neighbour is found if its list is scanned and it is among the candidates. Scanning fewer lists only improves its
-    rank among the candidates, so about one search serves for every nprobe, and exact scores need no search. The few
-    neighbours in the farthest lists would make that search read nearly all lists, so they are assumed to be candidates.
+    A search finds a neighbour if it scans the neighbour's list and ranks the neighbour among the candidates. Scanning
+    fewer lists can only improve that rank. So about one search is enough to evaluate every nprobe, and an index with
+    exact scores needs no search at all. A few neighbours lie in very distant lists. They are assumed to be candidates,
+    because checking them would make that search read nearly all lists.
     """
     nprobe_max = int(probes.max())
     points = []
@@ -419,10 +443,10 @@ def _search_sample(search: Search, sample: Sample, k: int, effort: int) -> Rows:
 def lowest_sufficient_effort(
     steps: Sequence[int], measured: Callable[[int], float], required: float = RECALL
 ) -> int | None:
-    """Return the lowest search parameter at which the recall `measured(parameter)` reaches `required`.
+    """Return the lowest value of a search parameter at which the recall, `measured(value)`, reaches `required`.
 
-    The ascending `steps` are tried in turn, and the result is interpolated between two of them. Return None if even the
-    last step falls short.
+    `steps` are the values to try, in ascending order. The result is interpolated between the first value that is enough
+    and the value before it. Return None if even the last value falls short.
     """
     before, reached_before = steps[0], 0.0
     for step in steps:
@@ -435,11 +459,12 @@ def lowest_sufficient_effort(
 
 
 def _width(locate: Callable[[int, int], Rows], rank: int, efforts: Sequence[int], row_count: int) -> int:
-    """Return how many top candidates by quantized score contain the `rank` true neighbours.
+    """Return how many candidates a quantized index must return to include nearly all of the `rank` true neighbours.
 
-    The result exceeds `row_count` if no count suffices. `locate(k, value)` gives the neighbours' positions among k
-    candidates, with one of `efforts` as the `ef` or `nprobe`. A graph returns up to `ef` candidates, so a low `ef`
-    tests the small counts in a fraction of the time, and is usually conclusive.
+    The result exceeds `row_count` if no count is enough. `locate(k, value)` returns the neighbours' positions among k
+    candidates, found with `value` as the `ef` or `nprobe`. `efforts` lists the possible values in ascending order. A
+    graph returns up to `ef` candidates, so small counts are tested first with a low `ef`. That takes a fraction of the
+    time, and is usually conclusive.
     """
     widths = [min(row_count, math.ceil(rank * factor)) for factor in WIDTH_FACTORS]
     last = len(widths) - 1
@@ -458,9 +483,9 @@ def _width(locate: Callable[[int, int], Rows], rank: int, efforts: Sequence[int]
 
 
 def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
-    """Return the `ef` or `nprobe` for the top `rank`, by a power law through the calibration points.
+    """Return the `ef` or `nprobe` that a search for the `rank` nearest rows needs.
 
-    Without points, return `fallback * rank`.
+    The value comes from a power law through the calibration `points`. Without points, it is `fallback * rank`.
     """
     if points:
         return interpolate([(point.rank, point.value) for point in points], rank)
@@ -468,9 +493,10 @@ def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
 
 
 def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
-    """Return the candidate count for the top `rank`, by a power law through the calibration points.
+    """Return how many candidates a quantized index must return for rescoring to find the `rank` nearest rows.
 
-    Return `row_count` if there are no points, and `row_count + 1` if the calibration found no count to be enough.
+    The count comes from a power law through the calibration `points`. It is `row_count` if there are no points, and
+    `row_count + 1` if the calibration found no count to be enough.
     """
     if not points:
         return row_count
@@ -482,7 +508,10 @@ def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
 
 
 def interpolate(points: Sequence[tuple[int, int]], rank: int) -> float:
-    """Return the value at `rank` by a power law through the two nearest of the ascending (rank, value) `points`."""
+    """Estimate the value at `rank` from `points`, which are (rank, value) pairs in ascending order of rank.
+
+    The estimate lies on the power law through the two points nearest to `rank`.
+    """
     if len(points) == 1 or rank <= points[0][0]:
         return points[0][1] * max(1.0, rank / points[0][0])
     (first_rank, first), (last_rank, last) = next(

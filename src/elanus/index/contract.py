@@ -140,10 +140,10 @@ class Effort(msgspec.Struct, frozen=True):
 
 
 class BaseIndex(NamedTuple):
-    """The index of a segment that is being replaced, from which the new segment's index build may start.
+    """The index of an old segment, which the index build for the segment that replaces it may use as a starting point.
 
-    `data` is the verified index file. `vectors` (n, dim) are the old segment's, in their stored type. Only the vectors
-    in `non_null` (None: all) were indexed.
+    `data` is the old index file, with its checksums verified. `vectors` (n, dim) are the old segment's vectors, in
+    their stored type. Only the vectors in `non_null` (None: all) were indexed.
     """
 
     data: memoryview
@@ -164,7 +164,7 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
     similar_efforts: tuple[Effort, ...] = ()
     """The calibration points from another segment of about the same size, which a build may reuse."""
     has_column: bool = False
-    """Whether searches can read the indexed float32 vectors from the segment's column, so the file may omit them."""
+    """Whether searches can read the float32 vectors from the segment's data, so that the index file may omit them."""
     base: BaseIndex | None = None
     """An older index that the build may start from, if its type declares `starts_from_base`.
 
@@ -225,9 +225,10 @@ class VectorIndex(Protocol):
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Return the search parameters that find the `rank` nearest rows, given the `params` of a top-k search.
 
-        A filtered search uses them to look beyond k. Their recall is `calibrate.RECALL` or the recall that `params`
-        give for k, whichever is higher. The caller fetches as many rows as `candidates` returns for the new parameters.
-        If that count exceeds the row count, the index cannot reach `rank`.
+        A post-filtered search uses the result to fetch more than k rows. The new parameters must reach
+        `calibrate.RECALL`, or the recall that `params` give for the top k if that is higher. The caller then passes
+        them to `candidates` to learn how many rows to fetch. A count above the row count means that the index cannot
+        find the `rank` nearest rows.
         """
         ...
 
@@ -301,9 +302,10 @@ class FileIndexType(IndexType, Protocol):
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Build the index on `threads` cores and return its file as consecutive buffers.
 
-        `vectors` is float32 (n, dim) for dense types, uint8 (n, dim / 8) for binary types, and a large_binary array for
-        sparse types. For vector arrays it holds all the element vectors. A plug-in may return any bytes, also as one
-        buffer: Elanus appends its trailer, and later passes only the plug-in's bytes to `load`.
+        `vectors` is float32 (n, dim) for dense types, uint8 (n, dim / 8) for binary types, and an Arrow large_binary
+        array for sparse types. For a field of vector arrays, it holds the vectors of all rows. A plug-in may return
+        bytes in any format, and may return a single buffer. Elanus appends its own metadata (the trailer) to the file,
+        and later passes only the plug-in's bytes to `load`.
         """
         ...
 
@@ -343,7 +345,10 @@ class BlockIndexType(Protocol):
 
 @runtime_checkable
 class ColdForm(Protocol):
-    """A graph's file that is not yet fully fetched and verified. Until it is, searches scan quantized codes in it."""
+    """A graph index whose file may not yet be fully fetched and checksummed.
+
+    Until the whole file is verified, searches scan the quantized vectors that it contains instead of using the graph.
+    """
 
     @property
     def graph(self) -> VectorIndex | None:
@@ -351,14 +356,18 @@ class ColdForm(Protocol):
         ...
 
     def detach_codes(self) -> Any:
-        """Copy the quantized codes out of the file, for an interim index that outlives it. Raises CacheMissError."""
+        """Copy the quantized vectors out of the file, for an interim index that stays in use after the file is closed.
+
+        Raises CacheMissError if they have not been fetched yet.
+        """
         ...
 
 
 class ExactIndex:
     """Base class of indexes whose `search` returns the true top k, with exact scores, under any mask.
 
-    It also applies the range if the parameters have a `radius`. A short result means that there are no more rows.
+    If the parameters have a `radius`, `search` itself drops the rows outside the range. Fewer than k hits mean that no
+    other row qualifies.
     """
 
     scores_exactly = True

@@ -30,11 +30,11 @@ class Declaration:
     answers_alone: bool = False
     """Whether searches read only the index, so that the vector column need not be in memory."""
     builds_in_place: bool = False
-    """Whether a build may overwrite input that is marked as `vectors.OwnVectors`, and so needs little more memory."""
+    """Whether a build saves memory by overwriting its input vectors, if they are passed as `vectors.OwnVectors`."""
     starts_from_base: bool = False
-    """Whether a build can start from a replaced segment's index, `ResolvedIndex.base`.
+    """Whether a build can start from `ResolvedIndex.base`, the index of an old segment that the new one replaces.
 
-    The new file must keep nothing of the rows that were removed.
+    The new file must contain no data of the old segment's rows that were removed.
     """
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:

@@ -16,7 +16,7 @@ EXACT: Final = "exact"
 BACKGROUND: Final = "background"
 """An internal search parameter that marks a measurement, for which no client waits."""
 EFFORT: Final = "effort"
-"""An internal search parameter: the multiple of each segment's calibrated parameters to search with."""
+"""An internal search parameter: a factor that scales each segment's calibrated parameters, such as `ef`."""
 NO_EFFORT: Final = frozenset((EXACT, BACKGROUND, TARGET_RECALL, "radius", "range_filter"))
 """Search parameters that do not tune the index's recall; all others do."""
 
@@ -24,8 +24,8 @@ NO_EFFORT: Final = frozenset((EXACT, BACKGROUND, TARGET_RECALL, "radius", "range
 def default_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
     """Return `params` plus the settings with which an unfiltered top-k search reaches `calibrate.RECALL`.
 
-    `params` must not tune recall: all its keys are in `NO_EFFORT`. If the index's built-in defaults search more widely
-    than its calibration, the defaults stay, and only the number of rescored candidates is added.
+    All keys of `params` must be in `NO_EFFORT`, so that none tunes recall. If the index's default `ef` or `nprobe`
+    costs more than the calibrated one, the default is kept, and only the number of candidates to rescore is added.
     """
     calibrated = index.params_for(k, k, params)
     if index.cost_us(k, calibrated) >= index.cost_us(k, params):

@@ -31,7 +31,10 @@ _APPROXIMATING: Final = frozenset(
 
 
 def effort_parameters(kind: IndexType) -> list[str]:
-    """Return the names of an index type's recall parameters: first for the search's width, then for rescoring."""
+    """Return the names of an index type's search parameters that tune recall.
+
+    Those that make a search visit more rows, such as `ef`, come before those for rescoring, such as `refine_k`.
+    """
     declared = {parameter.name for parameter in kind.search_parameters}
     return [name for name in (*_WIDENING, *_RESCORING) if name in declared]
 

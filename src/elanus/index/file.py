@@ -55,10 +55,11 @@ class Section(msgspec.Struct, frozen=True):
 
 
 class SlackPoint(msgspec.Struct, frozen=True):
-    """The calibration of graph walks for the `rank` nearest rows.
+    """The calibrated stopping rule of a graph search for the `rank` nearest rows.
 
-    The slack is the share of a distance by which a row may be farther than a walk's last hit and still be visited.
-    `factor` is the multiple of the smallest slack that such walks need, and `typical_ef` is their typical width.
+    The search continues while an unvisited row is at most a certain fraction (the slack) farther away than its worst
+    hit. The slack is `factor` times the minimum for this rank, `graphs.slack.least_slack`. `typical_ef` is the size
+    that the candidate list typically reaches in such a search.
     """
 
     rank: int
@@ -67,11 +68,12 @@ class SlackPoint(msgspec.Struct, frozen=True):
 
 
 class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The description of an index file. `sections` locates the file's arrays by name.
+    """The metadata at the end of an index file. `sections` locates the file's arrays by name.
 
-    `efforts` are the calibration points. Two fields describe a graph whose build started from an older graph:
-    `removed_share` is the share of rows removed since the last full build, and `full_build_efforts` is the calibration
-    expected of a full build at the present size.
+    `efforts` is the recall calibration: the `ef` or `nprobe` that each of several values of k needs. Two fields
+    describe a graph that was built by updating an older graph. `removed_share` is the share of rows removed since the
+    last build from scratch. `full_build_efforts` is the calibration that such a build is expected to have at the
+    present size.
     """
 
     index_type: str
@@ -84,15 +86,18 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
     slacks: tuple[SlackPoint, ...] = ()
-    """The calibration of the graph kernel's walks. faiss, and releases that lack this field, use `efforts`."""
+    """The calibrated stopping rules for searches by Elanus's own graph kernel.
+
+    Searches by faiss, and releases that lack this field, use `efforts` instead.
+    """
     reused_rows: int = 0
     """The number of rows whose links the build copied from an older graph."""
     two_bit_efforts: tuple[Effort, ...] = ()
-    """The candidate counts, by rank, that a walk on the graph's two-bit codes (`graphs.walk_codes`) needs."""
+    """The numbers of candidates to rescore, by k, after a graph search on two-bit codes (`graphs.walk_codes`)."""
 
 
 class Sectioned(Protocol):
-    """The trailer of any index that is stored as arrays."""
+    """The metadata (trailer) of any index file that consists of named arrays."""
 
     @property
     def sections(self) -> Mapping[str, Section]:
@@ -203,7 +208,7 @@ def write_nested(
 
 
 def split_nested(data: memoryview, trailer: Trailer) -> tuple[memoryview, memoryview]:
-    """Split a file from `write_nested` into the inner file and the array area."""
+    """Split a file made by `write_nested` into the wrapped index's file and the bytes of the wrapper's own arrays."""
     size = int(trailer.params[INNER_BYTES])
     return data[:size], data[size + -size % ALIGNMENT :]
 

@@ -118,5 +118,5 @@ class NullableIndex(PlanningIndex):
         return -(-count * len(self._rows) // self.row_count)
 
     def _among_all(self, count: int) -> int:
-        """Return the number of rows expected to contain `count` non-null ones."""
+        """Return how many rows, nulls included, are expected to contain `count` non-null rows."""
         return -(-count * self.row_count // len(self._rows))

@@ -42,9 +42,9 @@ from elanus.index.states import choose_planner
 from elanus.index.vectors import Vectors
 
 SPARE_CANDIDATES: Final = 8
-"""The fewest extra candidates, beyond k, that an exact search takes from the graph kernel's scan.
+"""The fewest candidates beyond k that an exact search rescores when it selects them by a scan of quantized codes.
 
-The kernel rounds scores differently from brute force, so its top k alone could miss a row.
+That scan rounds scores differently from brute force, so its top k alone could miss a row.
 """
 
 SearchRequest: TypeAlias = VectorSearch
@@ -124,9 +124,10 @@ class Scorer:
         return top_k_plan
 
     def _plan_exact(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
-        """Plan an exact search whose candidates come from the index's codes; return None if a scan is cheaper.
+        """Plan an exact search that selects candidates by the index's quantized codes; None if brute force is cheaper.
 
-        The result is brute force's, bit for bit, since an iterator compares the scores of separate searches.
+        The hits and scores equal those of brute force bit for bit, because a search iterator compares the scores of
+        separate searches.
         """
         planner = self.index_planner
         vectors = self.vectors
@@ -172,7 +173,7 @@ def _search_exactly_by_codes(
 ) -> BestRows:
     """Return the exact top k by rescoring the `count` candidates that the plan `scan` finds.
 
-    A query falls back to brute force if its k-th score is within rounding error of the last candidate's.
+    A query is repeated by brute force if its k-th best score is within rounding error of its worst candidate's score.
     """
     candidates = scan.run(replace(request, k=count))
     best = best_among(vectors, request.queries, request.k, request.metric, candidates.rows)

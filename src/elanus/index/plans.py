@@ -35,7 +35,7 @@ from elanus.model.types import Metric
 NEARLY_ALL: Final = 0.99
 """The share of passing rows above which a filtered search uses the same parameters as an unfiltered one."""
 MEMO_ENTRIES_MAX: Final = 64
-"""The most entries in each of a planner's caches, such as its plans or the widths of its walks."""
+"""The most entries in each of a planner's caches, such as the cache of plans or of computed `ef` values."""
 _FIELDS_BY_PARAMETER: Final = {EXACT: "is_exact", BACKGROUND: "is_measurement", EFFORT: "effort"}
 """The field of `VectorSearch` that each internal search parameter sets."""
 
@@ -58,7 +58,7 @@ class VectorSearch:
     is_measurement: bool = False
     """Whether the search only measures recall, so that scores may differ by rounding."""
     effort: float | None = None
-    """The multiple of the index's calibrated parameters to search with."""
+    """The factor that scales the index's calibrated search parameters, such as `ef`; None for no scaling."""
 
     def __post_init__(self) -> None:
         if self.params and (internal := _FIELDS_BY_PARAMETER.keys() & self.params.keys()):
@@ -104,15 +104,16 @@ class VectorSearchPlan(NamedTuple):
 
 @dataclass(slots=True)
 class Scan:
-    """A callable search that reads all passing rows, with the costs by which `splitting` divides it among threads.
+    """A callable search that reads every row that passes the filter, with cost estimates for splitting it.
 
-    `search_part` searches one part of the rows, and is None if the scan cannot be split by rows.
+    The module `splitting` uses the estimates to divide the search among threads. `search_part` searches one part of the
+    rows. It is None if the search cannot be split by rows.
     """
 
     search: Callable[[VectorSearch], BestRows]
     search_part: Callable[[VectorSearch, RowPart], BestRows] | None
     pass_us: float
-    """The cost of the pass over the rows that a batch's queries share, in microseconds; 0 if each makes its own."""
+    """The microseconds to read the rows once for a whole batch of queries; 0 if each query reads them separately."""
     result_us: float
     """The cost of computing one hit's exact score, in microseconds."""
 
@@ -165,10 +166,11 @@ class Estimator(Protocol):
         ...
 
     def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> BestRows | None:
-        """Return more candidates, enough for the top `depth`, or None if searching again would gain nothing.
+        """Return more candidates, enough to find the `depth` nearest rows, or None if searching again would not help.
 
-        The caller asks when the last candidate so far may still be a hit. A `depth` of None means that the quantized
-        scores have proved too inaccurate; the result is then the top k itself.
+        Rescoring calls this method when the worst candidate so far may still be in the top k, so that a row beyond it
+        may be too. A `depth` of None means that the quantized scores have proved too inaccurate. The method then
+        returns the final top k instead of candidates.
         """
         ...
 
@@ -181,7 +183,10 @@ class IndexPlanner:
     """
 
     is_exhaustive = False
-    """Whether `plan` always gives the true top k and applies `radius` itself. Its cost then depends on the queries."""
+    """Whether `plan` always finds the true top k and applies `radius` itself.
+
+    The cost of such a plan depends on the contents of the queries.
+    """
     prunes_by_radius = False
     """Whether a radius makes a search cheaper."""
     is_cheaper_for_fewer = False
@@ -239,7 +244,7 @@ class IndexPlanner:
         return search_scored(vectors, request.queries, request.k, request.metric, mask, {})
 
     def scan_into(self, result: BestRows, positions: Rows, request: VectorSearch, mask: RowMask | None) -> None:
-        """Search the queries at `positions` by brute force, and overwrite their lines of `result`."""
+        """Search the queries numbered `positions` by brute force, and overwrite their hits in `result`."""
         rest = request.for_queries(request.queries[positions], request.k)
         result.scores[positions], result.rows[positions] = self.scan(mask, rest)
 
@@ -278,13 +283,13 @@ class PlanningIndex:
     """The base class of the indexes that plan their own searches. Plug-ins do not implement it."""
 
     unread_vectors: SparseVectors | None = None
-    """A placeholder column, for an index whose searches read no vectors."""
+    """A stand-in for the sparse vector column, set by an index whose searches never read the vectors."""
     reads_whole_column = False
-    """Whether the index's fastest search reads vectors at random, and so needs the whole column to be verified."""
+    """Whether the index's fastest search reads vectors at random, so that all must be fetched and checksummed first."""
     walked_parts: Sequence[Bytes] = ()
-    """The sections of the index file that a graph walk reads at random, even when the vectors stay on disk."""
+    """The parts of the index file that a graph search reads at random, even when the raw vectors stay on disk."""
     fetches_by_query = False
-    """Whether a search of a partly cached file fetches the parts that its queries need."""
+    """Whether a search of a partly cached index file fetches just the parts that its queries need."""
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
         """Return a new planner for the column that the index was built over."""

@@ -40,22 +40,25 @@ from elanus.model.types import Metric
 ATTEMPTS_MAX: Final = 3
 """The most index searches that a post-filtered query makes before it falls back to brute force."""
 WIDENING_MAX: Final = 4
-"""The largest factor by which the number of fetched rows grows from one post-filtering attempt to the next.
+"""The largest factor by which a post-filtered search raises the number of rows that it fetches when it retries.
 
-A handful of passing rows is a poor estimate of selectivity, and overshooting costs more than one extra attempt.
+A handful of passing rows is a poor estimate of selectivity, and fetching too many rows costs more than another retry.
 """
 WIDTH_ENTRIES_MAX: Final = 4 << 20
-"""The maximum size (queries x width) of an unfiltered result held in memory at once."""
+"""The most hits (queries times rows fetched per query) that post-filtering fetches from the index at a time.
+
+A larger batch of queries is searched in several parts, to bound memory.
+"""
 FEW_SCORES: Final = 64
 """The most scores for which a Python set detects ties faster than NumPy."""
 
 
 class Attempt(NamedTuple):
-    """One post-filtering attempt: fetch the `width` nearest rows from the index with `params`, and then filter them.
+    """One try at a post-filtered search: fetch the `width` nearest rows from the index with `params`, then filter them.
 
-    If `is_calibrated`, the parameters are calibrated for the average number of rows needed for k to pass; otherwise
-    they include the user's. The rest of the width is a margin that makes k rows pass nearly always. If the index misses
-    a row in the margin, the next row takes its place.
+    `width` is the number of rows among which k pass on average, plus a margin so that k pass nearly always. If
+    `is_calibrated`, `params` come from the index's recall calibration; otherwise they include the user's settings. The
+    calibration need not cover the margin: if the index misses a row there, the next row takes its place.
     """
 
     width: int
@@ -77,7 +80,8 @@ class PostFilter(IndexPlanner):
         """Create a planner for an index over `vectors`.
 
         `has_parameters` is false for an index that ignores the user's search parameters. With `bounds_fetches`, an
-        unfiltered search uses Milvus's default parameters if the calibrated ones would wait for the object store.
+        unfiltered search uses Milvus's default parameters instead of the calibrated ones whenever those would make it
+        wait for data from the object store.
         """
         self.index = index
         self.vectors = vectors
@@ -106,7 +110,10 @@ class PostFilter(IndexPlanner):
         return partial(self.find_nearest, width=request.k, params=request.params)
 
     def choose_first_attempt(self, request: VectorSearch, mask: RowMask | None) -> Attempt:
-        """Choose the first attempt, assuming that the mask is independent of the query."""
+        """Choose how many rows to fetch from the index at first, and with which parameters.
+
+        The choice assumes that the rows near a query pass the filter as often as all other rows.
+        """
         index = self.index
         k = request.k
         params = request.params
@@ -178,19 +185,19 @@ class PostFilter(IndexPlanner):
         return _order_ties(result, request.metric)
 
     def _widen(self, attempt: Attempt, request: VectorSearch, passed: float) -> Attempt:
-        """Return a wider attempt, after one in which only `passed` rows per query passed the filter, on average.
+        """Return a retry that fetches more rows than `attempt`, in which on average `passed` rows per query passed.
 
-        The new parameters are calibrated for the whole width, since the passing rows may all be the farthest.
+        The new parameters are calibrated to find all of the fetched rows, since the passing ones may be the farthest.
         """
         needed = _width(request.k, (passed + 0.5) / attempt.width)
         width = min(max(needed, 2 * attempt.width), WIDENING_MAX * attempt.width)
         return Attempt(width, self.index.params_for(request.k, width, request.params))
 
     def _fetch_us(self, attempt: Attempt, query_count: int) -> float:
-        """Estimate the microseconds that an attempt waits for the object store.
+        """Estimate the microseconds that the index search `attempt` and its rescoring wait for the object store.
 
-        If all vectors are local, the wait for the index counts as 0. Otherwise a scan would win every time, and the
-        index would never be fetched.
+        If all vectors are local, the wait for the index file counts as 0. Otherwise brute force would always seem
+        cheaper, and the index file would never be fetched.
         """
         index = self.index
         vectors = self.vectors
@@ -260,12 +267,15 @@ def plans_each_query(request: VectorSearch, mask: RowMask | None) -> bool:
 
 
 def _width(k: int, share: float) -> int:
-    """Return the width at which k rows pass at selectivity `share`: the mean plus 1.5 standard deviations."""
+    """Return how many rows to fetch so that k nearly always pass a filter that passes the fraction `share` of rows.
+
+    The count is the mean number needed, plus about 1.5 standard deviations.
+    """
     return math.ceil((k + 1.5 * math.sqrt(k) + 1) / share)
 
 
 def _take_first(result: BestRows, positions: Rows, near: BestRows, passing: Bools) -> None:
-    """Write each query's first k `passing` rows of `near` to its line of `result`, which `positions` gives."""
+    """Copy each query's first k hits in `near` that are `passing` to `result`. Query i goes to `positions[i]`."""
     k = result.rows.shape[1]
     chosen = passing & (np.cumsum(passing, axis=1) <= k)
     result.scores[positions] = near.scores[chosen].reshape(-1, k)

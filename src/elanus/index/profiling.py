@@ -19,7 +19,10 @@ INTERIM: Final = "interim index"
 INTERIM_INDEX: Final = "INTERIM"
 """The index type of every interim index."""
 UNVERIFIED_SCAN: Final = "scan until verified"
-"""The strategy that scans the quantized codes in a graph's file until the rest of it is fetched and verified."""
+"""The strategy name that a profile reports for a scan of the quantized vectors in a graph index's file.
+
+Such a scan replaces the graph search until the whole file is fetched and checksummed.
+"""
 UNVERIFIED_INDEX: Final = "UNVERIFIED_HNSW"
 """The index type that a profile names until the graph's file is verified."""
 POSTINGS: Final = "postings"
@@ -29,7 +32,7 @@ TWO_BIT_SCAN: Final = "two-bit scan"
 THEN: Final = ", then "
 """The separator between the strategies of a search that fell back from one to another."""
 _FAMILIES: Final = {"HNSW": GRAPH, "DISKANN": GRAPH, "IVF": IVF, "SCANN": IVF, "SPARSE": POSTINGS}
-"""The strategy of each index type, by a word in the type's name."""
+"""The search strategy that a profile reports for an index, keyed by a word in the name of the index's type."""
 _WAYS: Final = {
     GRAPH: Way.POST_FILTERED_WALK,
     IVF: Way.LISTS,
@@ -40,7 +43,7 @@ _WAYS: Final = {
     SQ8_SCAN: Way.SQ8_SCAN,
     TWO_BIT_SCAN: Way.TWO_BIT_SCAN,
 }
-"""The `way` that a profile reports for each strategy, unless the planner names another."""
+"""The detailed search method (`Way`) that a profile reports for each strategy, unless the planner names another."""
 _QUERY_VALUES: Final = ("radius", "range_filter")
 """The search parameters that a profile omits, because they belong to the query instead of the index."""
 
@@ -55,8 +58,8 @@ def note_index_search(
 ) -> None:
     """Record in the request's profile that `index` was searched for `candidates` rows per query.
 
-    For a graph, `walked` names the form of the vectors that the walk compared. `way` overrides the default for the
-    index's type.
+    For a graph search, `walked` names the form of the vectors that were compared, such as SQ8 codes. `way` is the
+    search method to report, if it is not the default for the index's type.
     """
     if (span := open_span()) is None:
         return
@@ -88,7 +91,7 @@ def _strategy_of(index: VectorIndex) -> str:
 
 
 def _note_strategy(span: Span, strategy: str, way: Way | None) -> None:
-    """Append `strategy` and `way` to the profile span's lists, unless they are listed already."""
+    """Add a search's `strategy` and detailed method, `way`, to the profile's `span`, unless it lists them already."""
     way = way or _WAYS.get(strategy, Way.OTHER_INDEX)
     for key, name in (("strategy", strategy), ("way", way.value)):
         earlier = span.details.get(key, name).split(THEN)

@@ -26,21 +26,22 @@ from elanus.index.vectors import Vectors
 SHALLOW_DEPTHS: Final = (64, 1024)
 """The numbers of nearest rows that a range search with a large limit tries first, before it fetches the top k."""
 SHALLOW_COST_SHARE_MAX: Final = 0.25
-"""The most that a range search's first, small attempt may cost, as a share of the full top-k search.
+"""The most that a range search may spend on a trial with a small k, as a share of the full top-k search's cost.
 
-A query with many rows in its range pays for both searches.
+The limit is low because a query with many rows in its range pays for both searches.
 """
 SHALLOW_HIT_SHARE: Final = 0.25
-"""The largest share of a small attempt's rows that may lie within the radius if the result is to count as complete.
+"""The largest share of a trial search's hits that may lie within the radius for the range search to end there.
 
-The rows that an index misses mostly rank near the end of its result.
+A range search first tries a small k. The rows that an index misses mostly rank near the end of its result, so if the
+radius reaches that far, the query is repeated with a larger k.
 """
 RANGE_FACTORS: Final = (4, 32)
 """The multiples of k that a search with `range_filter` fetches from the index before it falls back to brute force."""
 
 
 class _Attempt(NamedTuple):
-    """The plan that fetches the `depth` nearest rows."""
+    """One try at a range search: a plan that fetches the `depth` nearest rows, to which the range is then applied."""
 
     depth: int
     plan: VectorSearchPlan
@@ -104,7 +105,10 @@ def _search_radius(unbounded: VectorSearchPlan, request: VectorSearch) -> BestRo
 def _search_range(
     attempts: Sequence[_Attempt], planner: IndexPlanner, mask: RowMask | None, request: VectorSearch
 ) -> BestRows:
-    """Run the attempts in turn on the queries whose hits are still incomplete, then use brute force for the rest."""
+    """Run a range search by trying the top-k plans in `attempts` in turn, and finally brute force.
+
+    Each of these searches runs only the queries that may still have more hits within the range.
+    """
     k = request.k
     metric = request.metric
     radius = {"radius": request.params["radius"]}

@@ -173,7 +173,10 @@ def validate_definition(params: Mapping[str, str], field: FieldSchema) -> dict[s
 
 
 def ignored_build_parameters(stored: Mapping[str, str]) -> list[str]:
-    """Return the keys of a validated index definition that its type ignores; none if it declares no parameters."""
+    """Return the keys of a validated index definition that its index type ignores.
+
+    The list is empty for an index type that declares no build parameters.
+    """
     declared = {parameter.name for parameter in find_index_type(stored["index_type"]).build_parameters}
     common = {"index_type", "metric_type", "dim", "mmap.enabled", "bm25_k1", "bm25_b", OFFSET_CACHE}
     return sorted(stored.keys() - declared - common) if declared else []
@@ -219,10 +222,10 @@ def validate_search(
 def validate_auto_search(
     definition: Mapping[str, str], field: FieldSchema, params: Mapping[str, object]
 ) -> dict[str, object]:
-    """Return the valid search parameters of the type that an AUTOINDEX definition resolves to.
+    """Return those of the search `params` that are valid for the type that an AUTOINDEX definition resolves to.
 
-    The user did not choose that type, so its rules reject nothing: an invalid value is dropped, and a width below k is
-    raised to k by the index.
+    The user did not choose that type, so nothing is rejected. An invalid value is dropped, and if a parameter such as
+    `ef` is below k, the index raises it to k.
     """
     checked: dict[str, object] = {}
     for parameter in find_index_type(resolve(definition, field).index_type).search_parameters:
@@ -340,9 +343,10 @@ def starts_from_base(index_type: str) -> bool:
 
 
 def read_reusable_efforts(resolved: ResolvedIndex, parts: Sequence[memoryview]) -> tuple[Effort, ...]:
-    """Return the calibration points of a newly built index file, if the build of a similar segment may reuse them.
+    """Return the recall calibration in a newly built index file, if the build of a similar segment may reuse it.
 
-    Only IVF types reuse points, and only if fewer candidates than rows are enough. Otherwise the result is empty.
+    Only IVF types reuse a calibration, and only one in which every number of candidates to rescore is below the row
+    count. Otherwise the result is empty.
     """
     if not isinstance(_BY_FILE.get(resolved.index_type), IvfType):
         return ()
@@ -386,7 +390,7 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
 
 
 def has_blocks(index: IndexFile) -> bool:
-    """Return whether an index file can be opened unfetched, so that searches fetch only the blocks they read."""
+    """Return whether an index file can be opened before it is downloaded, so that searches fetch blocks on demand."""
     if index.code_bytes:
         return True
     if index.resolved_type in _POSTINGS_TYPES:
@@ -431,7 +435,10 @@ def open_vector_blocks(data: memoryview, blocks: FileBlocks) -> VectorIndex:
 
 
 def open_as_missing(data: memoryview) -> VectorIndex | None:
-    """Return a placeholder for an index that failed to load, which makes searches scan; None for vector arrays."""
+    """Return a placeholder for the index file `data`, which failed to load. Searches with it use brute force.
+
+    Return None for an index over vector arrays.
+    """
     trailer = read_trailer(data)
     if is_vector_array_index(trailer):
         return None
@@ -439,7 +446,7 @@ def open_as_missing(data: memoryview) -> VectorIndex | None:
 
 
 def reads_whole_column(index: VectorIndex | ScalarIndex | ColdForm) -> bool:
-    """Return whether the index's fastest search reads vectors at random, and so needs the whole column verified."""
+    """Return whether the index's fastest search reads vectors at random, so that all must be checksummed first."""
     return isinstance(index, ColdGraph) or as_planning(index).reads_whole_column
 
 
@@ -449,7 +456,10 @@ def is_disk_index(index_type: str) -> bool:
 
 
 def _find_for(name: str, field: FieldSchema) -> IndexType:
-    """Return the index type `name`. If it is unsupported and also unsuitable for `field`, the error says unsuitable."""
+    """Return the index type `name`, for an index on `field`. Raises IndexParameterError if there is none.
+
+    If Elanus does not support the type and it would not suit the field either, the error reports the unsuitable field.
+    """
     fitting = UNSUPPORTED_INDEX_TYPES.get(name.upper())
     if fitting is not None and field.data_type not in fitting:
         raise IndexParameterError(f"data type {field.data_type.label} can't build with this index {name}")
@@ -525,7 +535,7 @@ def _checked_extension(kind: IndexType, metric: str, field: FieldSchema) -> str:
 
 
 def check_index_properties(index_type: str, params: Mapping[str, str]) -> None:
-    """Validate the alterable index properties, `mmap.enabled` and the offset cache.
+    """Validate the index properties that can be altered: `mmap.enabled` and `indexoffsetcache.enabled`.
 
     Raises IndexParameterError if this index type does not allow their values.
     """

@@ -31,42 +31,53 @@ READ_ROW_US: Final = 20.0
 FIRST_ROWS_PER_HIT: Final = 2
 """The number of candidates per requested hit that the first round of rescoring reads."""
 FIRST_ROWS_MIN: Final = 32
-"""The fewest candidates that the first round of rescoring reads.
+"""The fewest candidates per query that the first round of rescoring reads.
 
-It is enough that later rows rarely have a larger estimation error than the largest one seen.
+Rescoring bounds the error of quantized scores by the largest error among the rows read so far. With this many rows,
+later ones rarely exceed that bound.
 """
 DEEPENING_ERROR_SHARE: Final = 0.5
-"""How near a segment's last candidate must be to the k-th best score for the segment to be searched deeper.
+"""The score margin within which a segment's worst candidate makes rescoring fetch more candidates from it.
 
-The unit is the largest estimation error seen.
+The margin extends below the k-th best exact score. It is given as a share of the largest error seen so far between a
+quantized and an exact score.
 """
 NEAR_COPY_ERROR_SHARE: Final = 1 / 16
-"""The spread of exact scores below which rows count as near-duplicates, as a share of the largest estimation error."""
-NEAR_COPY_BIAS_SHARE: Final = 1 / 2
-"""The spread of exact scores below which rows count as near-duplicates, as a share of the mean estimation error."""
-NEAR_COPY_ERROR_FACTOR: Final = 3
-"""The factor on the largest estimation error seen, when the candidates are near-duplicates.
+"""The range of the best candidates' exact scores below which they count as near-duplicates of each other.
 
-The estimates of such rows differ only by their errors, so the unread rows are off by more than any row read.
+It is given as a share of the largest error seen so far between a quantized and an exact score.
+"""
+NEAR_COPY_BIAS_SHARE: Final = 1 / 2
+"""A second threshold on the range of the best candidates' exact scores, below which they count as near-duplicates.
+
+It is given as a share of the mean amount by which the quantized scores were worse than the exact ones.
+"""
+NEAR_COPY_ERROR_FACTOR: Final = 3
+"""The factor by which rescoring widens its bound on quantization errors when the candidates are near-duplicates.
+
+The quantized scores of such rows differ only by their errors. So the rows not yet rescored, which rank last, have
+larger errors than any row rescored so far.
 """
 DEPTH_GROWTH: Final = 3
 """The factor by which the k requested from a segment grows each time that rescoring needs more candidates."""
 DEPTH_FACTOR_MAX: Final = 27
-"""The largest k that rescoring requests from a segment by quantized scores, as a multiple of the search's k.
+"""The largest k that rescoring requests from a segment's quantized index, as a multiple of max(search's k, 10).
 
-A query that needs more shows that the scores are too inaccurate, and the segment finds its top k without them.
+If a query needs more, the quantized scores are too inaccurate, and the segment is searched without them.
 """
 DEPTH_MAX: Final = 50_000
-"""The most candidates per query that are fetched from one segment by their quantized scores, to be rescored.
+"""The largest k that rescoring requests from one segment's quantized index, whatever the k of the search.
 
-If a query needs more, those scores are too inaccurate, and the segment is searched without them.
+If a query needs more, the quantized scores are too inaccurate, and the segment is searched without them.
 """
 
 
 class EstimatedRows(NamedTuple):
-    """One segment's candidates for each query's top `depth`, with estimated scores, and the column that rescores them.
+    """The candidates that one segment's quantized index found for each query, before they are rescored.
 
-    `search_deeper` fetches more candidates. It is None if all passing rows are candidates already.
+    `best` holds them with their approximate scores, and they are enough to find the `depth` nearest rows. `column`
+    holds the raw vectors. `search_deeper` fetches more candidates. It is None if all rows that pass the filter are
+    candidates already.
     """
 
     column: Vectors
@@ -88,7 +99,10 @@ class EstimatedRows(NamedTuple):
 
 
 class RescoredRows(NamedTuple):
-    """Rows of several columns with exact scores, in no order. `owners` gives the index of each row's column."""
+    """One query's hits from several segments, with exact scores, in no order.
+
+    `owners` gives, for each hit, the position of its segment in the list of segments that were rescored.
+    """
 
     owners: Rows
     rows: Rows
@@ -109,7 +123,10 @@ def plan_rescored(estimator: Estimator, request: VectorSearch, mask: RowMask | N
 
 
 def rescore_queries(estimates: Sequence[EstimatedRows], queries: Floats, k: int, metric: Metric) -> list[RescoredRows]:
-    """Return, for each query, the rows that are among the top k of all columns or tie with them."""
+    """Rescore the candidates of several segments, and return each query's overall top k, including any ties.
+
+    `estimates` has one entry per segment.
+    """
     return map_gathering_misses(
         lambda line: _QueryRescorer(estimates, line, queries[line], k, metric).run(), range(len(queries))
     )
@@ -120,9 +137,10 @@ def _count_first_rows(k: int) -> int:
 
 
 def _measure_spread(ascending: Floats, k: int) -> float:
-    """Return the range of the exact scores from the k-th best down to the last of the first round's rows.
+    """Return the difference between the k-th best exact score and the n-th best, to detect near-duplicates.
 
-    `ascending` has the best score last. A k below 10 counts as 10. The result is infinite if there are too few scores.
+    n is the number of candidates that the first round of rescoring reads. `ascending` has the best score last. A k
+    below 10 counts as 10. The result is infinite if there are too few scores.
     """
     best_count = max(k, RANKS[0])
     following = ascending[-_count_first_rows(k) : 1 - best_count]
@@ -132,7 +150,7 @@ def _measure_spread(ascending: Floats, k: int) -> float:
 
 
 class _QueryRescorer:
-    """Rescores one query's candidates from all columns. Scores are multiplied by `_sign`, so that larger is better."""
+    """Rescores one query's candidates from all segments. Scores are multiplied by `_sign`, so that larger is better."""
 
     def __init__(self, estimates: Sequence[EstimatedRows], line: int, query: Floats, k: int, metric: Metric) -> None:
         self._estimates = estimates
@@ -149,7 +167,7 @@ class _QueryRescorer:
         self._guesses[~self._is_unread] = -np.inf
         self._firsts = ends - widths
         self._frontiers = self._guesses[ends - 1]
-        """For each column, the best estimated score that a row outside its candidates can have."""
+        """For each segment, the best quantized score that a row outside its candidates can have."""
         self._depths = [estimated.depth for estimated in estimates]
 
     def run(self) -> RescoredRows:
@@ -181,17 +199,17 @@ class _QueryRescorer:
         return RescoredRows(self._owners[read[is_best]], self._rows[read[is_best]], self._sign * exact[is_best])
 
     def _read(self, due: Rows) -> Floats:
-        """Return the exact scores of the candidates at the positions `due`, which must be sorted by column."""
+        """Return the exact scores of the candidates at the positions `due`, which must be sorted by segment."""
         self._is_unread[due] = False
         columns = [estimated.column for estimated in self._estimates]
         bounds = self._owners[due].searchsorted(np.arange(len(columns) + 1))
         return self._sign * _score(columns, self._rows[due], bounds, self._query, self._metric)
 
     def _deepen(self, threshold: np.float32, *, has_copies: bool = False) -> None:
-        """Fetch more candidates from each column whose remaining rows may have an estimate of at least `threshold`.
+        """Fetch more candidates from each segment whose other rows may have a quantized score of at least `threshold`.
 
-        `has_copies` says that many rows tie with the k-th best. Duplicates, not inaccurate codes, have then filled the
-        candidates, so a column that reaches the depth limit is not searched again.
+        `has_copies` says that many rows tie with the k-th best. Duplicates, not inaccurate scores, have then filled the
+        candidate lists. So a segment that reaches the limit on the requested k is not searched again.
         """
         k = self._k
         for owner in np.flatnonzero(self._frontiers >= threshold).tolist():

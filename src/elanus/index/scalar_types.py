@@ -64,7 +64,7 @@ class PagedType(ScalarType):
 
 
 class Inverted(PagedType):
-    """INVERTED: values and array elements, or a JSON path with a cast."""
+    """The INVERTED index type, for scalar values, array elements, and JSON paths with a `json_cast_type`."""
 
     name = "INVERTED"
     _elements: ClassVar = NUMBERS | {DataType.BOOL, DataType.VARCHAR}
@@ -94,7 +94,7 @@ class Inverted(PagedType):
 
 
 class Bitmap(PagedType):
-    """BITMAP: for low-cardinality fields other than the primary key, and JSON paths."""
+    """The BITMAP index type, for JSON paths and for low-cardinality fields. The primary key cannot have it."""
 
     name = "BITMAP"
     _elements: ClassVar = INTEGERS | {DataType.BOOL, DataType.VARCHAR}

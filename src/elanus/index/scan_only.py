@@ -18,13 +18,16 @@ from elanus.index.scan.brute_force import empty_best_rows
 from elanus.model.types import Metric
 
 SCAN_ONLY: Final = "scan_only"
-"""The trailer parameter that marks an index file without a search structure."""
+"""The key in an index file's metadata that marks the file as empty, so that searches use brute force."""
 SQUARE_MAX: Final = float(np.finfo(np.float32).max) / 4
 """The largest squared norm at which the squared distance between two vectors is sure to fit into float32."""
 
 
 def overflows(resolved: ResolvedIndex, vectors: Any) -> bool:
-    """Return whether a distance between two of the vectors may overflow. COSINE normalises them first."""
+    """Return whether a distance between two of the vectors may overflow float32.
+
+    The result is False for COSINE, which normalizes the vectors first.
+    """
     is_dense = isinstance(vectors, np.ndarray) and vectors.dtype == np.float32 and vectors.size > 0
     if not is_dense or resolved.metric not in (Metric.L2, Metric.IP):
         return False

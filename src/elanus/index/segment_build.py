@@ -29,9 +29,9 @@ from elanus.model.types import DataType
 class BuiltIndex(NamedTuple):
     """An index file as consecutive buffers, with the format version and section sizes that the manifest records.
 
-    `code_bytes` is the size of the codes that serve searches until a graph's file is cached. `two_bit_bytes` is the
-    size of the codes that are walked only when the files exceed memory, and `walked_bytes` the size of all links and
-    codes that such a walk reads.
+    The sizes apply to graph indexes. `code_bytes` is the size of the quantized vectors that searches scan until the
+    whole file is cached. `two_bit_bytes` is the size of the two-bit codes that a graph search compares only when the
+    node's files exceed its memory. `walked_bytes` is the size of all links and codes that such a graph search reads.
     """
 
     parts: list[memoryview]
@@ -80,7 +80,11 @@ def build_for_segment(
 
 
 def _measure_walk(file: Sequence[memoryview]) -> tuple[int, int]:
-    """Return two sizes in bytes: a graph file's two-bit codes, and all sections that a walk from disk reads."""
+    """Return two sizes within a graph index's file, in bytes.
+
+    The first is the size of its two-bit codes. The second is the size of all links and codes that a graph search reads
+    while the raw vectors stay on disk.
+    """
     trailer = read_trailer(file[-1])
     codes = trailer.sections.get(WALK_CODES)
     ranges = find_walked_ranges(trailer, sum(part.nbytes for part in file))

@@ -32,8 +32,8 @@ class SplitSearch(NamedTuple):
 def split_search(plan: VectorSearchPlan, request: VectorSearch, threads: int, idle_threads: int) -> SplitSearch | None:
     """Split a search into up to `threads` parts, or return None if splitting does not pay.
 
-    Only a scan is also limited by `idle_threads`. An index's hits may depend on how queries are batched, and must not
-    vary with the server's load.
+    A scan of all passing rows is also split into at most `idle_threads` parts. Other searches ignore `idle_threads`,
+    because an index's hits may depend on how queries are batched, and must not vary with the server's load.
     """
     scan = plan.run
     query_count = len(request.queries)

@@ -32,7 +32,7 @@ FLAT: Final = "FLAT"
 CANDIDATES: Final = ("HNSW", "HNSW_SQ", "IVF_FLAT", "IVF_SQ8", "SCANN", "IVF_RABITQ", FLAT)
 """The index types that tuning compares."""
 EFFORTS: Final = tuple(2 ** (step / 2) for step in range(-6, 9))
-"""The multiples of the calibrated search parameters that are measured."""
+"""The factors by which tuning scales an index's calibrated `ef` or `nprobe`, measuring recall and latency at each."""
 RECALL_MAX: Final = 0.998
 """The recall at which tuning stops trying wider searches of an index."""
 TIE_TOLERANCE: Final = 1e-6
@@ -55,9 +55,10 @@ class Point(msgspec.Struct, frozen=True, kw_only=True):
 class Trial(msgspec.Struct, frozen=True, kw_only=True):
     """The result of trying one index type: its build parameters, its memory, and its recall and latency `points`.
 
-    Sizes are estimates for the whole collection, and points ascend by recall. `memory_bytes` is the part of the index
-    that searches read. `vector_bytes` is the size of the vectors that rescore its candidates. If the vectors stay on
-    disk, a graph needs only `walked_bytes` of memory. `build_s` is the CPU time of the build on the sample.
+    Sizes are estimates for the whole collection, and points ascend by recall. `memory_bytes` is the size of the part of
+    the index that searches read. `vector_bytes` is the size of the raw vectors from which candidates are rescored. If
+    the vectors stay on disk, a graph needs only `walked_bytes` of memory, for its links and quantized codes. `build_s`
+    is the CPU time of the build on the sample.
     """
 
     index_type: str
@@ -96,16 +97,20 @@ class Goal(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int | None = None
 
     def point_of(self, trial: Trial) -> Point | None:
-        """Return the trial's point at the goal's recall or, without a recall goal, its best within the latency."""
+        """Return the trial's recall and latency at the goal's recall, or None if the trial does not reach it.
+
+        If the goal sets no recall, return the measurement with the highest recall within the latency limit, if any.
+        """
         if self.recall is not None:
             return trial.at_recall(self.recall)
         within = [point for point in trial.points if point.latency_ms <= (self.latency_ms or math.inf)]
         return max(within, key=lambda point: point.recall, default=None)
 
     def best(self, trials: Sequence[Trial]) -> tuple[Trial, Point] | None:
-        """Return the best trial that meets all limits, with its point, or None if no trial does.
+        """Return the best trial that meets all limits, with its recall and latency, or None if no trial does.
 
-        Without a recall limit the highest recall wins; without a latency limit the fastest; with both the smallest.
+        If the goal sets no recall, the trial with the highest recall wins. If it sets no latency, the fastest trial
+        wins. If it sets both, the trial with the least memory wins.
         """
         fitting = [
             (trial, point)
@@ -150,7 +155,7 @@ def build_params(index_type: str, row_count: int) -> dict[str, int | bool]:
 
 
 def _trained_bytes(index_type: str, params: Mapping[str, int | bool], dimension: int) -> int:
-    """Return the size of an index's centroids and rotation, which does not grow with its rows."""
+    """Return the bytes of an index's centroids and rotation matrix. This size does not grow with the row count."""
     return 4 * dimension * (params.get("nlist", 0) + (dimension if index_type == "IVF_RABITQ" else 0))
 
 

@@ -32,7 +32,7 @@ CANDIDATE_COUNTS: Final = tuple(CANDIDATES_MIN << doublings for doublings in ran
 CANDIDATES_MARGIN: Final = 1.2
 """The safety factor on the calibrated candidate count, since real queries may be harder than the samples."""
 SCORED_FLOATS: Final = 1 << 20
-"""The approximate number of a column's values that are scored at a time to find the true neighbours."""
+"""The approximate number of floats (vectors times dimension) that are scored at a time to find true neighbours."""
 
 
 def add_calibration(
@@ -50,7 +50,10 @@ def add_calibration(
 
 
 def _calibrate(index: VectorIndex, lists: MultiVectors) -> tuple[Effort, ...]:
-    """Return the candidate count that each of `RANKS` needs; above the row count if a scan would be cheaper."""
+    """Return, for each k in `RANKS`, the number of candidate rows that a MAX_SIM search must rescore.
+
+    The number exceeds the row count if brute force would be cheaper than rescoring enough candidates.
+    """
     elements = np.random.default_rng(SAMPLE_SEED).integers(lists.bounds[-1], size=(QUERY_COUNT, SAMPLE_VECTORS))
     queries = lists.pack_queries(elements)
     scores = _score_rows(lists, queries, index.metric)

@@ -50,7 +50,7 @@ from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
 RETRIEVAL_RATIO: Final = 3
-"""The fewest candidates per requested row, unless a search sets `RETRIEVAL_ANN_RATIO`."""
+"""The fewest rows that a MAX_SIM search rescores, as a multiple of k, unless it sets `RETRIEVAL_ANN_RATIO`."""
 RETRIEVAL_ANN_RATIO: Final = NumberParameter("retrieval_ann_ratio", 0.0, FLOAT32_MAX)
 CANDIDATES_MIN: Final = 128
 """The fewest rows that a MAX_SIM search rescores by default. It is enough for the top 10 of real texts.
@@ -58,9 +58,12 @@ CANDIDATES_MIN: Final = 128
 Index files of release 0.5.0 and earlier have no calibration that could ask for more.
 """
 _ROW_PARAMETERS: Final = (CANDIDATES, "reorder_k", RETRIEVAL_ANN_RATIO.name)
-"""The search parameters that count rows, and so are not passed to the inner index of elements."""
+"""The search parameters that count whole rows. They are not passed to the inner index, which holds single vectors."""
 VECTORS_PER_CANDIDATE: Final = 2
-"""The number of elements retrieved for each candidate row, since several may belong to the same row."""
+"""The number of nearest vectors that each query vector retrieves for each candidate row that is needed.
+
+It exceeds 1 because several of the vectors may belong to the same row.
+"""
 QUERY_VECTORS: Final = 8
 """The number of vectors per query that cost estimates assume."""
 
@@ -68,7 +71,7 @@ QUERY_VECTORS: Final = 8
 def build_vector_array_index(
     kind: FileIndexType, resolved: ResolvedIndex, lists: MultiVectors, threads: int
 ) -> Sequence[memoryview]:
-    """Build the index file for row-level searches."""
+    """Build the index file for MAX_SIM searches of the vector arrays `lists`: a `kind` index over all their vectors."""
     metric = resolved.metric
     assert metric is not None
     inner = kind.build(msgspec.structs.replace(resolved, metric=INNER_METRICS[metric]), lists.flat, threads)
@@ -118,7 +121,11 @@ class VectorArrayIndex(PlanningIndex):
         return _VectorArrayPlanner(self, vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Return the best rows by imputed score. Queries are packed as described in `columns.vector_arrays`."""
+        """Return each query's top k rows by estimated MAX_SIM score. The caller rescores them exactly.
+
+        The estimates come from the nearest stored vectors of each query vector. Queries are packed as described in
+        `columns.vector_arrays`.
+        """
         result = empty_best_rows(len(queries), k, self.metric)
         for position, query in enumerate(queries):
             floats = query[~np.isnan(query)]
@@ -135,7 +142,11 @@ class VectorArrayIndex(PlanningIndex):
         return result
 
     def _candidates(self, query: Floats, k: int, params: SearchParams) -> tuple[Rows, Floats]:
-        """Return the rows with a retrieved element, and each row's sum of similarities."""
+        """Return the rows that hold one of the nearest vectors of any query vector, and their estimated MAX_SIM scores.
+
+        Larger scores are better. If a query vector retrieved none of a row's vectors, the worst similarity that it did
+        retrieve is used for that row.
+        """
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
         params = self._inner_params(width, params)
         elements = self._inner.search(
@@ -168,14 +179,14 @@ class VectorArrayIndex(PlanningIndex):
         return max(CANDIDATES_MIN, RETRIEVAL_RATIO * k, calibrated)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return parameters with a candidate count.
+        """Return `params` plus the number of candidate rows to rescore.
 
-        A `rank` above k is reported as unreachable, so filters use a scan.
+        If `rank` exceeds k, that number exceeds the row count, which makes a filtered search use brute force.
         """
         return {**params, CANDIDATES: self.row_count + 1 if rank > k else self.candidates(k, params)}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimate a query of `QUERY_VECTORS` vectors, including the rescoring of the candidates."""
+        """Estimate the microseconds of one query that has `QUERY_VECTORS` vectors, including rescoring."""
         if k > self.row_count:
             return math.inf
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)

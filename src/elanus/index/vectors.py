@@ -55,7 +55,7 @@ class Residency(StrEnum):
 
     MEMORY = "memory"
     UNCERTAIN = "uncertain"
-    """The page cache has room for all files, but the vectors exceed the server's own budget or its disk cache."""
+    """The operating system's page cache has room, but the vectors exceed the server's memory budget or disk cache."""
     DISK = "disk"
 
 
@@ -65,7 +65,7 @@ def squared_norms(vectors: Floats) -> Floats:
 
 
 def inverse(lengths: Floats) -> Floats:
-    """Return 1 / length, or 0 where the length is 0."""
+    """Return 1 / norm for each of the vector norms `lengths`, or 0 where the norm is 0."""
     with np.errstate(divide="ignore", over="ignore"):
         return np.where(lengths > 0, np.minimum(np.float32(1) / lengths, np.finfo(np.float32).max), np.float32(0))
 
@@ -131,7 +131,11 @@ def _block_rows(values: Stored) -> int:
 
 
 def _lengths(squares: Floats, dimension: int, take: Callable[[Rows], Floats]) -> Floats:
-    """Compute norms from squared norms, recomputing from `take(rows)` where the squares exceed float32's range."""
+    """Return the vector norms, given the squared norms `squares`.
+
+    Where a square may have overflowed or underflowed float32, the norm is recomputed from the vector, which
+    `take(rows)` returns.
+    """
     lengths = np.sqrt(squares)
     unsafe = np.flatnonzero(~((squares > SAFE_SQUARE_MIN) & (squares < SAFE_SQUARE_MAX)))
     step = max(1, BLOCK_FLOATS // max(1, dimension))
@@ -236,9 +240,10 @@ class Vectors:
 
     @property
     def scattered_values(self) -> Stored:
-        """The stored array, for a kernel that reads single rows.
+        """The stored vectors, for a kernel that reads single rows at random.
 
-        Unless it is in memory, it is mapped without read-ahead.
+        Unless the vectors are expected to be in memory, the array is a mapping of their file with read-ahead turned
+        off.
         """
         if self.residency is Residency.MEMORY:
             return self.values
@@ -296,7 +301,10 @@ class Vectors:
         return as_float32(self.values[rows])
 
     def blocks(self, start: int = 0, stop: int | None = None) -> Iterator[Floats]:
-        """Yield rows [start, stop) in blocks small enough to widen, or as one block if they are float32."""
+        """Yield rows [start, stop) as float32, in blocks that fit in the CPU cache.
+
+        A column that is stored as float32 needs no conversion, and is yielded as one block.
+        """
         stop = len(self) if stop is None else stop
         step = max(1, len(self)) if self.is_wide else _block_rows(self.values)
         for first in range(start, stop, step):
@@ -323,7 +331,7 @@ class Vectors:
     def inverse_norms_of(self, rows: Rows) -> Floats:
         """Return 1 / norm for each of `rows`, or 0 for a zero vector, without reading other rows.
 
-        A growing column caches nothing, because it is searched only a few times at each length.
+        A growing segment's column does not cache the results, because it is searched only a few times before it grows.
         """
         if self.known_squares is not None and "inverse_norms" not in vars(self):
             return self._invert(self.known_squares[rows], rows)

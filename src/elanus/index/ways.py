@@ -20,7 +20,7 @@ class SegmentState(StrEnum):
     UNVERIFIED = auto()
     """The graph is built, but its file is not yet verified or fetched."""
     KERNEL_NOT_READY = auto()
-    """The graph kernel is not compiled, or the vectors that it would read are not yet verified."""
+    """Elanus's own graph search code is not compiled yet, or the vectors that it would read are not yet checksummed."""
     IN_MEMORY = auto()
     """The graph kernel may read the graph and the vectors at random."""
     BEYOND_MEMORY = auto()
@@ -50,7 +50,10 @@ class Way(StrEnum):
 
 
 class KernelWays(NamedTuple):
-    """The ways that EXPLAIN reports for the graph kernel's walk and for its scan, in one segment state."""
+    """The search methods that EXPLAIN reports for Elanus's own graph kernel, in one `SegmentState`.
+
+    `walk` is reported if the kernel searches the graph, and `scan` if it compares the query with every passing row.
+    """
 
     walk: Way
     scan: Way

@@ -34,11 +34,10 @@ from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.plans import IndexPlanner, PlanCache
 from elanus.index.plans import VectorSearch as VectorSearch
 from elanus.index.plans import VectorSearchPlan as VectorSearchPlan
-from elanus.index.post_filter import PostFilter
+from elanus.index.post_filter import PostFilter, as_planning
 from elanus.index.profiling import SCAN, note_scan
 from elanus.index.range_plans import plan_range_search
 from elanus.index.scan.brute_force import are_apart, best_among, pairs_cost_us
-from elanus.index.states import choose_planner
 from elanus.index.vectors import Vectors
 
 SPARE_CANDIDATES: Final = 8
@@ -83,7 +82,7 @@ class Scorer:
         self.row_count = len(vectors)
         if index is not None:
             check(index.row_count == self.row_count, "the index does not match the vectors or the metric")
-        self.index_planner = choose_planner(index, vectors)
+        self.index_planner = as_planning(index).planner(vectors)
         self._plans = PlanCache()
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
@@ -97,7 +96,7 @@ class Scorer:
         if mask is not None and mask.count == self.row_count:
             mask = None
         if self.index_planner.is_provisional:
-            self.index_planner = choose_planner(index, vectors)
+            self.index_planner = as_planning(index).planner(vectors)
         if self.index_planner.is_exhaustive and (exhaustive := self.index_planner.plan(request, mask)):
             return exhaustive
         if not isinstance(vectors, Vectors):

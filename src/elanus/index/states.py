@@ -15,7 +15,7 @@ from elanus.index.graphs.disk_plans import DiskPlanner, EstimableGraph
 from elanus.index.graphs.kernel_plans import KernelIndex, KernelPlanner
 from elanus.index.native.graph import KERNEL, KernelSearchable
 from elanus.index.plans import IndexPlanner
-from elanus.index.post_filter import PostFilter, as_planning
+from elanus.index.post_filter import PostFilter
 from elanus.index.profiling import INTERIM_INDEX, UNVERIFIED_INDEX
 from elanus.index.vectors import Vectors
 from elanus.index.ways import KernelWays, SegmentState, Way
@@ -43,13 +43,11 @@ def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> S
     return SegmentState.KERNEL_NOT_READY
 
 
-def choose_planner(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> IndexPlanner:
-    """Return the planner for the current state of a segment's vector field.
+def choose_planner(index: KernelSearchable, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+    """Return the planner for the current state of a segment's vector field that has a graph or SQ8 codes.
 
-    If the planner `is_provisional`, the caller must choose again for the next search.
+    Any other index has one planner for all states. If the planner `is_provisional`, the caller must choose again for the next search.
     """
-    if not isinstance(index, KernelSearchable):
-        return as_planning(index).planner(vectors)
     graph = cast("KernelIndex", index)
     if index.kernel_graph is None or not isinstance(vectors, Vectors):
         return PostFilter(graph, vectors)

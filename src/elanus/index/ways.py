@@ -1,7 +1,7 @@
 """The states that a segment's vector field can be in, and the ways in which it is searched.
 
-`states.choose_planner` maps a state to its planner, which chooses among that state's ways by cost. Every state allows
-brute force. Each way has the same name in the code, in EXPLAIN's `way` and in the table of `internals/indexes.md`.
+Each state has one planner (see `states`), which chooses among that state's ways by cost. Every state allows brute
+force. Each way has the same name in the code, in EXPLAIN's `way` and in the table of `internals/indexes.md`.
 """
 
 from __future__ import annotations

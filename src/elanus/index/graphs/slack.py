@@ -1,7 +1,7 @@
 """Calibrates the slack with which the graph kernel ends a walk by distance (`native.search`).
 
-The slack is the share of a distance by which an unvisited row may be farther than a walk's last hit, and still be
-visited. The simpler design, one `ef` for all queries of a segment, is too wide for most queries, and too narrow for
+The slack is the share of a distance by which a row may be farther than a walk's last hit, and still have its links
+followed. The simpler design, one `ef` for all queries of a segment, is too wide for most queries, and too narrow for
 queries that are unlike the rows. With a slack, each query widens a small pool as far as it needs. So one value, the
 *least slack*, suits nearly all data, and a build raises it only if its sample queries fall short of the recall.
 

@@ -204,7 +204,7 @@ class CodeScan(KernelSearchable, PlanningIndex):
         self.kernel_graph = KernelGraph.of_codes(rows, codes.middle, codes.step, vectors, codes.metric, norm_max)
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
-        return choose_planner(self, self._vectors)
+        return choose_planner(self, vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         return search_exact(self._vectors, queries, k, self.metric, mask)

@@ -79,4 +79,8 @@ class CachingRoles(Roles):
         context = self.context
         cache = open_small_cache(context.runtime, context.objects, f"/cache-{len(self.caches)}", self.cache_bytes_max)
         self.caches.append(cache)
-        return self.new_query_node(cache)
+        if self.query_kind is QueryNode:
+            return self.new_query_node(cache)
+        # A subclass's own kind of node need not take the server's other arguments.
+        interim = context.settings.index.interim_enabled
+        return self.query_kind(context.runtime, cache, self.execution, interim_indexes=interim)

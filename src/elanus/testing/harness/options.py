@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -115,6 +115,10 @@ class Parts:
         return _RolesOfParts(self, context)
 
 
+_DEFAULT_QUERY: Final = Parts.query
+"""Saved at import, so that a patched `Parts.query` counts as overridden."""
+
+
 class _RolesOfParts(Roles):
     def __init__(self, parts: Parts, context: ProcessContext) -> None:
         super().__init__(context)
@@ -122,7 +126,7 @@ class _RolesOfParts(Roles):
         self.streaming_kind = parts.streaming
 
     def query(self) -> QueryNode:
-        if getattr(self._parts.query, "__func__", None) is Parts.query:
+        if getattr(self._parts.query, "__func__", None) is _DEFAULT_QUERY:
             return super().query()
         return self._parts.query(self.context.runtime, self.context.objects, self.execution)
 

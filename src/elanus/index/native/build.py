@@ -42,9 +42,12 @@ from elanus.index.native.walk import begin, descend, expand, lay_out, link_count
 SELECTIONS_MAX: Final = 4
 """The most rounds of the neighbour selection heuristic that choose one row's links."""
 CHOSEN_SHARE_MIN: Final = 0.125
-"""The share of a row's link slots that neighbour selection must exceed, or it runs another round."""
+"""The share of a row's link slots that neighbour selection must fill. If it fills no more, it runs another round."""
 SQUARE_RATIO_MAX: Final = 16.0
-"""The largest ratio of a row's squared norm to the query's at which their inner product indicates nearness."""
+"""The largest ratio of a row's squared norm to the query's at which their inner product indicates nearness.
+
+In an inner product graph, a chosen neighbour with a larger ratio does not rule out other candidates for links.
+"""
 CANDIDATES_PER_LOST_LINK: Final = 8
 """The number of candidates that are compared to replace each link to a removed row."""
 ALPHA: Final = 1.2
@@ -53,9 +56,9 @@ ALPHA: Final = 1.2
 A candidate gets no link if a neighbour that is already chosen is nearer to it by this factor.
 """
 PATH_ROWS_MAX: Final = 64
-"""The most rows from a walk's path that a Vamana insertion adds to its candidates for links."""
+"""The most extra candidates for links that a Vamana insertion takes from the rows on its search path."""
 _CHOSEN: Final = EXPANDED
-"""The flag of a pool key whose row is chosen as a link. It reuses the bit of `EXPANDED`."""
+"""The flag bit of an entry in the candidate list whose row is chosen as a link. It reuses the bit of `EXPANDED`."""
 
 
 def _square_term(graph: Graph, address: int) -> float:
@@ -69,14 +72,14 @@ def _square_term(graph: Graph, address: int) -> float:
 
 @entry
 def fill_terms(described: Array, origin: Array) -> int:
-    """Compute `Graph.terms`: the part of each row's distances that depends on that row alone.
+    """Fill `Graph.terms` with term(a) for each row a: the summand of its distances that depends on that row alone.
 
-    On SQ8 codes, the distance of rows a and b is then term(a) + term(b) - 2 (a · b), in signed codes. COSINE uses the
-    squared distance, which ranks unit vectors alike with less error. A zero vector is given the distance of an
-    orthogonal one.
+    `described` holds the `Graph` struct. On SQ8 codes, the distance of rows a and b is then
+    term(a) + term(b) - 2 * (a · b), where a and b are signed codes. COSINE uses the squared L2 distance, which ranks
+    unit vectors in the same order with less error. A zero vector is given the distance of an orthogonal vector.
 
-    IP uses the product of the rows' differences from the float32 vector `origin`. It does so on float32 rows too, where
-    the distance is term(a) + term(b) - a · b.
+    IP uses the inner product of (a - `origin`) and (b - `origin`), where `origin` is a float32 vector. It does so on
+    float32 rows too, where the distance is term(a) + term(b) - a · b.
     """
     graph, centre = as_graph(data_of(described)), float32s(data_of(origin))
     dimension = graph.dimension
@@ -95,9 +98,9 @@ def fill_terms(described: Array, origin: Array) -> int:
 
 
 def _dwarfs(graph: Graph, walk: Walk, row: int) -> bool:
-    """Return whether a row is so much longer than the query that its inner product says nothing about nearness.
+    """Return whether a row's norm exceeds the query's so far that their inner product says nothing about nearness.
 
-    Only float32 rows are tested, since data with such outliers does not fit into SQ8 codes.
+    Only float32 rows of an IP graph are tested, since data with such outliers does not fit into SQ8 codes.
     """
     if graph.metric != IP or graph.encoding == BYTES:
         return False
@@ -107,9 +110,10 @@ def _dwarfs(graph: Graph, walk: Walk, row: int) -> bool:
 
 
 def _is_covered(graph: Graph, walk: Walk, key: int, first: int, count: int) -> bool:
-    """Return whether the row of `key` is nearer to a chosen neighbour than the key's distance, and so needs no link.
+    """Return whether a candidate needs no link, because it is nearer to a chosen neighbour than to the linking row.
 
-    The chosen neighbours are the batch's rows [first, count). The key's row becomes the walk's query.
+    `key` packs the candidate's row number and its distance from the linking row. The chosen neighbours are the entries
+    [first, count) of `walk.batch`. The call makes the candidate the query of `walk`.
     """
     chosen, key_bits = int64s(walk.batch), key >> 32
     set_row_as_query(graph, walk, row_of(key))
@@ -120,9 +124,9 @@ def _is_covered(graph: Graph, walk: Walk, key: int, first: int, count: int) -> b
 
 
 def _prune(graph: Graph, walk: Walk, links: int) -> None:
-    """Choose a row's links from the pool by Vamana's RobustPrune, and write them to the address `links`.
+    """Choose a row's links from the candidate list by Vamana's RobustPrune, and write them to the address `links`.
 
-    A first round without `ALPHA` keeps room for the long links.
+    A first round prunes without the factor `ALPHA`, so that near candidates do not take the slots of long-range links.
     """
     pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
     for is_relaxed in range(2):
@@ -137,11 +141,11 @@ def _prune(graph: Graph, walk: Walk, links: int) -> None:
 
 
 def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
-    """Choose up to `slots` links for the query's row from the pool, and write them to the address `links`.
+    """Choose up to `slots` links for the query's row from the candidate list, and write them to the address `links`.
 
     A candidate is skipped if it is nearer to a row chosen before it than to the query (Malkov and Yashunin's algorithm
     4). A hub, such as a vector at the centre, rules out nearly all candidates, so the heuristic runs again on the
-    remaining ones while few are chosen. The call changes the walk's query and the pool's flags.
+    remaining ones while few are chosen. The call changes the query of `walk` and the flag bits in its candidate list.
     """
     pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
     for at in range(walk.size):
@@ -196,7 +200,10 @@ def _prune_to_degree(graph: Graph, walk: Walk, row: int) -> None:
 
 
 def _pool_path(walk: Walk) -> None:
-    """Move the spilled rows that a walk expanded on its way back into the pool, as candidates for long links."""
+    """Add the rows on a graph search's path to its candidate list, as candidates for long-range links.
+
+    These are the rows whose links the search followed, and which nearer rows later pushed out into `walk.spill`.
+    """
     spill, size_max = int64s(walk.spill), walk.size + PATH_ROWS_MAX
     for at in range(walk.spilled):
         if spill[at] & EXPANDED and walk.size < size_max:
@@ -229,7 +236,7 @@ def _insert(graph: Graph, walk: Walk, insertion: Insertion, row: int) -> None:
 
 
 def _locate(graph: Graph, walk: Walk, row: int, path: int) -> None:
-    """Write a row's nearest inserted rows on levels 1 to `PATH_LEVELS` to the address `path`."""
+    """Write the nearest inserted row to `row` on each of the levels 1 to `PATH_LEVELS` to the address `path`."""
     set_row_as_query(graph, walk, row)
     begin(graph, walk, 0)
     for level in range(graph.top_level, 0, -1):
@@ -240,7 +247,7 @@ def _locate(graph: Graph, walk: Walk, row: int, path: int) -> None:
 
 
 def _pool_replacements(graph: Graph, walk: Walk, insertion: Insertion, old_row: int, level: int, width: int) -> None:
-    """Fill the pool with up to `width` candidates to replace a row's links to removed rows.
+    """Fill the candidate list with up to `width` rows that could replace a row's links to removed rows.
 
     The candidates are the neighbours of the removed rows, except for those to which the row already links.
     """
@@ -275,9 +282,10 @@ def _pool_replacements(graph: Graph, walk: Walk, insertion: Insertion, old_row: 
 
 
 def _add_replacements(graph: Graph, walk: Walk, links: int, count: int, wanted: int) -> None:
-    """Append the pool's rows to the `count` links at the address `links`, until there are at most `wanted`.
+    """Append rows from the candidate list to the `count` links at the address `links`, up to `wanted` links in all.
 
-    Rows that pass the neighbour selection heuristic come first. Other rows then fill up to the graph's degree.
+    Rows that pass the neighbour selection heuristic come first. Other rows are added only while there are fewer than
+    `graph.degree` links.
     """
     pool, chosen, link_slots = int64s(walk.pool), int64s(walk.batch), int32s(links)
     for slot in range(count):
@@ -294,7 +302,10 @@ def _add_replacements(graph: Graph, walk: Walk, links: int, count: int, wanted: 
 
 
 def _copy_links(graph: Graph, walk: Walk, insertion: Insertion, old_row: int) -> None:
-    """Copy a row's links from the base graph into its empty slots, and replace the links to removed rows."""
+    """Copy a row's links from an older graph (`insertion.base`), and replace the links that lead to removed rows.
+
+    The row's link slots in `graph` must be empty.
+    """
     base, new_rows = as_graph(insertion.base), int64s(insertion.new_rows)
     for level in range(int32s(insertion.levels)[old_row]):
         old_links, links = links_of(base, old_row, level), links_of(graph, new_rows[old_row], level)
@@ -316,9 +327,11 @@ def _copy_links(graph: Graph, walk: Walk, insertion: Insertion, old_row: int) ->
 
 @entry
 def insert(scratch: Array, shared: Array) -> int:
-    """Insert, locate, copy or prune the rows of the packed `Insertion` in `shared`, until none is left.
+    """Process the rows of the `Insertion` struct in `shared`, which threads share, until no row is left.
 
-    Returns 0, or the negated number of bytes that `scratch` needs if it is too small.
+    The struct's fields select the work: insert each row, find its nearest rows on the upper levels, copy its links from
+    an older graph, or prune its links. Returns 0, or the negated number of bytes that `scratch` needs if it is too
+    small.
     """
     insertion, walk = as_insertion(data_of(shared)), as_walk(data_of(scratch))
     graph = as_graph(insertion.graph)

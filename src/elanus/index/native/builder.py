@@ -29,7 +29,7 @@ LEVEL_SEED: Final = 2016
 CHUNK_ROWS: Final = 32
 """The most rows that a build thread takes from the shared queue at a time."""
 STEP_ROWS_PER_THREAD: Final = 2048
-"""The most rows that one step of a build inserts on each of its threads, which takes about a second."""
+"""The most rows that each thread inserts in one step of a build. Such a step takes about a second."""
 ROUND_GROWTH: Final = 0.5
 """The rows that one round of a build inserts, as a share of the rows that are linked already."""
 FAR_SHARE: Final = 1 / 16
@@ -38,13 +38,19 @@ FAR_SHARE: Final = 1 / 16
 These *far* rows lie farthest from the origin in the direction of the mean row, where many queries' hits are.
 """
 FAR_LINK_SHARE: Final = 3 / 4
-"""The largest share of a far row's links that is taken from a separate graph over the far rows."""
+"""The largest share of a far row's link slots that is filled from a separate graph over the far rows.
+
+*Far* rows lie farthest from the origin in the direction of the mean row (see `FAR_SHARE`).
+"""
 MERGED_ROWS: Final = 4096
-"""The most rows whose links are merged at a time."""
+"""The most rows whose links from two graphs are merged in one batch."""
 COUNTED_ROWS: Final = 65536
-"""The most rows of a base graph whose surviving links are counted at a time."""
+"""The batch size, in rows, in which a build counts how many links of a reused older graph survive."""
 KEPT_LINK_SHARE_MIN: Final = 0.5
-"""The smallest share of its outgoing and of its incoming links that a reused row must keep, or it is inserted again."""
+"""The smallest share of its links that a row of a reused graph must keep, or the row is inserted again.
+
+The limit applies separately to the outgoing and to the incoming links.
+"""
 
 
 class BaseGraph(NamedTuple):
@@ -65,10 +71,10 @@ def build_graph(
     Only the first row with each vector is inserted. Returns the bitmap of the other rows (`structs.Graph.copies`), or
     None if there are none. With one thread the graph is reproducible.
 
-    By inner product, rows with a common offset would all link to the few rows that lie farthest along the offset, and
-    queries without the offset would find nothing else. Shifting all rows changes no query's ranking, so the rows are
-    linked as if they were centred. Queries with the offset end up among the farthest rows, so those also get links
-    among each other.
+    Under IP, rows whose mean is far from zero would all link to the few rows that lie farthest in the mean's direction,
+    and queries that point elsewhere would find nothing else. Shifting all rows changes no query's ranking, so the rows
+    are linked as if their mean were zero. Queries that do point in the mean's direction end up among the farthest rows,
+    so those rows also get links among each other.
     """
     originals = find_originals(values)
     offset = offset_of(values, metric)
@@ -122,15 +128,16 @@ class Links(NamedTuple):
     width: int
 
     def locate(self, rows: Rows) -> Rows:
-        """Return the positions (rows, width) of these rows' links on level 0."""
+        """Return the indexes into `slots` of these rows' links on level 0, with shape (len(rows), width)."""
         return self.offsets[rows, None] + np.arange(self.width)
 
 
 def _without_rows_to_insert(base: BaseGraph, far: Rows) -> BaseGraph | None:
-    """Return the base graph without the rows that must be inserted again, or None if no row is left.
+    """Return the reused older graph `base` without the rows that must be inserted again, or None if no row is left.
 
-    A repair looks only two hops ahead, so it could isolate a row that has lost most of its neighbours. The `far` rows
-    are inserted again too, since they would lose more of their ordinary links with each `_merge_links`.
+    A row is inserted again if it has lost most of its neighbours: lost links are replaced only from two hops away,
+    which could isolate the row. The `far` rows (see `FAR_SHARE`) are inserted again too, since they would lose more of
+    their ordinary links with each `_merge_links`.
     """
     faiss = library()
     old_hnsw = base.graph.hnsw
@@ -162,7 +169,7 @@ def _link(
     origin: Floats | None,
     base: BaseGraph | None = None,
 ) -> Links:
-    """Lay out the levels of an empty faiss index, insert the rows that are not copies, and return the links."""
+    """Assign levels in an empty faiss index, insert the rows that repeat no earlier vector, and return the links."""
     levels, order = _lay_out_levels(index.hnsw, is_copy, base)
     offsets = library().vector_to_array(index.hnsw.offsets).astype(np.int64)
     slots = _aligned(np.int32, int(offsets[-1]))
@@ -176,7 +183,7 @@ def _link(
 
 
 def _merge_links(links: Links, rows: Rows, among: Links) -> None:
-    """Merge a separate graph `among` the given `rows` into their `links` on level 0.
+    """Add the links of `among`, a separate graph over only the given `rows`, to those rows' `links` on level 0.
 
     Each row gets its first links from `among`, followed by as many of its previous links as fit.
     """
@@ -243,7 +250,7 @@ class _Build:
             KERNEL.entries["fill_terms"](self._graph, np.zeros(index.d, np.float32) if origin is None else origin)
 
     def copy_links(self, base: BaseGraph, metric: Metric) -> None:
-        """Copy the links of a base graph's surviving rows, and replace the links to removed rows."""
+        """Copy the links of the surviving rows from the older graph `base`, and replace the links to removed rows."""
         rows = np.flatnonzero(base.new_rows >= 0)
         self._start_count = len(rows)
         arrays = {
@@ -260,8 +267,8 @@ class _Build:
         """Insert the rows of `order`, which must be sorted by their number of levels, highest first.
 
         The rows of the upper levels go first. The others follow in rounds of random rows, so that early rows make the
-        long links. Within a round, rows are sorted by their path through the upper levels: consecutive insertions then
-        read mostly the same rows, which stay in the CPU's cache.
+        long-range links. Within a round, rows are sorted by their path through the upper levels: consecutive insertions
+        then read mostly the same rows, which stay in the CPU's cache.
         """
         self._total = len(order)
         inserted_count = int(np.count_nonzero(self._levels[order] > 1))
@@ -313,9 +320,10 @@ def _share_inserted(before: int, taken: np.ndarray, round_rows: int, row_count: 
 
 
 def _lay_out_levels(links: Any, is_copy: Bools, base: BaseGraph | None) -> tuple[np.ndarray, Rows]:
-    """Draw each row's levels into faiss's structure, or take them from the base, and choose the entry point.
+    """Store each row's number of HNSW levels in faiss's structure `links`, and choose the entry point.
 
-    Returns each row's number of levels, and the rows to insert: those with the most levels first, otherwise shuffled.
+    The number is random, except that a row of the older graph `base` keeps its own. Returns these numbers, and the rows
+    to insert: those with the most levels first, otherwise shuffled.
     """
     faiss = library()
     rng = np.random.default_rng(LEVEL_SEED)
@@ -347,7 +355,7 @@ def _aligned(dtype: type[np.generic], count: int) -> np.ndarray:
 
 
 def run_insertion(insertion: np.ndarray) -> None:
-    """Run the kernel on a packed `Insertion` until none of its rows is left. Several threads may share one."""
+    """Run the graph kernel on an `Insertion` struct until none of its rows is left. Threads may share the struct."""
     size = SCRATCH_BYTES_MIN
     while size := -KERNEL.entries["insert"](new_scratch(size), insertion):
         pass

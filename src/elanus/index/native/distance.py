@@ -38,7 +38,7 @@ from elanus.index.native.structs import (
 from elanus.index.native.two_bits import CENTRED_MAX, MIDDLE_CODE, code_bytes_of, rotate_residual
 
 EXPANDED: Final = 1
-"""The flag bit of a key whose row's links have been followed."""
+"""The flag bit, in an int64 that packs a distance and a row (`key_of`), that says the row's links were followed."""
 ROWS_AHEAD: Final = 3
 """The number of rows by which prefetching runs ahead of the row that is being scored."""
 CODE_MAX: Final = 127.0
@@ -83,7 +83,7 @@ def prefetch_bytes(address: int, size: int) -> None:
 
 
 def _normalize(graph: Graph, walk: Walk) -> None:
-    """Replace the walk's query by a copy of unit length. A zero vector stays zero."""
+    """Replace `walk.query` by a copy with norm 1. A zero vector stays zero."""
     dimension, source, unit = graph.dimension, float32s(walk.query), float32s(walk.floats + 4 * graph.dimension)
     square = float_score(walk.query, FLOAT32, walk.query, dimension, 0)
     if not SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX:
@@ -98,10 +98,11 @@ def _normalize(graph: Graph, walk: Walk) -> None:
 
 
 def _quantize(graph: Graph, walk: Walk) -> None:
-    """Quantize the walk's query to signed 8-bit codes, for comparison with rows of SQ8 codes.
+    """Quantize `walk.query` to signed 8-bit codes, for comparison with rows of SQ8 codes.
 
-    An inner product ranks rows alike for any length of the query, so the query's codes use the full range. For L2 they
-    use the rows' quantization step, or a coarser one if the query lies outside the rows' range.
+    An inner product ranks the rows in the same order whatever the query's norm, so the query is scaled to the codes'
+    full range. For L2, the query's codes use the rows' quantization step, or a coarser step if the query lies outside
+    the rows' range.
     """
     dimension, is_distance = graph.dimension, graph.metric == L2
     query, centred = float32s(walk.query), float32s(walk.floats)
@@ -141,10 +142,10 @@ def _round_query(walk: Walk, vector: int, dimension: int, unit: float) -> int:
 
 
 def _quantize_rotated(graph: Graph, walk: Walk) -> None:
-    """Rotate and quantize the walk's query, for comparison with rows of two-bit codes.
+    """Rotate and quantize `walk.query`, for comparison with rows of two-bit codes.
 
-    Errors grow with the length of the encoded vector. So the query's component along the centre is left out: each row
-    stores its exact product with the centre.
+    Errors grow with the norm of the encoded vector. So the query's component along the centre (the mean row) is left
+    out, and is scored exactly: each row stores its inner product with the centre.
     """
     is_distance, padded = graph.metric == L2, 4 * code_bytes_of(graph)
     product = float_score(graph.basis, FLOAT32, walk.query, graph.dimension, 0)
@@ -173,7 +174,7 @@ def _two_bit_distance(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def set_query(graph: Graph, walk: Walk, query: int) -> None:
-    """Set the walk's query to the float32 vector at the address `query`, and normalize and quantize it as needed."""
+    """Set `walk.query` to the float32 vector at the address `query`, and normalize and quantize it as needed."""
     walk.query = query
     if graph.metric == COSINE:
         _normalize(graph, walk)
@@ -184,7 +185,7 @@ def set_query(graph: Graph, walk: Walk, query: int) -> None:
 
 
 def set_row_as_query(graph: Graph, walk: Walk, row: int) -> None:
-    """Set the walk's query to a row during a build, such that the distance between two rows is symmetric.
+    """Make a stored row the query of `walk` during a build, such that the distance between two rows is symmetric.
 
     The graph's rows must be SQ8 codes or float32.
     """
@@ -218,7 +219,7 @@ def distance_to(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def _decoded_score(graph: Graph, walk: Walk, address: int) -> float:
-    """Return the query's score with the decoded SQ8 codes of the row at `address`."""
+    """Decode the SQ8 codes at `address`, and return that row's inner product or squared L2 distance with the query."""
     codes, query, score = uint8s(address), float32s(walk.query), 0.0
     for at in range(graph.dimension):
         value = graph.middle + (int32(codes[at]) - 128) * graph.step
@@ -258,7 +259,7 @@ def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def _square_of(graph: Graph, walk: Walk, row: int) -> float:
-    """Return a row's squared norm, computed from the codes or vectors that the walk reads."""
+    """Return a row's squared norm, computed from the codes or vectors that the graph search reads (`graph.rows`)."""
     address = graph.rows + row * graph.row_bytes
     if graph.encoding == TWO_BITS:
         terms = float32s(address + code_bytes_of(graph))
@@ -276,12 +277,12 @@ def _square_of(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def gap_of(graph: Graph, walk: Walk, key: int) -> float:
-    """Return how much the distance in `key` exceeds the distance of a perfect match.
+    """Return by how much the distance in `key`, a packed (distance, row) pair, exceeds that of a perfect match.
 
-    For L2, that is a squared distance.
+    For L2, the result is the squared distance itself.
 
     An inner product has no best value, so the perfect match is a row of the same norm that points in the query's
-    direction. Normalized rows thus have the same gap as under COSINE, and no row's norm affects another row's gap.
+    direction. Normalized rows thus get the same result as under COSINE, and no row's norm affects another row's result.
     """
     distance = distance_of(key)
     if graph.metric == L2:

@@ -39,23 +39,27 @@ CACHED_SCRATCH_BYTES_MAX: Final = 4 * MIB
 """The largest scratch memory that is kept for the next search, in bytes."""
 
 SLACK_EF_MAX: Final = 8192
-"""The largest pool size of a walk with slack.
+"""The largest size to which a graph search's candidate list may grow by its slack (see `Widths`), in entries.
 
-Up to this size, the walk's scratch memory is cached, and inserting into the pool is cheap.
+Up to this size, the search's scratch memory is cached, and inserting into the list is cheap.
 """
 WALK_EFFORT: Final = "walk_effort"
-"""The name of an internal search parameter: the factor on a walk's calibrated slack and pool size.
+"""The name of an internal search parameter that scales a graph search's calibrated slack and initial `ef`.
 
-If it is present, an `ef` in the same parameters comes from the calibration and is meant only for faiss. If it is
-absent, an `ef` is the user's, and the walk has no slack.
+The slack is the margin beyond the k-th best distance within which the search goes on. If this parameter is present, an
+`ef` in the same parameters comes from the calibration and is meant only for faiss. If it is absent, an `ef` is the
+user's, and the search has no slack.
 """
 
 CALL_US: Final = 8.0
-"""The fixed cost of one query in the kernel, in microseconds. All costs here were measured on 60k x 384."""
+"""The fixed cost of one query in the kernel, in microseconds.
+
+All costs in this module were measured on 60,000 rows of 384 dimensions.
+"""
 EF_US: Final = 0.15
-"""The fixed cost of each entry of a walk's pool, in microseconds."""
+"""The cost of a graph search per unit of `ef`, apart from reading the rows, in microseconds."""
 EF_BYTE_US: Final = 0.001
-"""The cost of each entry of a walk's pool per byte of a row, at M = 16, in microseconds."""
+"""The cost of a graph search per unit of `ef` and per byte of a stored row, at M = 16, in microseconds."""
 SCANNED_ROW_NS: Final = 6.0
 """The fixed cost of scanning one row, in nanoseconds."""
 SCANNED_BYTE_NS: Final = 0.06
@@ -71,15 +75,16 @@ _idle_scratch: Final[list[np.ndarray]] = []
 
 
 class Widths(NamedTuple):
-    """The pool sizes and the slack of a walk.
+    """The rules for the size of a graph search's candidate list, which holds the best rows seen so far.
 
-    The pool is the list of the best rows seen so far. It starts with `first_ef` entries, and grows for two reasons:
+    The list starts with `first_ef` entries, and grows for two reasons:
 
-    - A filter. If the k-th passing row has rank r in the pool, the pool needs `ef + ef_per_rank * (r - k)` entries.
+    - A filter. If the k-th passing row has rank r in the list, the list needs `ef + ef_per_rank * (r - k)` entries.
       Each rank beyond `usual_rank` counts twice.
-    - A `slack`. The pool grows while an unvisited row is at most this share farther away than the k-th best.
+    - A `slack`. The list grows until the search has followed the links of every row that it has seen and that is at
+      most this share farther away than the k-th best.
 
-    The walk gives up if it needs more than `ef_max` entries.
+    The search gives up if it needs more than `ef_max` entries.
     """
 
     ef: int
@@ -91,24 +96,31 @@ class Widths(NamedTuple):
 
     @classmethod
     def fixed(cls, ef: int) -> Widths:
-        """Return the widths of a walk whose pool always has size `ef`, whatever its query and filter."""
+        """Return the rules for a candidate list that always has `ef` entries, whatever the query and the filter."""
         return cls(ef, 0.0, 0, ef, ef)
 
     @classmethod
     def with_slack(cls, ef: int, slack: float, ef_max: int) -> Widths:
-        """Return the widths of a walk whose pool grows from `ef` up to `ef_max` by its slack, but not by its filter."""
+        """Return the rules for a candidate list that grows from `ef` to at most `ef_max`, but not for a filter.
+
+        The list grows to take in the rows that are at most the share `slack` farther away than the k-th best.
+        """
         return cls(ef, 0.0, 0, ef, max(ef, ef_max), slack)
 
 
 class Slack(NamedTuple):
-    """A walk's slack (0: none), and the final pool size to which it typically leads (0: unknown)."""
+    """The margin beyond the k-th best distance within which a graph search goes on, and its effect on `ef`.
+
+    `value` is the margin, as a share of that distance (0: none). `typical_ef` is the size that the candidate list
+    typically reaches with this margin (0: unknown).
+    """
 
     value: float = 0.0
     typical_ef: int = 0
 
 
 class KernelSearch:
-    """A prepared walk or scan of the graph kernel, to which `run` passes queries. Threads may share it."""
+    """A prepared graph search or scan in the graph kernel, to which `run` passes queries. Threads may share it."""
 
     def __init__(self, entry: str, fields: Mapping[str, float], dimension: int, alive: object) -> None:
         self._entry = entry
@@ -137,7 +149,7 @@ class KernelSearch:
         return BestRows(scores, rows), short_count
 
     def final_width(self, query: np.ndarray) -> int:
-        """Walk for one float32 query (dim,), and return the pool's final size, or 0 if the walk gives up."""
+        """Search for one float32 query (dim,), and return the candidate list's final size (0: the search gave up)."""
         query = np.ascontiguousarray(query, np.float32)
         scratch = new_scratch(SCRATCH_BYTES_MIN)
         check(query.shape == (self._dimension,), "the query and the vectors differ in dimension")
@@ -156,7 +168,10 @@ def new_scratch(size_bytes: int) -> np.ndarray:
 
 
 class KernelGraph:
-    """A loaded graph as the kernel sees it: the `fields` of a `structs.Graph`, whose memory `alive` owns."""
+    """A loaded graph as the kernel sees it: the `fields` of a `structs.Graph`.
+
+    Some fields are raw addresses. `alive` is the object that owns the memory behind them, and is kept referenced.
+    """
 
     def __init__(self, fields: Mapping[str, float], alive: object) -> None:
         self._fields = fields
@@ -233,15 +248,15 @@ class KernelGraph:
         return scored
 
     def on_vectors(self) -> KernelGraph:
-        """Return a copy of this graph that walks on the exact vectors instead of on codes."""
+        """Return a copy of this graph whose searches traverse the exact vectors instead of the quantized codes."""
         return KernelGraph({**self._fields, **_walking_exact(self._fields)}, self._alive)
 
     def estimating(self) -> KernelGraph:
-        """Return a copy of this graph that reports the scores of the codes it walks on, without rescoring."""
+        """Return a copy of this graph that reports the approximate scores of its quantized codes, without rescoring."""
         return KernelGraph({**self._fields, **_scoring_by_rows(self._fields), "zeros": 0}, self._alive)
 
     def on_two_bits(self, rows: np.ndarray, basis: np.ndarray) -> KernelGraph:
-        """Return a copy of this graph that walks on two-bit codes, and reports their estimated scores.
+        """Return a copy of this graph whose searches traverse two-bit codes, and report their estimated scores.
 
         `rows` are the encoded rows, and `basis` has their centre and rotation (see `structs.Graph.basis`).
         """
@@ -255,14 +270,14 @@ class KernelGraph:
         return KernelGraph({**self._fields, **coded}, (self._alive, rows, basis)).estimating()
 
     def skipping(self, copies: np.ndarray | None) -> KernelGraph:
-        """Return a copy of this graph whose walks skip the rows in `copies`, the bitmap of repeated vectors."""
+        """Return a copy of this graph whose traversal skips the rows in `copies`, the bitmap of repeated vectors."""
         if copies is None:
             return self
         check(copies.shape == (int(self._fields["row_count"]) // 64 + 1,), "the bitmap does not fit the graph")
         return KernelGraph({**self._fields, "copies": address_of(copies)}, (self._alive, copies))
 
     def walk_us(self, k: int, ef: float) -> float:
-        """Estimate the microseconds of one top-k walk with a pool of `ef`; infinite if the graph has no links."""
+        """Estimate the microseconds of one top-k graph search with `ef` candidates; infinite if there are no links."""
         if not self.has_links:
             return math.inf
         return CALL_US + self._unlinked_us + ef * self._ef_us + k * self._rescored_us
@@ -278,11 +293,11 @@ class KernelGraph:
         return row_count * self._row_us
 
     def ef_within(self, cost_us: float) -> int:
-        """Return the pool size of a walk that takes about `cost_us` microseconds."""
+        """Return the `ef` (candidate list size) at which a graph search takes about `cost_us` microseconds."""
         return int(cost_us / self._ef_us)
 
     def walk(self, k: int, mask: RowMask | None, widths: Widths) -> KernelSearch:
-        """Prepare a top-k walk. A query gets no rows if it needs a larger pool than `widths.ef_max`."""
+        """Prepare a top-k graph search. A query gets no rows if it needs more than `widths.ef_max` candidates."""
         check(self.has_links, "only a graph with links can be walked")
         check(0 < k <= widths.first_ef <= widths.ef_max, "a walk's pool is smaller than its result")
         exact_graph = 0 if self._packed_exact is None else address_of(self._packed_exact)
@@ -317,9 +332,9 @@ class KernelSearchable:
     null_count = 0
     """The number of null rows. No link leads to them, and every mask leaves them out."""
     walk_cost_factor = 1.0
-    """The factor on the estimated cost of a walk. Tests lower it, so that even a tiny graph is walked."""
+    """The factor on the estimated cost of a graph search. Tests lower it, so that not even a tiny graph is scanned."""
     walks_column = False
-    """Whether walks must read the column's vectors, because the codes rank too badly to keep the recall."""
+    """Whether graph searches must read the column's vectors, because the SQ8 codes would lose too much recall."""
     scores_exactly: bool
 
     def needs_estimates(self, vectors: Vectors) -> bool:
@@ -330,11 +345,17 @@ class KernelSearchable:
         """Verify the parts of the index file that are not verified yet. Raises CorruptedError if one is damaged."""
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """Return the first pool size of a top-k walk that must find the `rank` nearest rows (None: as `params` ask)."""
+        """Return the initial candidate list size of a top-k graph search that must find the `rank` nearest rows.
+
+        A filtered search has a `rank` above k. If `rank` is None, `params` decide the size.
+        """
         raise NotImplementedError
 
     def slack_for(self, k: int, rank: int | None, params: SearchParams) -> Slack:
-        """Return the slack of a top-k walk that must find the `rank` nearest rows (None: as `params` ask)."""
+        """Return the margin beyond the k-th best distance within which a top-k graph search goes on.
+
+        The search must find the `rank` nearest rows. If `rank` is None, `params` decide the margin.
+        """
         return Slack()
 
 

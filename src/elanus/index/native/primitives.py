@@ -44,9 +44,9 @@ def float_score(row: int, encoding: int, query: int, dimension: int, is_distance
 
 @primitive
 def insert_key(pool: int, size: int, key: int) -> int:
-    """Insert a key into the `size` ascending int64 keys at the address `pool`, and return its position.
+    """Insert `key` into the sorted array of `size` int64 values at the address `pool`, and return its position.
 
-    The eight keys before `pool` must be the least int64, and the eight from `size` on are overwritten.
+    The eight values before the array must be the least int64, and the eight from index `size` on are overwritten.
     """
     raise NotImplementedError
 
@@ -71,7 +71,7 @@ def square_root(value: float) -> float:
 
 @primitive
 def load_link(address: int) -> int:
-    """Return the uint32 at an address that need not be aligned."""
+    """Return the uint32 at `address`, which need not be aligned."""
     raise NotImplementedError
 
 

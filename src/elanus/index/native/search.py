@@ -44,44 +44,57 @@ from elanus.index.native.walk import (
 )
 
 DEVIATIONS: Final = 3.0
-"""The standard deviations of the quantization error within which a walk rescores rows beyond the k-th best."""
+"""The margin beyond the k-th best estimated distance within which a graph search rescores rows.
+
+Its unit is the standard deviation of the quantization error.
+"""
 ROUNDING: Final = 1.02
 """The safety factor on a scan's error bound, which allows for the rounding of floats."""
 GROWTH_MIN: Final = 1.1
-"""The smallest factor by which a walk widens its pool in one step."""
+"""The smallest factor by which a graph search enlarges its candidate list in one step."""
 GROWTH_MAX: Final = 4.0
-"""The largest factor by which a filtered walk widens its pool in one step while fewer than k rows pass."""
-SLACK_GROWTH_MAX: Final = 1.5
-"""The largest factor by which the slack widens a walk's pool in one step.
+"""The largest factor by which a graph search enlarges its candidate list while fewer than k rows pass the filter.
 
-Steps are small because fewer rows remain within the slack once the walk finds better ones.
+The limit applies to one step.
+"""
+SLACK_GROWTH_MAX: Final = 1.5
+"""The largest factor by which a graph search enlarges its candidate list in one step because of its slack.
+
+The slack is the margin beyond the k-th best distance within which the search goes on. Steps are small because fewer
+rows remain within that margin once the search finds better ones.
 """
 SLACK_WIDTH: Final = 32
-"""The pool size at which a walk's slack applies unscaled. Other sizes scale it by sqrt(SLACK_WIDTH / pool size).
+"""The candidate list size at which a graph search's slack (its margin beyond the k-th best distance) is unscaled.
 
-The distances from a query that is unlike all rows differ less as the dimension grows. A constant slack would then take
-in most rows, long after the best are found.
+Other sizes multiply the slack by sqrt(SLACK_WIDTH / size), down to a floor that `SLACK_DIMENSION` sets. The reason is
+that in high dimensions, a query that is unlike all rows has nearly the same distance to each. A constant slack would
+then take in most rows, long after the best are found.
 """
 SLACK_DIMENSION: Final = 128
-"""The dimension up to which a wide walk keeps its full slack.
+"""The largest vector dimension at which a long candidate list does not reduce a graph search's slack.
 
-At a higher dimension, the slack is scaled by no less than sqrt(SLACK_DIMENSION / dimension).
+The slack is the margin beyond the k-th best distance within which the search goes on. At a higher dimension, it shrinks
+as the list grows, but at most by the factor sqrt(SLACK_DIMENSION / dimension).
 """
 SLACK_RANK_MIN: Final = 10
-"""The smallest rank of the row from whose distance the slack is measured. The best row may be a copy of the query."""
-RIVALS_MIN: Final = 4
-"""The base number of *rivals* that a walk tolerates: rows outside the pool within the codes' error of the k-th best.
+"""The smallest rank of the hit whose distance, plus a margin (the slack), bounds how far a graph search goes.
 
-With more than RIVALS_MIN + k / 2, the codes cannot rank the query's neighbours, and the walk is repeated on the exact
-vectors.
+A search for fewer hits uses this rank too, since its best hit may be a copy of the query.
+"""
+RIVALS_MIN: Final = 4
+"""The base of the limit on rows that miss the candidate list, but are within quantization error of the k-th best.
+
+With more than RIVALS_MIN + k / 2 such rows, the codes cannot rank the query's neighbours, and the graph search is
+repeated on the exact vectors.
 """
 _ROW_BITS: Final = 0xFFFFFFFF
 
 
 def _likely_error(graph: Graph, walk: Walk, one: int, other: int) -> float:
-    """Estimate by how much the codes may misjudge the difference between the distances of two rows near the query.
+    """Estimate by how much SQ8 codes may misjudge the difference between two rows' distances from the query.
 
-    `one` and `other` are the keys of such rows. Each code is off by a uniform error with variance 1/12.
+    `one` and `other` are the packed (distance, row) pairs of two rows near the query. Each code is off by a uniform
+    error with variance 1/12.
     """
     if graph.encoding != BYTES:
         return 0.0
@@ -99,7 +112,7 @@ def _likely_error(graph: Graph, walk: Walk, one: int, other: int) -> float:
 
 
 def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: int) -> None:
-    """Score the rows of the first `count` spilled keys exactly, and write one query's best k.
+    """Score the first `count` candidates in `walk.spill` exactly, and write the query's best k.
 
     `scores` and `rows` are the addresses of k float32 and of k int64. Missing hits get the row -1.
     """
@@ -120,7 +133,7 @@ def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: in
 
 
 def _rank_of_kth(graph: Graph, walk: Walk, k: int, keep: int) -> int:
-    """Return the rank in the pool, from 1, of the k-th row that passes the filter at the address `keep`.
+    """Return the rank, from 1, in the candidate list of the k-th row that passes the filter at the address `keep`.
 
     If fewer than k rows pass, return their number, negated.
     """
@@ -135,9 +148,9 @@ def _rank_of_kth(graph: Graph, walk: Walk, k: int, keep: int) -> int:
 
 
 def _width_for_filter(walk: Walk, request: Request, rank: int) -> int:
-    """Return the pool size that a filtered walk needs if its k-th passing row has `rank` in the pool.
+    """Return the size that a filtered search's candidate list needs if its k-th passing row has `rank` in the list.
 
-    A `rank` of 0 or less is the negated number of passing rows, which is below k. The size is then extrapolated.
+    If fewer than k rows pass, `rank` is their number, negated, and the size is extrapolated.
     """
     if rank > 0:
         return int(request.ef + request.ef_per_rank * (max(0, rank - request.k) + max(0, rank - request.usual_rank)))
@@ -145,9 +158,10 @@ def _width_for_filter(walk: Walk, request: Request, rank: int) -> int:
 
 
 def _width_for_slack(graph: Graph, walk: Walk, slack: float, rank: int) -> int:
-    """Return the next pool size towards holding all rows within the `slack` of the pool's row at `rank`.
+    """Return the candidate list's next size, as it grows to hold all rows nearly as close as its row at `rank`.
 
-    Returns 0 if all such rows are expanded, so that the walk is done.
+    Such a row is at most the share `slack` farther away. Returns 0 if the links of all such rows have been followed, so
+    that the search is done.
     """
     key = int64s(walk.pool)[min(max(rank, SLACK_RANK_MIN), walk.size) - 1]
     limit = key_of(distance_of(key) + slack * (2 + slack) * gap_of(graph, walk, key), 0) | _ROW_BITS
@@ -162,7 +176,10 @@ def _width_for_slack(graph: Graph, walk: Walk, slack: float, rank: int) -> int:
 
 
 def _offer_unlinked(graph: Graph, walk: Walk, keep: int, width: int) -> None:
-    """Score the passing rows that have no links yet, and offer them to the pool, marked as expanded."""
+    """Score the rows that pass the filter but have no links yet, and add the best of them to the candidate list.
+
+    They are marked as `EXPANDED`, since they have no links to follow.
+    """
     batch = int64s(walk.batch)
     for start in range(graph.row_count - graph.unlinked_count, graph.row_count, SCAN_BATCH):
         count = 0
@@ -176,7 +193,7 @@ def _offer_unlinked(graph: Graph, walk: Walk, keep: int, width: int) -> None:
 
 
 def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
-    """Walk the graph for the current query. Return False if that needs a larger pool than `request.ef_max`."""
+    """Search the graph for the current query. Return False if that needs more than `request.ef_max` candidates."""
     width = request.first_ef
     begin(graph, walk, spill_for(graph, request.ef_max))
     descend(graph, walk, 0)
@@ -204,9 +221,9 @@ def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
 
 
 def _candidates(graph: Graph, walk: Walk, k: int, keep: int) -> int:
-    """Write the keys of the pool's passing rows that may be among the best k to the spill, and return their number.
+    """Write the candidates that pass the filter and may be among the best k to `walk.spill`, and return their number.
 
-    The number is negated if the codes are too coarse to tell which rows belong in the pool.
+    The number is negated if the codes are too coarse to tell which rows belong in the candidate list.
     """
     pool, spill = int64s(walk.pool), int64s(walk.spill)
     count, limit, rival_count = 0, GREATEST_KEY, 0
@@ -235,9 +252,9 @@ def _candidates(graph: Graph, walk: Walk, k: int, keep: int) -> int:
 
 
 def _find(graph: Graph, walk: Walk, request: Request, query: int) -> int:
-    """Walk the graph for the float32 vector at the address `query`, and leave the candidates in the spill.
+    """Search the graph for the float32 vector at the address `query`, and leave the rows to rescore in `walk.spill`.
 
-    Returns their number, which is negated if the codes are too coarse for the query, or 0 if the walk gives up.
+    Returns their number, which is negated if the codes are too coarse for the query, or 0 if the search gives up.
     """
     set_query(graph, walk, query)
     return _candidates(graph, walk, request.k, request.keep) if _walk(graph, walk, request, request.keep) else 0
@@ -245,10 +262,10 @@ def _find(graph: Graph, walk: Walk, request: Request, query: int) -> int:
 
 @entry
 def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Array, rows: Array) -> int:
-    """Walk the graph for `count` queries, and fill `scores` and `rows` (count, k). `plan` holds a packed `Request`.
+    """Search the graph for `count` queries, and fill `scores` and `rows` (count, k). `plan` holds a `Request` struct.
 
-    A query gets no rows if it needs too large a pool. Returns the number of queries with fewer than k rows, or the
-    negated number of bytes that `scratch` needs if it is too small.
+    A query gets no rows if it needs more than `Request.ef_max` candidates. Returns the number of queries with fewer
+    than k rows, or the negated number of bytes that `scratch` needs if it is too small.
     """
     request, walk = as_request(data_of(plan)), as_walk(data_of(scratch))
     graph, k, short_count = as_graph(request.graph), request.k, 0
@@ -267,7 +284,10 @@ def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Arra
 
 
 def _scan_limit(graph: Graph, walk: Walk, key: int, error: float) -> int:
-    """Return the worst key whose row may truly be as good as the row of `key`, given the bound `error` on estimates."""
+    """Return the worst estimated distance at which a row may still truly be as near as the row in `key`.
+
+    `key` and the result are packed (distance, row) pairs. `error` bounds the error of comparing two estimates.
+    """
     distance = distance_of(key)
     if graph.metric == L2:
         reach = square_root(max(distance, 0.0)) * (1 + 1e-3) + error
@@ -292,7 +312,7 @@ def _error_bound(graph: Graph, walk: Walk, request: Request) -> float:
 
 
 def _scan(graph: Graph, walk: Walk, request: Request) -> int:
-    """Put the keys of all passing rows that may be among the best k into the spill, and return their number."""
+    """Scan the rows that pass the filter, put those that may be among the best k into `walk.spill`, and count them."""
     batch, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
     k, error, limit = request.k, _error_bound(graph, walk, request), GREATEST_KEY
     size, spilled, total = 0, 0, request.scanned

@@ -20,9 +20,9 @@ F32: Final = ir.FloatType()
 F64: Final = ir.DoubleType()
 VOID: Final = ir.VoidType()
 POOL_LANES: Final = 8
-"""The number of int64 keys that `insert_key` moves at a time."""
+"""The number of int64 entries of a candidate list that `insert_key` moves at a time."""
 FLOAT_LANES: Final = (32, 8, 1)
-"""The numbers of dimensions that the successive loops of a float sum take at a time."""
+"""The vector widths, in dimensions, of the loops that compute a float score. Each loop takes what the last one left."""
 _PAIR_PRODUCTS: Final = {32: "llvm.x86.avx512.pmaddw.d.512", 16: "llvm.x86.avx2.pmadd.wd", 8: "llvm.x86.sse2.pmadd.wd"}
 _BYTE_PRODUCTS: Final = {64: "llvm.x86.avx512.pmaddubs.w.512", 32: "llvm.x86.avx2.pmadd.ub.sw"}
 _SDOT: Final = "llvm.aarch64.neon.sdot.v4i32.v16i8"
@@ -31,7 +31,11 @@ _WORD_LANES: Final = {"avx512-vnni": 32, "avx512": 32, "avx2": 16, "portable": 8
 
 
 class _Stage(NamedTuple):
-    """A loop that takes `width` dimensions at a time: `step(total, first dimension)` returns the new `total`."""
+    """One loop of a vectorized sum, which takes `width` dimensions per iteration.
+
+    `total` is the LLVM type of the accumulator. `step` takes the accumulator and the first dimension, emits one
+    iteration, and returns the new accumulator.
+    """
 
     width: int
     total: Any
@@ -140,9 +144,9 @@ def define(module: Any, target: Target) -> None:
 
 
 def _word_stages(code: _Function, target: Target, factors: Callable[[Any, int], tuple[Any, Any]]) -> list[_Stage]:
-    """Return stages that sum the products of `factors(first, count)`, two int16 vectors.
+    """Return loops that sum the elementwise products of the two int16 vectors that `factors(first, count)` loads.
 
-    x86 has a product of unsigned and signed bytes without VNNI too, but it saturates.
+    They use int16 because, without VNNI, x86's product of unsigned and signed bytes saturates.
     """
 
     def paired(count: int, total: Any, first: Any) -> Any:
@@ -165,13 +169,19 @@ def _word_stages(code: _Function, target: Target, factors: Callable[[Any, int], 
 
 
 def _vnni(code: _Function, total: Any, unsigned: Any, signed: Any) -> Any:
-    """Add the products of unsigned and signed bytes. LLVM 22 upgrades this form of the intrinsic when it parses it."""
+    """Emit the VNNI instruction that adds the products of `unsigned` and `signed` bytes to `total`.
+
+    The intrinsic has its older signature here, which LLVM 22 upgrades when it parses it.
+    """
     factors = (code.bitcast(factor, total.type) for factor in (unsigned, signed))
     return code.intrinsic("llvm.x86.avx512.vpdpbusd.512", total.type, total, *factors)
 
 
 def _sdot_stage(code: _Function, factors: Callable[[Any], tuple[Any, Any]]) -> _Stage:
-    """Return a stage that sums the products of `factors(first)`, two int8 vectors of 16, in two accumulators."""
+    """Return a loop that sums the products of the two vectors of 16 int8 that `factors(first)` loads.
+
+    It uses Arm's SDOT instruction, with two accumulators.
+    """
 
     def step(total: Any, first: Any) -> Any:
         low_sums, high_sums = (
@@ -312,7 +322,10 @@ def _copy_codes(module: Any, target: Target) -> None:
 
 
 def _floats(code: _Function, target: Target, encoding: int, first: Any, count: int) -> Any:
-    """Emit a load of `count` values, from index `first` on, of the row in the function's first argument, as float32."""
+    """Emit code that loads `count` values of a row, from index `first` on, and converts them to float32.
+
+    The row's address is the first argument of the function `code`.
+    """
     row = code.args[0]
     floats = ir.VectorType(F32, count)
     words = ir.VectorType(I32, count)
@@ -358,9 +371,10 @@ def _float_score(module: Any, target: Target) -> None:
 
 
 def _insert_key(module: Any) -> None:
-    """Emit `primitives.insert_key`.
+    """Emit `primitives.insert_key`, which inserts a value into a sorted int64 array.
 
-    From the pool's end, each key is replaced by the median of itself, its predecessor and the new key, eight at a time.
+    Starting at the array's end, each entry is replaced by the median of itself, its predecessor and the new value,
+    eight entries at a time.
     """
     code = _Function(module, "insert_key", I64, I64, I64, I64)
     pool, size, key = code.args

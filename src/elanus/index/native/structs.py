@@ -15,15 +15,15 @@ L2, IP, COSINE = range(3)
 LINE_BYTES: Final = 64
 """The size of a CPU cache line, in bytes."""
 PATH_LEVELS: Final = 3
-"""The number of upper levels on which a build locates a row, to order its insertions."""
+"""The number of upper HNSW levels on which a build finds each new row's nearest row, to sort the insertions by them."""
 PADDED_DIMENSIONS: Final = 64
-"""The multiple to which two-bit codes pad a vector's dimension."""
+"""Two-bit codes pad a vector's dimension to a multiple of this number."""
 ROTATION_ROUNDS: Final = 3
 """The rounds of sign flips and Walsh-Hadamard transforms that rotate a vector for two-bit codes."""
 FACTOR, CENTRE_PRODUCT, SQUARE = range(3)
-"""The positions of the three float32 after a row's two-bit codes.
+"""The indexes of the three float32 values that follow a row's two-bit codes.
 
-With r = row - centre, they hold the codes' scale, centre · r, and r · r.
+With r = row - centre, where the centre is the mean row, they hold the codes' scale, centre · r, and r · r.
 """
 ROW_TERM_BYTES: Final = 12
 """The size of the three float32 that follow each row's two-bit codes, in bytes."""
@@ -32,7 +32,7 @@ ROW_TERM_BYTES: Final = 12
 class Graph(Struct):
     """An HNSW graph in faiss's layout, with its vectors.
 
-    A row's links are int32, padded with -1: 2 `degree` of them on level 0, then `degree` on each higher level.
+    A row's links are int32, padded with -1: 2 * `degree` of them on level 0, then `degree` on each higher level.
     """
 
     links: int
@@ -43,31 +43,40 @@ class Graph(Struct):
     top_level: int
     row_count: int
     unlinked_count: int
-    """The number of a growing column's last rows that have no links or offsets yet. A walk scores all that pass."""
+    """The number of a growing column's last rows that have no links or `offsets` yet.
+
+    A graph search scores each of these rows that passes the filter.
+    """
     dimension: int
     metric: int
     copies: int
-    """The address of a bitmap of the rows that repeat an earlier row's vector, int64 (n // 64 + 1,), or 0.
+    """The address of a bitmap of the rows that repeat an earlier row's vector, int64 (n
 
-    A walk skips them. They form an ascending chain from their original, through each row's first link on level 0.
+    64 + 1,), or 0.
+
+    The traversal skips these rows. The rows with one vector form a chain in ascending order, in which each row's first
+    link on level 0 leads to the next.
     """
 
     rows: int
-    """The address of the vectors that the walk reads. For COSINE they were normalized."""
+    """The address of the vectors or codes that a graph search traverses. For COSINE they were normalized."""
     encoding: int
     row_bytes: int
     middle: float
     step: float
-    """The SQ8 quantization step: the code c stands for `middle` + (c - 128) `step`. Its signed form is c - 128."""
+    """The SQ8 quantization step: the code c stands for `middle` + (c - 128) * `step`. The *signed code* is c - 128."""
     basis: int
-    """For `TWO_BITS`, the address of padded float32 vectors: the centre, then the signs of each rotation round.
+    """For `TWO_BITS`, the address of padded float32 vectors: the mean row, then the signs of each rotation round.
 
-    If a row has b bytes of codes, byte i holds the rotated dimensions i, b + i, 2 b + i and 3 b + i, lowest bits first.
+    If a row has b bytes of codes, byte i holds the rotated dimensions i, b + i, 2b + i and 3b + i, lowest bits first.
     """
     norm_max: float
     """An upper bound on the norms of the encoded vectors, which is the default for `Request.norm_max`."""
     terms: int
-    """During a build, the address of float32 (n,): the part of each row's distances that depends on it alone, or 0."""
+    """During a build, the address of float32 (n,): the summand of each row's distances that depends on it alone.
+
+    The address is 0 if the distances have no such summand.
+    """
     vamana_degree: int
     """During the build of a Vamana graph, the most links that a row keeps after pruning; otherwise 0.
 
@@ -83,30 +92,30 @@ class Graph(Struct):
 
 
 class Request(Struct):
-    """The parameters of a walk or a scan, without the queries."""
+    """The parameters of a graph search or a scan, without the queries."""
 
     graph: int
     exact_graph: int
-    """The address of a `Graph` that walks on the exact vectors, for queries that the codes cannot rank, or 0."""
+    """The address of a `Graph` over the exact vectors, or 0. It serves queries for which the codes are too coarse."""
     k: int
     keep: int
     """The address of the filter, bool (n,), or 0."""
 
     ef: int
     ef_per_rank: float
-    """The pool entries per extra rank: if the k-th passing row has rank r, the pool needs `ef` + this (r - k).
+    """The growth of the candidate list per row that the filter rejects. With 0, the list does not adapt to the filter.
 
-    With 0, the pool does not adapt to the filter.
+    If the k-th passing row has rank r in the list, the list needs `ef + ef_per_rank * (r - k)` entries.
     """
     usual_rank: int
-    """The rank of the k-th passing row beyond which the pool grows twice as fast.
+    """The rank in the candidate list of the k-th row to pass the filter, beyond which the list grows twice as fast.
 
-    The passing rows may then all be at the pool's far end, where recall is low.
+    The passing rows may then all be at the list's far end, where recall is low.
     """
     first_ef: int
     ef_max: int
     slack: float
-    """The share of the k-th best distance by which a row may be farther and still be expanded. 0: no slack."""
+    """The share by which a row may be farther away than the k-th best and still have its links followed (0: off)."""
 
     scanned: int
     listed: int
@@ -126,7 +135,7 @@ class Insertion(Struct):
     """The address of the row numbers to process, int64 (`count`,)."""
     count: int
     ef: int
-    """The pool size of an insertion's walk, or 0 to prune the links of a Vamana graph's rows instead."""
+    """The candidate list size of an insertion (efConstruction), or 0 to prune a Vamana graph's links instead."""
     levels: int
     """The address of int32 (n,): the number of each row's levels."""
     locks: int
@@ -134,7 +143,7 @@ class Insertion(Struct):
     paths: int
     """The address of int32 (`count`, PATH_LEVELS) that receives each row's nearest rows on the upper levels.
 
-    If it is 0, the rows are inserted; otherwise they are only located.
+    If the address is set, no row is inserted. It is 0 for an insertion.
     """
     base: int
     """The address of an older `Graph` whose links are copied instead of inserting rows, or 0.
@@ -146,7 +155,7 @@ class Insertion(Struct):
 
 
 class Walk(Struct):
-    """The state of one thread's walk or scan.
+    """The state of one thread's graph search or scan.
 
     The struct lies at the start of the thread's scratch memory, and its working arrays follow it there.
     """
@@ -166,26 +175,30 @@ class Walk(Struct):
     bias: int
     scale: float
     constant: float
-    """The query's own part of each distance.
+    """The summand of each distance that depends on the query alone.
 
-    A row's distance is `constant` + `scale` (the row's signed codes · the query's) + the row's own term.
+    A row's distance is `constant` + `scale` * (row codes · query codes) + a summand that depends on the row alone. The
+    codes are signed.
     """
     unit: float
     """The value of one step of the query's codes, for IP and COSINE."""
     rotated: int
     """For `TWO_BITS`, the address of two padded float32 vectors, in which the query is rotated."""
     weight: float
-    """For `TWO_BITS`, the factor with which a row's stored product with the centre enters its distance."""
+    """For `TWO_BITS`, the factor with which a row's stored inner product with the mean row enters its distance."""
 
     pool: int
-    """The address of the best keys so far, int64 (`size`,), ascending."""
+    """The address of the candidate list: the best packed (distance, row) pairs so far, int64 (`size`,), ascending."""
     size: int
     batch: int
-    """The address of the rows to score next, int64, which are then replaced by their keys."""
+    """The address of the row numbers to score next, int64. Scoring replaces each by a packed (distance, row) pair."""
     visited: int
     """The address of a bitmap of the rows that were scored."""
     spill: int
-    """The address of the keys that did not fit into the pool, int64 (`spilled`,). Beyond `spill_max` they are lost."""
+    """The address of the packed (distance, row) pairs that did not fit into the candidate list, int64 (`spilled`,).
+
+    Pairs beyond the first `spill_max` are dropped.
+    """
     spilled: int
     spill_max: int
 

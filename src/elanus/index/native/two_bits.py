@@ -27,7 +27,7 @@ LEVEL_STEP: Final = 0.996
 MIDDLE_CODE: Final = 1.5
 """The midpoint of the codes 0 to 3, which stands for the value zero."""
 CENTRED_MAX: Final = 1e30
-"""The magnitude to which a value is clamped after the centre is subtracted from it."""
+"""The largest magnitude of a vector's component after centring. Larger components are clamped to it."""
 
 
 @inline
@@ -37,7 +37,7 @@ def code_bytes_of(graph: Graph) -> int:
 
 
 def _add_pairs(source: int, target: int, half: int) -> None:
-    """Run one stage of a Walsh-Hadamard transform from the address `source` to `target`, over 2 `half` float32.
+    """Run one stage of a Walsh-Hadamard transform over 2 * `half` float32, from the address `source` to `target`.
 
     All stages have the same access pattern in this form, so the loop vectorizes.
     """
@@ -48,10 +48,11 @@ def _add_pairs(source: int, target: int, half: int) -> None:
 
 
 def rotate_residual(graph: Graph, vector: int, weight: float, scratch: int) -> None:
-    """Subtract `weight` times the centre from the float32 `vector`, and write the rotated result to `scratch`.
+    """Subtract `weight` times the mean row from the float32 `vector`, and write the rotated result to `scratch`.
 
-    Both are addresses, and `scratch` has room for two padded vectors. Each round flips random signs, and applies a
-    Walsh-Hadamard transform to the largest power of two of the values, alternately the first and the last.
+    `vector` and `scratch` are addresses, and `scratch` has room for two padded vectors. Each round of the rotation
+    flips random signs, and applies a Walsh-Hadamard transform to p values, where p is the largest power of two that
+    fits into the padded dimension. The rounds alternate between the first p values and the last p.
     """
     padded, block = 4 * code_bytes_of(graph), 1
     while 2 * block <= padded:
@@ -100,9 +101,9 @@ def _encode_row(graph: Graph, vector: int, address: int, scratch: int) -> None:
 
 @entry
 def encode_two_bits(described: Array, vectors: Array, scratch: Array) -> int:
-    """Encode float32 `vectors` into the rows of the packed `Graph` in `described`.
+    """Encode float32 `vectors` as two-bit codes, into the `rows` of the `Graph` struct in `described`.
 
-    `scratch` fits two padded vectors.
+    `scratch` must have room for two padded vectors.
     """
     graph = as_graph(data_of(described))
     for row in range(graph.row_count):

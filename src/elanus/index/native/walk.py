@@ -17,13 +17,16 @@ from elanus.index.native.structs import LINE_BYTES, PADDED_DIMENSIONS, Graph, Wa
 
 LEAST_KEY, GREATEST_KEY = -(2**63), 2**63 - 1
 BEAM: Final = 2
-"""The number of keys that one step expands together, so that it waits for memory once for all their links."""
+"""The number of candidates whose links a graph search follows in one step, so that their memory reads overlap."""
 SCAN_BATCH: Final = 256
 """The most rows that a scan scores as one batch."""
 SPILL_MIN: Final = 4096
-"""The base capacity of a walk's spill, in keys. It is enough for the rows that a descent through the levels scores."""
+"""The base capacity, in rows, of the overflow area of a graph search's candidate list (`Walk.spill`).
+
+It is enough for the rows that a descent through the levels scores.
+"""
 SPILL_PER_KEY: Final = 32
-"""The keys that a walk's spill can hold for each key of its pool."""
+"""The extra capacity, in rows, of a candidate list's overflow area (`Walk.spill`) for each entry of the list."""
 _HEADER_BYTES: Final = Walk.dtype().itemsize
 
 
@@ -33,10 +36,10 @@ def _aligned(address: int) -> int:
 
 
 def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int:
-    """Divide the scratch memory at the address `start` among a walk's arrays.
+    """Divide the scratch memory at the address `start` among the arrays of `walk`.
 
-    The pool gets room for `width` keys, and the spill for `spill` keys. Returns 0, or the negated number of bytes that
-    are needed if the memory is too small.
+    The candidate list gets room for `width` entries, and its overflow area for `spill` entries. Returns 0, or the
+    negated number of bytes that are needed if the memory is too small.
     """
     walk.floats = _aligned(start + _HEADER_BYTES)
     padded = graph.dimension + PADDED_DIMENSIONS
@@ -58,7 +61,7 @@ def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int
 
 @inline
 def spill_for(graph: Graph, width: int) -> int:
-    """Return the capacity, in keys, of the spill: the overflow area of a pool of `width` keys."""
+    """Return the capacity, in rows, of the overflow area (`Walk.spill`) of a candidate list of `width` entries."""
     return min(graph.row_count, SPILL_MIN + 8 * graph.degree + SPILL_PER_KEY * width + graph.unlinked_count)
 
 
@@ -88,9 +91,10 @@ def next_copy(graph: Graph, row: int) -> int:
 
 
 def offer(graph: Graph, walk: Walk, count: int, width: int) -> int:
-    """Move the first `count` keys of `walk.batch` into the pool of `width` keys, and the overflow into the spill.
+    """Move the first `count` scored rows of `walk.batch` into the candidate list, which holds up to `width` entries.
 
-    Returns the first position of the pool that changed, or `width` if none did.
+    Entries that do not fit go to `walk.spill`. Returns the first position of the list that changed, or `width` if none
+    did.
     """
     offered, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
     size, spilled, spill_max = walk.size, walk.spilled, walk.spill_max
@@ -114,7 +118,7 @@ def offer(graph: Graph, walk: Walk, count: int, width: int) -> int:
 
 
 def refill(graph: Graph, walk: Walk, width: int) -> None:
-    """Fill the pool up to `width` keys with the best of the keys that overflowed from it earlier."""
+    """Fill the candidate list up to `width` entries with the best of those that overflowed from it earlier."""
     count, spill, batch = walk.spilled, int64s(walk.spill), int64s(walk.batch)
     walk.spilled = 0
     for start in range(0, count, 16):
@@ -126,7 +130,10 @@ def refill(graph: Graph, walk: Walk, width: int) -> None:
 
 @inline
 def _unexpanded_from(walk: Walk, at: int) -> int:
-    """Return the pool's first position from `at` on whose key is not expanded, or the pool's size if all are."""
+    """Return the first position from `at` on in the candidate list whose row's links have not been followed yet.
+
+    Returns the list's size if there is none.
+    """
     pool = int64s(walk.pool)
     while at < walk.size and pool[at] & EXPANDED:
         at += 1
@@ -151,7 +158,7 @@ def _gather(graph: Graph, walk: Walk, links: int, slots: int, count: int) -> int
 
 
 def expand(graph: Graph, walk: Walk, level: int, width: int) -> None:
-    """Follow links on one level, best row first, until all rows in the pool of `width` keys are expanded."""
+    """Follow links on one level, nearest row first, until none of the `width` best candidates has unfollowed links."""
     pool, slots, cursor = int64s(walk.pool), link_count(graph, level), _unexpanded_from(walk, 0)
     while cursor < walk.size:
         ahead = cursor
@@ -170,7 +177,10 @@ def expand(graph: Graph, walk: Walk, level: int, width: int) -> None:
 
 
 def step_down(graph: Graph, walk: Walk, width: int) -> None:
-    """Prepare a walk for the next lower level: its pool gets the best `width` rows so far, all marked as unexpanded."""
+    """Prepare a graph search for the next lower level.
+
+    The candidate list gets the best `width` rows so far, and all lose their `EXPANDED` flag.
+    """
     pool, spill = int64s(walk.pool), int64s(walk.spill)
     for at in range(walk.size):
         pool[at] &= ~EXPANDED
@@ -181,7 +191,7 @@ def step_down(graph: Graph, walk: Walk, width: int) -> None:
 
 
 def begin(graph: Graph, walk: Walk, spill_max: int) -> None:
-    """Start a walk for the current query at the graph's entry point."""
+    """Start a graph search for the current query at the graph's entry point."""
     visited = int64s(walk.visited)
     for at in range(graph.row_count // 64 + 1):
         visited[at] = int64s(graph.copies)[at] if graph.copies else 0
@@ -193,7 +203,7 @@ def begin(graph: Graph, walk: Walk, spill_max: int) -> None:
 
 
 def descend(graph: Graph, walk: Walk, level: int) -> None:
-    """Walk greedily through all levels above `level`."""
+    """Search greedily, with one candidate, through all HNSW levels above `level`."""
     for above in range(graph.top_level, level, -1):
         step_down(graph, walk, 1)
         expand(graph, walk, above, 1)

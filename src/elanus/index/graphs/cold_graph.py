@@ -26,7 +26,10 @@ from elanus.index.scan.two_bit import StoredCodes, TwoBitCodes
 from elanus.index.vectors import Vectors
 
 VECTOR_BYTES_MIN: Final = 8 * MIB
-"""The fewest bytes of vectors for which cold codes are stored. A smaller graph arrives in one request anyway."""
+"""The fewest bytes of vectors for which an HNSW file gets two-bit codes, which serve searches while it loads.
+
+A smaller graph arrives from the object store in one request anyway.
+"""
 _INDEX_TYPE: Final = "HNSW"
 _CALIBRATION: Final = "two_bit_calibration"
 
@@ -44,22 +47,22 @@ def build_cold_codes(resolved: ResolvedIndex, vectors: Any) -> TwoBitCodes | Non
 
 
 def append_codes(file: Sequence[memoryview], codes: TwoBitCodes) -> Sequence[memoryview]:
-    """Add the codes to an index file. Their calibration comes last, so that it is fetched with the trailer."""
+    """Add the codes to an index file. Their calibration data comes last, so that it is fetched with the trailer."""
     packed, calibration = codes.serialize()
     file = append_array(file, COLD_CODES, packed, read_trailer(file[-1]))
     return append_array(file, _CALIBRATION, calibration, read_trailer(file[-1]))
 
 
 def stored_code_bytes(index_type: str, file: Sequence[memoryview]) -> int:
-    """Return the bytes of the two-bit codes that an index file stores for cold searches, or 0 if it has none."""
+    """Return the size of the two-bit codes that serve searches while an index file loads, in bytes (0: it has none)."""
     section = read_trailer(file[-1]).sections.get(COLD_CODES) if index_type == _INDEX_TYPE else None
     return 0 if section is None else section.shape[0]
 
 
 def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:
-    """Return a copy of an interim index that profiles report as the stand-in for a built but unverified graph.
+    """Return a copy of an interim index, renamed to show that it stands in for a graph whose file is not verified yet.
 
-    Any other index, and None, is returned unchanged.
+    Search profiles report that name. Any other index, and None, is returned unchanged.
     """
     if not isinstance(interim, InterimIndex):
         return interim
@@ -69,9 +72,10 @@ def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:
 
 
 class ColdGraph:
-    """An HNSW file with two-bit codes, which can be searched before it is verified. Implements `contract.ColdForm`.
+    """An HNSW file whose two-bit codes can be searched before the whole file is fetched and its checksums verified.
 
-    `load` opens the graph from the file's `data`, and is called only after verification.
+    Implements `contract.ColdForm`. `load` opens the graph from the file's `data`, and is called only after
+    verification.
     """
 
     def __init__(self, data: memoryview, blocks: FileBlocks, load: Callable[[memoryview], VectorIndex]) -> None:

@@ -51,10 +51,10 @@ from elanus.index.scan_only import overflows
 from elanus.index.vectors import Vectors
 
 COLUMN_GRAPH_VERSION: Final = 3
-"""The file format version (`IndexFile.version`) of a graph that takes its scores from the column."""
+"""The file format version (`IndexFile.version`) of a graph that scores its hits from the segment's vector column."""
 COLUMN_GRAPH_TYPES: Final = (Hnsw.name, HnswSq.name)
 NON_NULL_SHARE_MIN: Final = 0.25
-"""The smallest share of non-null rows for which a column graph is built.
+"""The smallest share of non-null rows at which a graph scores its hits from the segment's vector column.
 
 Below this share, a `nullable` index with its own copy of the vectors is the smaller file.
 """
@@ -111,7 +111,7 @@ def build_column_graph(
 
 
 def _encode_two_bits(linked: LinkedGraph) -> tuple[WalkCodes | None, Trailer]:
-    """Return a graph's two-bit codes and its trailer with their calibration.
+    """Encode a graph's vectors as two-bit codes, and return the codes and a trailer that includes their calibration.
 
     The codes are None if their recall is too low.
     """

@@ -26,7 +26,7 @@ _SQ8_WAYS: Final = KernelWays(Way.SQ8_ESTIMATES, Way.SQ8_ESTIMATES)
 
 
 class EstimableGraph(KernelIndex, Protocol):
-    """A graph whose codes can estimate scores."""
+    """A graph index that can estimate scores from its quantized codes, without reading the vectors."""
 
     def build_estimator(self, vectors: Vectors) -> Estimator: ...
 

@@ -60,9 +60,9 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
 
 PART_FLOATS_MIN: Final = 4
-"""The fewest dimensions per PQ subvector of a long vector. Shorter subvectors do not improve recall."""
+"""The fewest dimensions per PQ subvector of a high-dimensional vector. Smaller subvectors do not improve recall."""
 PARTS_MIN: Final = 32
-"""The number of PQ subvectors that is useful even for a short vector, if it has as many dimensions."""
+"""The number of PQ subvectors that is useful even for a low-dimensional vector, up to one per dimension."""
 CACHE_BYTES_MAX: Final = 32 * MIB
 """The largest size of an index's cache of the nodes near its entry point, in bytes."""
 SEARCH_LIST_MIN: Final = 16
@@ -108,7 +108,11 @@ class DiskAnnIndex:
     scores_exactly = True
 
     def __init__(self, data: memoryview, file: ReadFile | None = None, in_memory: bool = False) -> None:
-        """Open an index file. With `in_memory`, all but the nodes is copied, so searches touch no memory mapping."""
+        """Open an index file.
+
+        With `in_memory`, every section except the node records is copied into memory, so that searches touch no memory
+        mapping.
+        """
         trailer = read_trailer(data)
         self.metric = trailer.metric
         self.row_count = trailer.row_count
@@ -147,9 +151,9 @@ class DiskAnnIndex:
         return result
 
     def _take_best(self, walk: BeamState, position: int, mask: RowMask | None, scores: Floats, rows: Rows) -> None:
-        """Write the best rows of the query at `position` into `scores` and `rows`.
+        """Write the best rows of the query at `position` in the batch into `scores` and `rows`.
 
-        Each node that the walk has expanded stands for all rows with the node's vector.
+        Each node that the search has read stands for all rows with the node's vector.
         """
         count = walk.found_counts[position]
         nodes = walk.found[position, :count]
@@ -172,8 +176,8 @@ class DiskAnnIndex:
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Return `params` with the calibrated `search_list` that finds the `rank` nearest rows.
 
-        If the caller's `search_list` for a top k is larger than the calibration needs, it is scaled up from k to
-        `rank`.
+        The caller's own `search_list` is meant for a top k. If it exceeds the calibrated size for k, the result exceeds
+        the calibrated size for `rank` by the same factor.
         """
         needed = self._needed(rank)
         scaled = _requested_list_size(params) * max(1.0, needed / self._needed(k))
@@ -186,7 +190,7 @@ class DiskAnnIndex:
         """Estimate the microseconds of one query.
 
         The cost is infinite if the search list would hold all rows, so that the planner scans instead. The calibration
-        asks for such a list if no walk reaches the recall.
+        asks for such a list if no shorter one reaches the target recall.
         """
         if (list_size := self._list_size(k, params)) >= self.row_count:
             return math.inf
@@ -198,7 +202,7 @@ class DiskAnnIndex:
 
 
 def _request_kernel() -> None:
-    """Start loading the search kernel, by a walk over one node that gives numba the types of the arguments."""
+    """Start loading the search kernel, by searching a one-node graph, which gives numba the types of the arguments."""
     layout = Layout(1, 1)
     books = np.zeros((1, 256, 1), np.float32)
     nodes = MappedGroups(np.zeros((1, layout.group_words), np.uint32))
@@ -300,7 +304,7 @@ class DiskAnn(Declaration):
 
 
 def part_count(dimension: int, share: float) -> int:
-    """Return the PQ bytes per vector: as many as are useful and fit in `share` of the vector's size."""
+    """Return the number of one-byte PQ codes per vector: as many as are useful and fit in `share` of its bytes."""
     useful = max(dimension // PART_FLOATS_MIN, min(dimension, PARTS_MIN))
     return max(1, min(useful, int(share * dimension * WORD_BYTES)))
 

@@ -30,11 +30,11 @@ from elanus.model.types import Metric
 SLACK: Final = 1.3
 """The factor by which a node's neighbour list may exceed its final degree before it is pruned.
 
-It is unrelated to the slack of a walk.
+It is unrelated to the slack of a graph search (`graphs.slack`).
 """
 SEED: Final = 20_190_908
 HASHED_ROWS: Final = 8192
-"""The most rows that are encoded, or compared with the mean, at a time."""
+"""The batch size, in rows, for PQ encoding and for finding the row nearest the mean."""
 
 CODE_VALUES: Final = 256
 """The number of centroids in each PQ codebook."""
@@ -43,7 +43,7 @@ TRAINED_ROWS_MAX: Final = 64 * CODE_VALUES
 TRAINING_ROUNDS: Final = 12
 """The number of k-means iterations that train a PQ codebook."""
 FAST_KMEANS_FLOATS: Final = 128_000
-"""The number of sample floats per codebook from which faiss's k-means takes a tenth of the time per float."""
+"""The size of a codebook's training sample, in floats, at which faiss's k-means gets ten times faster per float."""
 SAMPLE_COPIES_MAX: Final = 8
 """The most copies of a small training sample that are made to reach the size at which faiss's k-means is fast."""
 

@@ -24,16 +24,16 @@ from elanus.index.file import ALIGNMENT
 SECTOR_BYTES: Final = ALIGNMENT
 WORD_BYTES: Final = 4
 MEASURED_NODES_MIN: Final = 64
-"""The fewest nodes whose norms are compared to decide whether all rows have one length."""
+"""The fewest nodes whose norms are compared to decide whether all rows have the same norm."""
 MEASURED_NODES_MAX: Final = 2048
-"""The most nodes whose norms are compared to decide whether all rows have one length.
+"""The most nodes whose norms are compared to decide whether all rows have the same norm.
 
-The file's first nodes are used, since shorter rows lie near the entry point.
+The file's first nodes are used, since rows with a smaller norm lie near the entry point.
 """
 EQUAL_SQUARE_RATIO: Final = 1.02
-"""The largest ratio of squared norms at which rows count as equally long. It covers the rounding of bfloat16."""
+"""The largest ratio of squared norms at which rows count as having the same norm. It covers bfloat16's rounding."""
 SHORT_QUERY_SHARE: Final = 0.95
-"""The share of the rows' common length below which an L2 query is scaled up to that length."""
+"""The share of the rows' common norm below which an L2 query is scaled up to that norm, for better PQ distances."""
 OFFSET_SHARE_MAX: Final = 0.95
 """The largest ratio of the norm of the mean row to the norm of a row at which rows count as normalized.
 
@@ -52,12 +52,12 @@ class NodeGroups(Protocol):
         ...
 
     def read(self, groups: Sequence[int], into: Sequence[memoryview]) -> None:
-        """Read each group into its buffer."""
+        """Read the node groups with the numbers `groups` into the corresponding buffers of `into`."""
         ...
 
 
 class MappedGroups:
-    """Node groups that are all in memory, used during a build and when there is no local file."""
+    """Groups of node records that are all in memory, used during a build and when there is no local file."""
 
     def __init__(self, nodes: np.ndarray) -> None:
         self._nodes = nodes
@@ -95,17 +95,17 @@ class Layout(msgspec.Struct, frozen=True):
 
     @property
     def record_words(self) -> int:
-        """Words per record: vector, neighbour count and neighbours."""
+        """The 4-byte words in one node's record: its vector, its neighbour count and its neighbours."""
         return self.dimension + 1 + self.degree
 
     @property
     def group_words(self) -> int:
-        """Words per group, a whole number of sectors."""
+        """The 4-byte words in one group: the fewest whole disk sectors that hold a node record."""
         return -(-self.record_words * WORD_BYTES // SECTOR_BYTES) * SECTOR_BYTES // WORD_BYTES
 
     @property
     def group_nodes(self) -> int:
-        """Records per group."""
+        """The number of node records in one group of disk sectors."""
         return self.group_words // self.record_words
 
     @property
@@ -136,7 +136,10 @@ def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
 
 
 class DiskGraph:
-    """A searchable graph: PQ codes in memory and node groups behind a reader. Safe for concurrent searches."""
+    """A searchable DISKANN graph, with its PQ codes in memory and its node records read through `groups`.
+
+    It is safe for concurrent searches.
+    """
 
     def __init__(
         self, layout: Layout, books: Floats, codes: np.ndarray, groups: NodeGroups, cached_groups: int
@@ -154,8 +157,8 @@ class DiskGraph:
     def walk(self, queries: Floats, list_size: int, beam: int, is_distance: bool, advance: Advance) -> BeamState:
         """Run beam searches for `queries` (q, dim) to completion, with `list_size` candidates each.
 
-        `advance` is the `step` kernel, compiled or not as the caller chooses: numba uses more memory than the codes of
-        a million vectors.
+        `advance` is the `step` kernel or its NumPy fallback. The caller chooses, since loading numba takes more memory
+        than the PQ codes of a million vectors.
         """
         queries = queries.copy()  # numba would compile again for a read-only array.
         table_queries = self._lengthen(queries) if is_distance else queries
@@ -186,7 +189,10 @@ class DiskGraph:
         return walk
 
     def _fetch(self, walk: BeamState, records: Records, buffers: Sequence[memoryview]) -> None:
-        """Read the frontier's uncached groups, each once, and store the record offsets in `records.starts`."""
+        """Read the uncached records of the nodes that the searches visit next, and note their offsets in `records`.
+
+        Each group of disk sectors is read only once.
+        """
         placing = self._placing
         frontier = walk.frontier
         pending = np.arange(frontier.shape[1]) < walk.frontier_counts[:, None]
@@ -198,7 +204,10 @@ class DiskGraph:
             records.starts[uncached] = slots * placing.group_words + nodes % placing.group_nodes * placing.record_words
 
     def _cached_words(self) -> np.ndarray:
-        """Return the cached groups near the entry point, reading them on first use. Two threads may both read."""
+        """Return the cached node records near the entry point, as one flat array of 4-byte words.
+
+        The first call reads them from disk. Concurrent first calls may each do so.
+        """
         if self._cached is None:
             cached = self._groups.first(self._cached_groups).reshape(-1)
             cached.flags.writeable = False
@@ -224,11 +233,11 @@ class DiskGraph:
         return 0.0 if np.linalg.norm(mean) > OFFSET_SHARE_MAX * length else length
 
     def _lengthen(self, queries: Floats) -> Floats:
-        """Scale short queries up to the rows' length, if all rows are equally long.
+        """Scale queries with a small norm up to the rows' norm, if all rows have the same norm.
 
         Scaling does not change the true L2 order of such rows. But a PQ table ranks by |c|² - 2 q·c, where c is a row's
-        PQ approximation. Differences in the first term are then pure quantization error, which outweighs the second
-        term for a short query, such as a mean of embeddings.
+        PQ approximation. Differences in |c|² are then pure quantization error, which outweighs q·c for a query with a
+        small norm, such as a mean of embeddings.
         """
         if not self._row_length:
             return queries

@@ -33,11 +33,20 @@ from elanus.model.types import Metric
 REMOVED_SHARE_MAX: Final = 0.5
 """The share of rows removed since a graph's last full build at which it is built in full again."""
 EFFORT_RATIO_MAX: Final = 1.3
-"""The largest ratio of a reused graph's calibrated `ef` to a full build's. Two full builds differ by up to 25 %."""
+"""The largest ratio of a reused graph's calibrated `ef` to a full build's. Above it, the graph is built in full.
+
+Two full builds differ by up to 25 %.
+"""
 EFFORT_MIN: Final = 24
-"""The floor on `ef` when two calibrations are compared. Below it, one or two hard sample queries can double `ef`."""
+"""The value to which a smaller `ef` is raised when two graphs' calibrations are compared.
+
+Below it, one or two hard sample queries can double `ef`.
+"""
 EASY_SLACK_FACTOR_MAX: Final = 2.0
-"""The largest calibrated slack, as a multiple of the least slack, at which a graph counts as easy to search."""
+"""The largest calibrated slack, as a multiple of `slack.least_slack`, at which a graph counts as easy to search.
+
+The slack is the margin beyond the k-th best distance within which a graph search goes on.
+"""
 EFFORT_GROWTH: Final = 0.25
 """The approximate exponent with which the `ef` for a given recall grows with the row count."""
 
@@ -45,8 +54,8 @@ EFFORT_GROWTH: Final = 0.25
 class ReusedGraph(NamedTuple):
     """An older graph from which a build starts.
 
-    `base` has the old links, and `alive` owns their memory. `trailer` is the new graph's, and records the share of rows
-    that were removed since the last full build.
+    `base` has the old links, and `alive` is the object that owns their memory. `trailer` belongs to the new graph, and
+    records the share of rows that were removed since the last full build.
     """
 
     base: BaseGraph
@@ -97,8 +106,9 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
 def has_lost_recall(trailer: Trailer) -> bool:
     """Return whether a graph that reuses older links needs a much larger `ef` than a full build would.
 
-    A rank with a very large `ef` but a small slack is ignored. A few hard sample queries have set such an `ef`, so it
-    says nothing about the links.
+    The calibration has an `ef` for each of several values of k. One that is very large is ignored if searches that stop
+    by distance need only a small margin (slack) at that k. A few hard sample queries have then caused the large `ef`,
+    so it says nothing about the links.
     """
     expected = {point.rank: max(point.value, EFFORT_MIN) for point in trailer.full_build_efforts}
     easy_ranks = {point.rank for point in trailer.slacks if point.factor <= EASY_SLACK_FACTOR_MAX}

@@ -108,13 +108,13 @@ EF_CONSTRUCTION: Final = IntegerParameter("efConstruction", 1, INT32_MAX, 360)
 EF: Final = IntegerParameter("ef", 1, INT32_MAX)
 
 EF_MIN_DEFAULT: Final = 48
-"""The smallest `ef` of a fixed-width search that does not set `ef`."""
+"""The smallest `ef` that is chosen for a search whose candidate list has a fixed size, if the caller sets no `ef`."""
 EF_CACHE_MAX: Final = 256
 """The most entries in each of an index's caches of calibrated `ef` values, slacks and faiss parameters."""
 EF_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 """The values of `ef` that a calibration tries, as multiples of the number of requested rows."""
 EF_WIDE_RATIOS: Final = (128, 256, 512)
-"""The extra-wide values of `ef` that a calibration tries for float vectors, as multiples of the requested rows."""
+"""The larger values of `ef` that a calibration also tries for float vectors, as multiples of k."""
 EF_WIDE_MAX: Final = 5120
 """The largest `ef` that a calibration tries from `EF_WIDE_RATIOS`. If no `ef` reaches the recall, searches scan."""
 EF_MARGIN: Final = 1.1
@@ -125,28 +125,29 @@ EF_PER_RANK_FALLBACK: Final = 3.0
 BYTES: Final = "BYTE"
 """The name of the uniform SQ8 quantizer, which stores one byte per dimension."""
 TRAVERSAL_CODES: Final = "walked"
-"""The trailer parameter that names the quantizer of the codes that walks read, if raw vectors rerank their hits."""
+"""The trailer parameter that names the quantizer of a graph that is traversed on codes and reranked by raw vectors."""
 NORM_MAX: Final = "norm_max"
 """The trailer parameter of an IP graph that holds the largest norm of its vectors. Older files lack it."""
 NULL_COUNT: Final = "null_count"
 """The trailer parameter that holds the number of null rows, to which no link leads."""
 WALKS_COLUMN: Final = "walks_column"
-"""The trailer parameter that is present if the SQ8 codes rank badly, so that walks must read the column's vectors."""
+"""The trailer parameter that is present if the SQ8 codes are so inaccurate that searches must traverse raw vectors."""
 SQ8_CANDIDATES_PER_HIT: Final = 1.5
 """The candidates to rescore per requested hit, if SQ8 codes rank them. A build checks that this is enough."""
 COPIES: Final = "copies"
-"""The name of the file section with the bitmap of rows that repeat an earlier vector, which the kernel's walks skip."""
+"""The name of the file section with the bitmap of rows that repeat an earlier vector. The graph kernel skips them."""
 TRAVERSAL_CODES_FACTOR: Final = 0.7
-"""The cost of visiting an SQ8 node, relative to float32."""
+"""The cost of visiting a node with SQ8 codes, relative to a node with float32 values."""
 
 SEARCH_US: Final = 40.0
 """The fixed cost of one query, in microseconds."""
 EF_US: Final = 0.3
-"""The cost of each unit of `ef` that does not depend on the dimension, in microseconds."""
+"""The part of a search's cost per unit of `ef` that does not depend on the dimension, in microseconds."""
 EF_DIMENSION_US: Final = 0.005
-"""The cost of each unit of `ef` per dimension at M = 16, in microseconds.
+"""The cost of a search per unit of `ef` and per dimension, at M = 16, in microseconds.
 
-One query costs SEARCH_US + ef (EF_US + EF_DIMENSION_US dim M / 16). Measured at 60k x 384, M=16.
+One query costs SEARCH_US + ef * (EF_US + EF_DIMENSION_US * dim * M / 16). Measured on 60,000 rows of 384 dimensions,
+with M = 16.
 """
 
 
@@ -271,7 +272,7 @@ class HnswIndex(KernelSearchable, PlanningIndex):
     def _walk(
         self, graph: KernelGraph, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams
     ) -> BestRows:
-        """Search with the kernel. A query whose slack would widen its walk beyond the cost of a scan is scanned."""
+        """Search with the graph kernel. A query whose graph search would cost more than a scan is scanned instead."""
         ef = self._choose_first_ef(k, None, params)
         slack = self.slack_for(k, None, params)
         if not slack.value:
@@ -297,9 +298,9 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return max(count, _rerank_count(k, self._ef(k, params))) if is_bytes else count
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """Return the first pool size of a top-k walk that must find the `rank` nearest rows.
+        """Return the initial candidate list size of a top-k graph search that must find the `rank` nearest rows.
 
-        If `rank` is None, `params` decide. The pool also has room for the candidates that `refine_k` asks for.
+        If `rank` is None, `params` decide. The list also has room for the candidates that `refine_k` asks for.
         """
         refined_count = candidate_count(k, {"refine_k": params.get("refine_k")}, self._trailer.params)
         return max(self._choose_first_ef(k, rank, params), min(refined_count, self.row_count))
@@ -326,7 +327,10 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return Slack(effort * slack.value, math.ceil(effort * slack.typical_ef))
 
     def _walk_effort(self, params: SearchParams) -> float:
-        """Return the factor on a walk's calibrated slack and pool size, or 0 if the walk has a fixed `ef`."""
+        """Return the factor that scales a search's calibrated slack and initial `ef`, or 0 if its `ef` is fixed.
+
+        The slack is the margin beyond the k-th best distance within which the search goes on.
+        """
         if self.kernel_graph is None:
             return 0.0
         effort = params.get(WALK_EFFORT, 0.0 if self._requested_ef(params) else 1.0)
@@ -336,7 +340,7 @@ class HnswIndex(KernelSearchable, PlanningIndex):
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Return `params` with the calibrated values that find the `rank` nearest rows.
 
-        A filtered search has a `rank` above k. Unless the caller sets `ef`, it gets at least `EF_MIN_DEFAULT`.
+        A filtered search has a `rank` above k. Its `ef` is at least `EF_MIN_DEFAULT`, unless the caller sets `ef`.
         """
         calibrated = self._calibrate_params(k, rank, params)
         if rank > k and not self._requested_ef(params):
@@ -344,9 +348,9 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return calibrated
 
     def complete_params(self, k: int, params: SearchParams) -> SearchParams:
-        """Add the calibrated candidate count to the parameters of a quantized graph, unless they set one.
+        """Add the calibrated number of candidates to rescore to a quantized graph's `params`, unless they set one.
 
-        The count is at most `ef`, since the candidates come from the walk's pool.
+        The number is at most `ef`, since the candidates come from the graph search's candidate list.
         """
         if self.scores_exactly or self._is_binary or sets_candidates(params, self._trailer.params):
             return params
@@ -356,7 +360,8 @@ class HnswIndex(KernelSearchable, PlanningIndex):
     def _calibrate_params(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Return `params` with the calibrated `ef` and candidate count that find the `rank` nearest rows.
 
-        If the caller's `ef` for a top k is larger than the calibration needs, it is scaled up from k to `rank`.
+        The caller's own `ef` is meant for a top k. If it exceeds the calibrated `ef` for k, the result exceeds the
+        calibrated `ef` for `rank` by the same factor.
         """
         needed = self._needed_ef(rank)
         requested = self._requested_ef(params)
@@ -615,14 +620,15 @@ def leave_scores_to_column(trailer: Trailer) -> Trailer:
 
 
 def _ladder(rank: int) -> Sequence[int]:
-    """Return the values of ef to try when calibrating for `rank`."""
+    """Return the values of `ef` that a calibration tries for finding the `rank` nearest rows."""
     return [math.ceil(rank * ratio) for ratio in EF_RATIOS]
 
 
 def _wide_ladder(rank: int) -> Sequence[int]:
     """Return the values of `ef` to try when calibrating a graph of float vectors for the `rank` nearest rows.
 
-    Binary vectors do not get the widest values: they tie so often that no `ef` may reach the measured recall.
+    Binary vectors do not get the largest values: their distances tie so often that possibly no `ef` reaches the target
+    recall.
     """
     return [*_ladder(rank), *(rank * ratio for ratio in EF_WIDE_RATIOS if rank * ratio <= EF_WIDE_MAX)]
 
@@ -640,7 +646,7 @@ def with_storage(graph: FaissGraph, codes: Any, trailer: Trailer) -> Any:
 
 
 def _rerank_count(k: int, ef: int) -> int:
-    """Return how many SQ8 candidates to rerank to find the k nearest rows: `ef`, clamped between 1.25 k and 2 k."""
+    """Return how many SQ8 candidates to rerank to find the k nearest rows: `ef`, clamped between 1.25 * k and 2 * k."""
     return min(2 * k, max(ef, k + k // 4))
 
 

@@ -26,7 +26,10 @@ from elanus.model.types import Metric
 
 GRAPH_METRICS: Final = frozenset({Metric.HAMMING, Metric.JACCARD})
 VISIT_US: Final = 0.8
-"""The fixed cost of each unit of `ef`, in microseconds. Measured on 20k rows of 128 to 3072 bits."""
+"""The cost of a search per unit of `ef`, whatever the dimension, in microseconds.
+
+Measured on 20k rows of 128 to 3072 bits.
+"""
 VISIT_BIT_US: Final = 0.0005
 """The cost of each unit of `ef` per bit of a vector, in microseconds. Measured on 20k rows of 128 to 3072 bits."""
 _ROW_BITS: Final = 32

@@ -99,7 +99,7 @@ class HnswPrq(HnswPq):
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
         """Train and fill an additive quantizer that stores norms, so that a distance is a sum over subvectors.
 
-        Encoding is greedy: wider beams take minutes and gain about one percent.
+        Encoding is greedy: a beam search for better codes takes minutes and gains about one percent.
         """
         faiss = library()
         parts = int(params["m"])

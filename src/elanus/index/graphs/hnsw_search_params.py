@@ -14,7 +14,7 @@ import numpy as np
 from elanus.index.scan.faiss_kernels import library
 
 WIDE_EF: Final = 1000
-"""The smallest `ef` at which faiss walks faster with a heap of candidates than with a list."""
+"""The smallest `ef` at which faiss's HNSW search is faster with a heap of candidates than with a list."""
 
 
 def hnsw_search_parameters(ef: int, chosen: Any = None) -> Any:
@@ -29,7 +29,7 @@ def hnsw_search_parameters(ef: int, chosen: Any = None) -> Any:
 
 @cache
 def _heap_honours_selector() -> bool:
-    """Return whether this faiss version honours the selector in heap mode. Older versions ignore it."""
+    """Return whether this faiss version applies an ID selector when `bounded_queue` is off. Older ones ignore it."""
     faiss = library()
     origin = np.zeros((1, 1), np.float32)
     graph = faiss.IndexHNSWFlat(1, 2)

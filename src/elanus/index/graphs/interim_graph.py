@@ -33,14 +33,17 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 UNLINKED_SHARE_MAX: Final = 0.4
-"""The largest share of unlinked rows at which a graph is walked.
+"""The largest share of a read's rows that may lack links for the read to search the interim graph.
 
-With a larger share, a scan of all rows' two-bit codes is about as cheap as a walk.
+With a larger share, a scan of all rows' two-bit codes is about as cheap as a graph search.
 """
 MOVED_SHARE_MIN: Final = 0.5
-"""The share of a growing column's linked rows that a flushed column must exceed to reuse their links."""
+"""The share of a growing column's linked rows that must survive its flush for their links to be reused.
+
+More than this share must be in the flushed column.
+"""
 INSERTED_SHARE_MAX: Final = 0.25
-"""The largest share of a flushed column's rows that may be missing from reused links.
+"""The largest share of a flushed column's rows that may be missing from a growing column's graph that it reuses.
 
 The segment's load waits while the missing rows are inserted.
 """
@@ -50,25 +53,32 @@ GOAL: Final = SlackGoal(recall=0.975, spare_rows=54)
 With this goal, a top 10 of real embeddings has a recall of 0.99.
 """
 SLACK_MARGIN: Final = 1.2
-"""The safety factor on the calibrated slack, which allows for the rows linked before the next calibration."""
+"""The safety factor on the calibrated slack: the margin beyond the k-th best distance within which a search goes on.
+
+It allows for the rows that are linked before the next calibration.
+"""
 CALIBRATION_GROWTH: Final = 1.25
 """The factor by which the number of linked rows may grow before the graph is calibrated again."""
 CODE_STEP_GROWTH_MAX: Final = 2
 """The largest factor by which the SQ8 quantization step may grow after a calibration before the graph is dropped."""
 CALIBRATION_QUERIES: Final = 48
-"""The number of sample queries of each kind in a calibration. A stored graph has more, as its walks start narrower."""
-TYPICAL_EF_MAX: Final = 256
-"""The largest pool size of a typical top-10 walk at which a graph is kept.
+"""The number of sample queries of each kind (see `calibrate.sample_column`) that calibrate an interim graph.
 
-With wider walks, linking the rows costs more than the walks save.
+A stored graph uses more, since its searches start with a shorter candidate list.
+"""
+TYPICAL_EF_MAX: Final = 256
+"""The most candidates (`ef`) that a typical top-10 search may need for an interim graph to be kept.
+
+If searches need more, linking the rows costs more than it saves, and the column is scanned instead.
 """
 
 
 @dataclass(frozen=True, kw_only=True)
 class Calibration:
-    """An interim graph's calibrated slack for each rank.
+    """The calibrated slack of an interim graph, for several values of k.
 
-    It was measured on `row_count` linked rows, whose SQ8 codes had the quantization step `code_step`.
+    The slack is the margin beyond the k-th best distance within which a search goes on. It was measured on `row_count`
+    linked rows, whose SQ8 codes had the quantization step `code_step`.
     """
 
     slacks: tuple[SlackPoint, ...]
@@ -89,7 +99,7 @@ class InterimGraph:
         return self.codes.size_bytes + self.links.size_bytes
 
     def is_worth_walking(self, row_count: int) -> bool:
-        """Return whether a read of the column's first `row_count` rows should walk this graph.
+        """Return whether a read of the column's first `row_count` rows should search this graph instead of scanning.
 
         The read must see all linked rows, and at most `UNLINKED_SHARE_MAX` of its rows may be unlinked.
         """
@@ -120,8 +130,8 @@ def link_rows(
 ) -> InterimGraph | None:
     """Encode all rows of a growing column, link the rows before `stop`, and return the new version of its graph.
 
-    `before` is the previous version, if any. Returns None if no graph can be built, or if walks would not beat scans.
-    The call waits for the graph kernel to be compiled, and uses one core.
+    `before` is the previous version, if any. Returns None if no graph can be built, or if searching it would be no
+    faster than a scan. The call waits for the graph kernel to be compiled, and uses one core.
     """
     codes = None if before is None else before.codes.extended(vectors)
     codes = codes or GrowingCodes.of(vectors, metric)
@@ -143,10 +153,10 @@ def link_rows(
 
 
 def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: Bools | None) -> InterimGraph | None:
-    """Return a graph for a flushed column that reuses the links of one of the growing columns' `candidates`.
+    """Return a graph for a flushed column, with the links of one of `candidates`, the graphs of growing columns.
 
     Returns None if no candidate has mostly the same rows, or if the codes would be too coarse. All candidates must have
-    the same metric. Rows are matched by their vectors, since a flush sorts them and drops some, and may have run in
+    the same metric. Rows are matched by their vectors, since a flush sorts the rows and drops some, and may have run in
     another process.
 
     Raises CacheMissError if the column's file is not resident, and CorruptedError if it is damaged.
@@ -168,9 +178,10 @@ def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: B
 
 
 def _calibrate(codes: GrowingCodes, links: InterimLinks, vectors: Vectors, new_start: int) -> Calibration | None:
-    """Measure the slack that the linked `vectors` need. Return None if no slack is enough, or walks are too wide.
+    """Measure how far beyond the k-th best distance searches of this graph must go (their slack) to reach `GOAL`.
 
-    The rows from `new_start` on were linked after the last calibration.
+    Returns None if no slack is enough, or if a typical search needs more than `TYPICAL_EF_MAX` candidates. The rows
+    from `new_start` on were linked after the last calibration.
     """
     graph = CodeScan(codes, vectors).kernel_graph.with_links(*links.describe_walk(len(vectors)))
     non_null = RowMask.of(links.identities.non_null)
@@ -183,9 +194,9 @@ def _calibrate(codes: GrowingCodes, links: InterimLinks, vectors: Vectors, new_s
 
 
 class InterimGraphIndex(CodeScan):
-    """An interim graph as the index of `vectors`. The kernel walks it, or scans its codes if that is cheaper.
+    """An interim graph as the index of `vectors`. The kernel searches the graph, or scans its codes if that is cheaper.
 
-    The user's parameters are meant for the field's own index. They may widen a walk, but never narrow it.
+    The user's search parameters are meant for the field's own index. They may raise `ef` here, but never lower it.
     """
 
     def __init__(self, graph: InterimGraph, vectors: Vectors, walk_cost_factor: float = 1.0) -> None:
@@ -196,10 +207,10 @@ class InterimGraphIndex(CodeScan):
         self._slacks = graph.calibration.slacks
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """Return the first pool size of a top-k walk that must find the `rank` nearest rows (None: k).
+        """Return the initial candidate list size of a top-k search that must find the `rank` nearest rows (None: k).
 
-        The pool starts at the typical width of the calibration, since more slack alone gains little for unnormalized
-        rows.
+        The list starts at the size that it typically reached during calibration. For unnormalized rows, a wider
+        distance margin (slack) alone gains little recall.
         """
         rank = rank or k
         requested = [value for name in ("ef", "search_list") if isinstance(value := params.get(name), int)]

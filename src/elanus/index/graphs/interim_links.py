@@ -33,9 +33,9 @@ from elanus.model.types import Metric
 DEGREE: Final = 18
 """HNSW's M: the number of a row's link slots on each upper level. Level 0 has twice as many."""
 EF_CONSTRUCTION: Final = 128
-"""The pool size of the walk that inserts a row.
+"""HNSW's efConstruction: the candidate list size of the graph search that inserts a row.
 
-On 80,000 embeddings, 64 gave a recall@10 of 0.975, 128 of 0.988, and 240 of 0.995.
+On 80,000 embeddings, the recall@10 was 0.975 with a size of 64, 0.988 with 128, and 0.995 with 240.
 """
 LEVELS_MAX: Final = 6
 """The most levels that a row may have, which suffice for tens of millions of rows.
@@ -43,7 +43,7 @@ LEVELS_MAX: Final = 6
 The entry point gets all of them from the start, so it never has to change.
 """
 ROW_BYTES: Final = 8 * DEGREE + 40
-"""The approximate bytes per linked row: its links, offset, level count, distance term and hash."""
+"""The approximate bytes per linked row, for its links, its hash, and its entries in `offsets`, `levels` and `terms`."""
 
 Hashes = npt.NDArray[np.uint64]
 Levels = npt.NDArray[np.int32]
@@ -92,9 +92,9 @@ class RowIdentities(NamedTuple):
 class InterimLinks:
     """The links among a column's first `len(levels)` rows, in the layout of `structs.Graph`.
 
-    `slots` link only the first row with each vector. `walked_slots`, which searches read, also chain each such row to
-    its copies; an insertion would break those chains. `skipped` is the bitmap of the copies and nulls, or None if there
-    are none.
+    `slots` holds the links, which connect only the first row with each vector. Searches read `walked_slots`, which also
+    chains each such row to the later rows with its vector; an insertion would break those chains. `skipped` is the
+    bitmap of those later rows and of the nulls, or None if there are none.
     """
 
     identities: RowIdentities
@@ -105,11 +105,11 @@ class InterimLinks:
     walked_slots: npt.NDArray[np.int32]
     skipped: np.ndarray | None = None
     origin: Floats
-    """The vector (dim,) that is subtracted from rows when they are linked by inner product, to remove an offset."""
+    """The mean row (dim,), which is subtracted from rows when they are linked by inner product. Zero if not needed."""
     terms: Floats
-    """The part (n,) of each row's distances that depends on that row alone (`structs.Graph.terms`)."""
+    """For each row (n,), the summand of its distances that depends on that row alone (`structs.Graph.terms`)."""
     grid: tuple[float, float]
-    """The (middle, step) of the SQ8 codes for which `terms` were computed."""
+    """The SQ8 quantizer's midpoint and step size with which `terms` were computed."""
 
     def __len__(self) -> int:
         return len(self.levels)
@@ -120,7 +120,7 @@ class InterimLinks:
         return ROW_BYTES * len(self) + chained_bytes
 
     def describe_walk(self, row_count: int) -> tuple[dict[str, float], object]:
-        """Return the `structs.Graph` fields for a walk over `row_count` rows, and the owner of their memory."""
+        """Return the `structs.Graph` fields for a search of `row_count` rows, and the object that owns their memory."""
         fields = self._describe() | {"links": address_of(self.walked_slots), "row_count": row_count}
         fields["unlinked_count"] = row_count - len(self)
         if self.skipped is None:
@@ -194,7 +194,10 @@ def move_links(
 
 
 def _draw_levels(random: np.random.Generator, is_linked: Bools) -> Levels:
-    """Draw a random number of HNSW levels for each row. An unlinked row gets one level, for the chain of copies."""
+    """Draw a random number of HNSW levels for each row.
+
+    A row that is not linked gets one level, which holds its link to the next row with the same vector.
+    """
     levels = np.minimum(1 - np.log1p(-random.random(len(is_linked))) / math.log(DEGREE), LEVELS_MAX)
     return np.where(is_linked, levels, 1).astype(np.int32)
 
@@ -219,9 +222,9 @@ def _lay_out(
     origin: Floats,
     before: InterimLinks | None = None,
 ) -> InterimLinks:
-    """Allocate empty links for rows with the given numbers of `levels`, and compute each row's distance term.
+    """Allocate empty links for rows with the given numbers of `levels`, and compute `InterimLinks.terms`.
 
-    The terms of the first rows are copied from `before` if its codes had the same middle and step.
+    The values for the first rows are copied from `before` if its SQ8 quantizer had the same midpoint and step size.
     """
     levels[entry] = LEVELS_MAX
     offsets = np.concatenate(([0], np.cumsum((levels + 1) * DEGREE, dtype=np.int64)))
@@ -277,7 +280,7 @@ def _run_kernel(
 
 
 def _chain(links: InterimLinks, originals: Rows, is_linked: Bools) -> InterimLinks:
-    """Return the links with each repeated vector chained to its first row, and a bitmap of the rows that walks skip."""
+    """Return the links with each repeated vector chained to its first row, and repeats and nulls marked as skipped."""
     if is_linked.all():
         return links
     walked_slots = links.slots

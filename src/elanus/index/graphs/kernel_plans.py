@@ -35,13 +35,25 @@ from elanus.index.vectors import Vectors
 from elanus.index.ways import KernelWays, Way
 
 KERNEL_WIDENING_MAX: Final = 32
-"""The largest factor by which a walk's pool may exceed its expected size. A walk with slack may go further."""
+"""The largest factor by which a graph search's candidate list may exceed its expected size before it gives up.
+
+A search that stops by distance (with a slack) may still grow to `SLACK_EF_MAX` entries.
+"""
 NUMPY_SETUP_US: Final = 50.0
-"""The fixed cost of a brute-force search that its estimate omits, in microseconds. A kernel scan has no such cost."""
+"""The setup cost of a brute-force search in NumPy, in microseconds, which `estimate_scan_us` leaves out.
+
+A scan in the graph kernel has no such cost.
+"""
 USUAL_RANK_FACTOR: Final = 1.5
-"""The multiple of the k-th passing row's expected rank beyond which a filtered walk's pool grows twice as fast."""
+"""The factor that gives `Widths.usual_rank` from the expected rank of the k-th row that passes a filter.
+
+If that row ranks beyond `Widths.usual_rank` in a graph search's candidate list, the list grows twice as fast.
+"""
 FIRST_WIDTH_SHARE: Final = 0.75
-"""The share of the extra pool size that a filter is expected to need with which a filtered walk starts."""
+"""The share of the extra candidates that a filtered graph search has from the start.
+
+The extra candidates are those that the search is expected to need beyond an unfiltered search's `ef`.
+"""
 
 
 class KernelIndex(VectorIndex, Protocol):
@@ -60,7 +72,10 @@ class KernelIndex(VectorIndex, Protocol):
 
 
 class _WalkSize(NamedTuple):
-    """A walk's pool sizes and slack as in `Widths`, without the upper limit. `expected_ef` is the likely final size."""
+    """The rules for the size of a graph search's candidate list, as in `Widths` but without the upper limit.
+
+    `expected_ef` is the list's likely final size.
+    """
 
     ef: int
     ef_per_rank: float
@@ -71,10 +86,10 @@ class _WalkSize(NamedTuple):
 
 
 class KernelPlanner(IndexPlanner):
-    """Chooses the cheapest of a graph's walk, the scan of its codes, and brute force.
+    """Chooses the cheapest of a graph search, a scan of the graph's quantized codes, and brute force.
 
     The kernel must be compiled, and must be allowed to read any of the `vectors`. `ways` has the names under which
-    EXPLAIN reports the walk and the scan of the codes; None selects the names of a stored graph.
+    EXPLAIN reports the graph search and the scan of the codes; None selects the names of a stored graph.
     """
 
     vectors: Vectors
@@ -145,7 +160,10 @@ class KernelPlanner(IndexPlanner):
         return estimate_scan_us(self.vectors, passing, query_count)
 
     def _size_walk(self, k: int, rank: float, params: SearchParams, *, is_filtered: bool) -> _WalkSize:
-        """Choose the pool sizes and slack of a top-k walk whose k-th passing row is expected at `rank` overall."""
+        """Choose how the candidate list of a top-k graph search starts and grows.
+
+        `rank` is the expected rank, among all rows, of the k-th nearest row that passes the filter.
+        """
         unfiltered_ef = self._ef_for(k, None, params)
         ef = unfiltered_ef
         ef_per_rank = 1.0
@@ -162,7 +180,10 @@ class KernelPlanner(IndexPlanner):
     def _prepare_walk(
         self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None, size: _WalkSize, scan_us: float
     ) -> Callable[[VectorSearch], BestRows]:
-        """Return a function that runs the walk. A query is scanned if its walk would take over about `scan_us`."""
+        """Return a function that runs the graph search.
+
+        A query is scanned instead if its graph search would take more than about `scan_us` microseconds.
+        """
         reported_params = request.params
         if mask is None and not size.slack:
             widths = Widths.fixed(size.ef)
@@ -181,7 +202,7 @@ class KernelPlanner(IndexPlanner):
         return self._efs.peek((k, rank)) or self._efs.put((k, rank), self.index.ef_for(k, rank, params))
 
     def _plan_kernel_scan(self, graph: KernelGraph, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
-        """Plan a scan of the passing rows' codes."""
+        """Plan a scan of the quantized codes of the rows that pass `mask`."""
         scan_us = len(request.queries) * graph.scan_us(request.k, self._row_count if mask is None else mask.count)
         search = partial(self._run, graph, graph.scan(request.k, mask), mask, None)
         if scan_us <= INLINE_US_MAX or not KERNEL.entries:
@@ -207,9 +228,9 @@ class KernelPlanner(IndexPlanner):
         walked: SearchParams | None,
         request: VectorSearch,
     ) -> BestRows:
-        """Run a prepared walk or scan, and then scan for each query whose walk gave up.
+        """Run a prepared graph search or scan, and then run a scan for each query whose graph search gave up.
 
-        `walked` has the parameters that a profile reports for a walk, and is None for a scan.
+        `walked` has the parameters that a profile reports for a graph search, and is None for a scan.
         """
         if not KERNEL.entries:  # Only for a planner that a program has made itself, without `choose_planner`.
             return IndexPlanner(self.vectors).scan(mask, request)

@@ -35,40 +35,51 @@ from elanus.index.native.graph import SLACK_EF_MAX, KernelGraph, Slack, Widths
 from elanus.index.scan.faiss_kernels import thread_limit
 
 SLACK_MIN: Final = 0.06
-"""The least slack of a top-10 walk, as a share of the distance.
+"""The smallest slack of a top-10 graph search: the share by which it looks beyond the 10th best distance.
 
 It is enough to find the neighbours of queries from another modality, which no calibration sample resembles.
 """
 SLACK_RANK_POWER: Final = -0.25
-"""The exponent with which the least slack falls as more rows are requested, since they need less for equal recall."""
+"""The exponent p in: smallest slack of a top-k search = `SLACK_MIN` * (k / 10) ** p.
+
+The slack is the margin beyond the k-th best distance within which a graph search goes on. A larger k needs less slack
+for the same recall.
+"""
 SLACK_FACTORS: Final = tuple(2 ** (step / 2) for step in range(11))
-"""The multiples of the least slack that a calibration tries."""
+"""The slacks (margins beyond the k-th best distance) that a calibration tries, as multiples of `least_slack`."""
 SPARE_ROWS: Final = 10
-"""The number of rows that a walk's first pool holds beyond the requested ones."""
+"""The number of entries that a graph search's candidate list initially has beyond the requested rows."""
 HARD_SHARE: Final = 0.1
 """The share of the sample queries, those with the lowest recall, that count as the hardest."""
 HARD_FACTOR_MAX: Final = 4
-"""The largest factor by which the hardest sample queries may raise the slack that the other queries need."""
+"""The largest factor by which the hardest sample queries may raise the slack above what the other queries need.
+
+The slack is the margin beyond the k-th best distance within which a graph search goes on.
+"""
 HARD_GAIN_MIN: Final = 0.015
-"""The smallest gain in recall for which the hardest sample queries raise the slack."""
+"""The smallest gain in recall for which a calibration raises the slack (distance margin) for its hardest queries."""
 SLACK_MARGIN: Final = 1.1
-"""Safety factor on a slack that the sample has raised, since real queries may be harder."""
+"""The safety factor on a calibrated slack (distance margin) above the minimum, since real queries may be harder."""
 FIXED_RECALL_LOSS_MAX: Final = 0.01
-"""The most recall that a walk with slack may lose against a walk with a fixed `ef`, if both reach the goal."""
+"""The most recall that a graph search may lose by stopping by distance (slack) instead of at a fixed `ef`.
+
+It must still reach the calibration's recall goal.
+"""
 FIXED_EF_MAX: Final = 256
-"""The largest calibrated `ef` whose recall a walk with slack must nearly match.
+"""The largest calibrated fixed `ef` whose recall a graph search that stops by distance (slack) must nearly match.
 
 A larger `ef` is ignored, since a few hard sample queries have caused it.
 """
 STANDARD_ERRORS: Final = 3
-"""The standard errors subtracted from the sample's recall when walks with slack and with fixed `ef` are compared.
+"""The number of standard errors that are subtracted from the sample's recall when two stopping rules are compared.
 
-If each query finds all or nothing, as among groups of near-duplicates, the sample overrates a narrow walk.
+The rules are a distance margin (slack) and a fixed `ef`. If each query finds all of its neighbours or none, as among
+groups of near-duplicates, the sample overrates a search with few candidates.
 """
 MEASURED_QUERY_STEP: Final = 8
-"""The stride between the sample queries that are walked to measure the typical pool size."""
+"""The stride between the sample queries that are searched to measure the typical final size of the candidate list."""
 TYPICAL_QUANTILE: Final = 0.75
-"""The quantile of the sample's final pool sizes that counts as typical.
+"""The quantile of the sample queries' final candidate list sizes that counts as typical.
 
 It lies above the median because half of the sample queries are stored rows, which are easier than real queries.
 """
@@ -76,13 +87,16 @@ _MILLI: Final = 1000
 
 
 class SlackGoal(NamedTuple):
-    """The `recall` that a slack calibration aims at, for walks whose first pool holds `spare_rows` extra rows."""
+    """The `recall` that a calibration of the slack (a graph search's distance margin) aims at.
+
+    The searches start with `spare_rows` more candidates than the rows that they must find.
+    """
 
     recall: float = RECALL
     spare_rows: int = SPARE_ROWS
 
     def first_ef(self, rank: int) -> int:
-        """Return the first pool size of a walk for the `rank` nearest rows."""
+        """Return the initial candidate list size of a graph search for the `rank` nearest rows."""
         return max(rank, RANKS[0]) + self.spare_rows
 
 
@@ -90,19 +104,23 @@ STORED_GOAL: Final = SlackGoal()
 
 
 def first_ef(rank: int) -> int:
-    """Return the first pool size of a walk for the `rank` nearest rows, in a stored graph with a calibrated slack."""
+    """Return the initial candidate list size of a search for the `rank` nearest rows in a calibrated, stored graph."""
     return STORED_GOAL.first_ef(rank)
 
 
 def least_slack(rank: int) -> float:
-    """Return the smallest slack of a walk for the `rank` nearest rows. A calibration can only raise it."""
+    """Return the smallest slack of a graph search for the `rank` nearest rows. A calibration can only raise it.
+
+    The slack is the share by which a row may be farther away than the last hit and still have its links followed.
+    """
     return SLACK_MIN * math.pow(max(rank, RANKS[0]) / RANKS[0], SLACK_RANK_POWER)
 
 
 def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:
-    """Interpolate the slack and the typical pool size for the `rank` nearest rows from a calibration's `points`.
+    """Interpolate the slack (distance margin) of a search for the `rank` nearest rows from a calibration's `points`.
 
-    Without points, return the least slack and a pool size of 0, which means unknown.
+    The result also has the typical final size of the candidate list. Without points, it has `least_slack` and the size
+    0, which means unknown.
     """
     if not points:
         return Slack(least_slack(rank), 0)
@@ -114,10 +132,10 @@ def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:
 def calibrate_slack(
     graph: KernelGraph, sample: Sample, row_count: int, fixed_efs: Mapping[int, int], goal: SlackGoal = STORED_GOAL
 ) -> tuple[SlackPoint, ...]:
-    """Measure the slack that reaches the `goal` at each rank of the sample. Return () if none does at some rank.
+    """Measure, for each k of the sample, how far beyond the k-th best distance searches must go to reach the `goal`.
 
-    `fixed_efs` maps ranks to the `ef` of a walk without slack, whose recall the slack should nearly match as well. The
-    graph kernel must be ready.
+    That margin is the slack. Returns () if no slack is enough for some k. `fixed_efs` maps k to the `ef` of a search
+    without slack, whose recall the search with slack should nearly match as well. The graph kernel must be ready.
     """
     ef_max = min(SLACK_EF_MAX, int(SCAN_EFFORT_SHARE * row_count))
     points = []
@@ -132,7 +150,10 @@ def calibrate_slack(
 
 
 def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths: Widths) -> Bools:
-    """Walk for each sample query, and mark (q, rank) which of its true nearest rows are among the best `count`."""
+    """Search the graph for each sample query, and return which of its `rank` true nearest rows were found.
+
+    The result has shape (queries, rank). A row counts as found if it is among the best `count` hits.
+    """
     walk = graph.walk(count + 1, None, widths)
     rows = in_threads(lambda queries, *_: walk.run(queries)[0], thread_limit())(sample.queries, count + 1, 0).rows
     is_found: Bools = sample.locate_truth(without_own_row(rows, sample.own), rank) < count
@@ -143,7 +164,10 @@ def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths
 def _lowest_factor(
     graph: KernelGraph, sample: Sample, rank: int, ef_max: int, fixed_ef: int | None, goal: SlackGoal
 ) -> float | None:
-    """Return the multiple of the least slack with which the sample reaches the goal at `rank`, or None if none does."""
+    """Return the slack (distance margin) with which searches for the `rank` nearest rows reach the recall `goal`.
+
+    The result is a multiple of `least_slack`, or None if no slack is enough.
+    """
 
     @cache
     def find_truth_at(milli_factor: int) -> Bools:

@@ -16,13 +16,19 @@ from elanus.model.types import Metric
 RANKS: Final = (10, 50)
 """The numbers of nearest rows for which the ranking by SQ8 codes is checked."""
 SLACK: Final = 1.5
-"""The candidates per true neighbour that the check takes from the ranking by codes. Unrelated to a walk's slack."""
+"""The number of candidates per true neighbour that the check of SQ8 codes takes from their ranking.
+
+It is unrelated to the slack of a graph search (`graphs.slack`).
+"""
 RECALL_MIN: Final = 0.99
-"""The smallest share of the true nearest rows that the best candidates by SQ8 codes must contain."""
+"""The smallest share of the true nearest rows that the best candidates by SQ8 codes must contain.
+
+Below it, the graph is built and searched on the raw vectors.
+"""
 
 
 def sq8_ranks_well(values: Floats, sample: Sample, metric: Metric) -> bool:
-    """Return whether SQ8 codes of `values` rank the true neighbours of the sample queries well enough for a walk.
+    """Return whether SQ8 codes of `values` rank the sample queries' true neighbours well enough for a graph search.
 
     Each query's 100 nearest rows are ranked as the graph kernel would rank them. `metric` must be L2 or IP.
     """

@@ -27,11 +27,11 @@ SQ8_CODES: Final = "sq8_codes"
 ROW_CHECKSUMS: Final = "row_checksums"
 """The name of the section with a checksum of each of the column's vectors (`checked_rows.checksum_rows`)."""
 WALK_BASIS: Final = "walk_basis"
-"""The name of the section with the centre and the rotation of the two-bit codes that walks read."""
+"""The name of the file section with the mean row and the rotation of the two-bit codes that graph searches traverse."""
 WALK_CODES: Final = "walk_codes"
-"""The name of the section with the two-bit codes that walks read."""
+"""The name of the file section with the two-bit codes that graph searches traverse while the vectors are on disk."""
 COLD_CODES: Final = "two_bit_codes"
-"""The name of the section with the codes that are scanned while a graph is unverified (`cold_graph`).
+"""The name of the section with the two-bit codes that searches scan until a graph's file is verified (`cold_graph`).
 
 It follows all sections that the graph itself reads.
 """
@@ -42,9 +42,9 @@ ROTATION_SEED: Final = 2024
 CANDIDATE_FACTORS: Final = (1.5, 2, 3, 4, 6, 8)
 """The numbers of candidates per requested hit that a calibration tries."""
 SCAN_COUNT_STEP: Final = 300
-"""The multiple to which a calibration rounds up the rows of a scan, so that one scan serves most candidate counts."""
+"""A calibration rounds the k of its scans up to a multiple of this number, so that one scan serves many trials."""
 RECALL_LOSS_MAX: Final = 0.01
-"""The most recall that two-bit codes may lose against the finer codes, provided that they still reach `RECALL`."""
+"""The most recall that two-bit codes may lose against SQ8 codes or raw vectors, as long as they reach `RECALL`."""
 
 
 class WalkCodes(NamedTuple):
@@ -72,7 +72,7 @@ def encode_rows(values: Floats) -> WalkCodes:
 
 
 def _find_centre(sample: Floats) -> Floats:
-    """Return the mean of the rows without the longest 1 %, since one outlier could move it far from all others."""
+    """Return the mean of the rows, leaving out the 1 % with the largest norms, since one outlier could move it far."""
     squares = np.einsum("ij,ij->i", sample, sample)
     return np.asarray(sample[squares <= np.quantile(squares, 0.99)].mean(axis=0), np.float32)
 
@@ -80,9 +80,9 @@ def _find_centre(sample: Floats) -> Floats:
 def calibrate_codes(
     graph: KernelGraph, codes: WalkCodes, sample: Sample, slacks: Sequence[SlackPoint]
 ) -> tuple[Effort, ...]:
-    """Measure, for each rank of the sample, how many candidates a search on the two-bit `codes` must rescore.
+    """Measure, for each k of the sample, how many candidates a top-k search on the two-bit `codes` must rescore.
 
-    Returns () if some rank needs too many. `graph` must return exact scores, and gives the recall to match.
+    Returns () if some k needs too many. `graph` must return exact scores, and its recall is the one to match.
     """
     coded = graph.on_two_bits(*codes)
 
@@ -115,13 +115,13 @@ def calibrate_codes(
 
 
 def _count_candidates(sample: Sample, rank: int, is_found: Bools, search_codes: Callable[[int], Bools]) -> int | None:
-    """Return the fewest candidates with which two-bit codes nearly match the recall of the finer codes, or None.
+    """Return the fewest candidates with which two-bit codes nearly match the recall of SQ8 codes or raw vectors.
 
     If no count suits all sample queries, the hardest are ignored. Such queries lie among near-duplicates, and their
-    searches ask for more candidates by themselves (`rescoring`).
+    searches ask for more candidates by themselves (`rescoring`). Returns None if no count suits the others either.
 
-    `is_found` (q, rank) marks the true rows that the finer codes find. `search_codes(count)` marks the true rows among
-    the best `count` by two-bit codes.
+    `is_found` (q, rank) marks the true nearest rows that SQ8 codes or raw vectors find. `search_codes(count)` marks
+    those among the best `count` by two-bit codes.
     """
 
     def count_without(ignored_share: float) -> int | None:

@@ -34,9 +34,10 @@ class BeamQueries(NamedTuple):
 
 
 class NodeLayout(NamedTuple):
-    """The on-disk node layout: each group of `group_words` holds `group_nodes` records of `record_words`.
+    """The layout of DISKANN nodes on disk, in 4-byte words.
 
-    A record has space for `degree` neighbours.
+    The file is divided into groups of `group_words` words. Each group holds `group_nodes` node records of
+    `record_words` words. A record has space for `degree` neighbours.
     """
 
     group_nodes: int
@@ -48,9 +49,9 @@ class NodeLayout(NamedTuple):
 class Records(NamedTuple):
     """The node records that a step of the beam search may use: those just read from disk, and the cached ones.
 
-    `floats` and `integers` are two views of the words just read, and `starts` (q, beam) has the offset in them of each
-    frontier node's record. Nodes below `cached_count` are never read: their records are in `cached_floats` and
-    `cached_integers`, laid out by `placing`.
+    `floats` and `integers` are two views of the 4-byte words just read. `starts` (q, beam) has the offset in them of
+    the record of each node that the step visits. Nodes with a number below `cached_count` are never read: their records
+    are in `cached_floats` and `cached_integers`, laid out by `placing`.
     """
 
     floats: Floats32
@@ -114,7 +115,7 @@ def step_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamSt
 
 
 def _advance_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamState, ready: Ints64) -> None:
-    """Process the frontiers of the `ready` queries and choose their next ones."""
+    """Visit the nodes that the `ready` queries have just read, and choose the nodes that each of them reads next."""
     lines, positions = np.nonzero(np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None])
     owners, neighbours = _score_numpy(batch, records, walk, ready[lines], positions)
     walk.found_counts[ready] += walk.frontier_counts[ready]
@@ -136,7 +137,7 @@ def _advance_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: Be
 def _score_numpy(
     batch: BeamQueries, records: Records, walk: BeamState, queries: Ints64, positions: Ints64
 ) -> tuple[Ints64, Ints64]:
-    """Score the frontier nodes exactly. Return two parallel arrays: a query, and a neighbour of one of its nodes."""
+    """Score the nodes just read exactly, and return their links as two parallel arrays: query number and neighbour."""
     dimension = batch.queries.shape[1]
     placing = records.placing
     nodes = walk.frontier[queries, positions].astype(np.int64)
@@ -248,7 +249,7 @@ def _choose_next(walk: BeamState, query: int) -> int:
 
 @part
 def _is_cached(walk: BeamState, query: int, retained_count: int) -> bool:
-    """Return whether the query's whole frontier is cached in memory."""
+    """Return whether all nodes that the query reads next are cached, as the first `retained_count` nodes are."""
     is_cached = True
     for position in range(walk.frontier_counts[query]):
         is_cached &= walk.frontier[query, position] < retained_count

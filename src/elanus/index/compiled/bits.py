@@ -36,7 +36,7 @@ class BitSearchOptions(NamedTuple):
 
 
 Nearest = tuple[Floats32, Ints32, Ints64]
-"""Negated distances and rows (q, k), best first, and the number of hits per query."""
+"""The hits of a batch of queries: negated distances (q, k), rows (q, k), best first, and each query's hit count."""
 
 
 def nearest_bits_numpy(lists: BitLists, queries: Uints64, options: BitSearchOptions) -> Nearest:

@@ -19,7 +19,10 @@ from elanus.index.compiled.heap import order, push
 from elanus.index.compiled.text_postings import Bm25Options, select_best
 
 LIST_COUNT: Final = 4093
-"""The number of posting lists, among which dimensions are hashed. It is prime, so that any stride uses all lists."""
+"""The number of posting lists. A dimension's postings go to the list with the number dimension % LIST_COUNT.
+
+The count is prime, so that evenly spaced dimensions use all lists.
+"""
 BLOCK: Final = 32
 """The number of postings in one block of a list."""
 POSTING: Final = np.dtype([("dimension", np.uint32), ("row", np.uint32), ("weight", np.float32)], align=True)
@@ -31,8 +34,8 @@ Postings: TypeAlias = npt.NDArray[Any]
 class BlockLists(NamedTuple):
     """Posting lists, each a chain of fixed-size blocks from the newest to the oldest.
 
-    `blocks` (n, BLOCK) has the postings, and `previous` (n,) each block's predecessor in its list. `newest` and `sizes`
-    have each list's newest block and its number of postings. The block number 0 stands for none.
+    `blocks` (n, BLOCK) has the postings, and `previous` (n,) has each block's predecessor in its list. For each list,
+    `newest` has its newest block, and `sizes` the number of postings in the whole list. Block number 0 stands for none.
     """
 
     blocks: Postings
@@ -93,7 +96,7 @@ def _read_postings(lists: BlockLists, dimension: int, row_count: int) -> Posting
 
 @part
 def _open_list(lists: BlockLists, dimension: int) -> tuple[int, int]:
-    """Return the newest block of a dimension's list, and the number of postings in it."""
+    """Return the newest block of a dimension's posting list, and the number of postings in that block."""
     number = dimension % LIST_COUNT
     return lists.newest[number], (lists.sizes[number] - 1) % BLOCK + 1
 
@@ -109,7 +112,10 @@ def count_postings_numpy(lists: BlockLists, row_count: int, dimensions: Uints32,
 
 @kernel(count_postings_numpy)
 def count_postings(lists: BlockLists, row_count: int, dimensions: Uints32, hidden: Uints8) -> Ints64:
-    """Count, for each dimension, the first `row_count` rows that have it and are not 1 in `hidden` (empty: none)."""
+    """Return the document frequency of each of the `dimensions` among the first `row_count` rows.
+
+    Rows that are 1 in the mask `hidden` are not counted. An empty mask hides none.
+    """
     counts = np.zeros(len(dimensions), np.int64)
     for term in range(len(dimensions)):
         dimension, count = dimensions[term], 0

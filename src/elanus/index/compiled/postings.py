@@ -41,22 +41,36 @@ BLOCK: Final = 128
 WINDOW: Final = 1 << 14
 """The number of rows that are scored together. Their float32 accumulators take 64 KB."""
 CHUNK: Final = 32
-"""The number of accumulators that are skipped together if none of them exceeds the threshold."""
+"""The number of score accumulators that the search for candidates skips at once if none exceeds the threshold."""
 SCATTERED: Final = 12
-"""The postings per remaining candidate below which a list is added in full instead of being probed."""
-GATHERED: Final = 64
-"""The window rows per remaining candidate below which a dense list is added in full instead of being probed.
+"""The ratio of a posting list's postings to the remaining candidates below which the whole list is scored.
 
-Probing one row's code is likely a cache miss, whereas a whole window is prefetched.
+At a higher ratio, each candidate is looked up in the list instead. Both counts refer to one window of rows.
+"""
+GATHERED: Final = 64
+"""The ratio of a window's rows to the remaining candidates below which a dense list is scored for all rows.
+
+A dense list has a one-byte code for every row. At a higher ratio, only the candidates' codes are read. Reading one
+row's code is likely a cache miss, whereas a whole window is prefetched.
 """
 FEW: Final = 2048
-"""The most postings in a window for which touched rows are recorded. With more, the accumulators are scanned."""
+"""The most postings of essential terms in a window of rows for which MaxScore records the rows that they touch.
+
+With more postings, it finds its candidates by scanning all score accumulators.
+"""
 LIGHT: Final = 2
-"""The value in `Scratch.is_weak` of a *light* term: one so weak that even a dense list is only probed."""
+"""The value in `Scratch.is_weak` that marks a *light* term: a non-essential term with a very small score bound.
+
+A term with a dense list (one byte per row) is normally added to all rows before the candidates are chosen, even if it
+is non-essential. A light term is added only afterwards.
+"""
 LIGHT_SHARE: Final = 0.25
-"""The share of the k-th best score below which the summed bounds of the weakest terms make them light."""
+"""The share of the k-th best score below which the summed score bounds of the *light* terms must stay.
+
+Light terms are scored only after the candidates are chosen, even if they have dense lists (see `LIGHT`).
+"""
 SORTED_BY_HAND_MAX: Final = 64
-"""The most terms that are ordered by insertion sort."""
+"""The most query terms that are sorted by insertion sort. More are sorted by `np.argsort`."""
 CODE_MAX: Final = 255
 """The largest one-byte code of a weight in a dense list."""
 TINY: Final = np.float32(1e-30)
@@ -68,9 +82,10 @@ ROUNDING: Final = 1.2e-7
 class PostingLists(NamedTuple):
     """The concatenated posting lists of a column of `row_count` rows, with each block's maximum weight.
 
-    Dense lists also have `codes` (dense, row_count) and `splits` (dense, windows + 1), the offset of each window in
-    their postings. For BM25, `counts` holds each posting's term frequency and `lengths` each row's length; otherwise
-    both are empty.
+    A *dense* list, which contains many of the rows, also has a one-byte quantized weight for every row in `codes`
+    (dense lists, row_count). `splits` (dense lists, windows + 1) has the offset in such a list's postings at which each
+    window of `WINDOW` rows starts. For BM25, `counts` holds each posting's term frequency and `lengths` each row's
+    token count; otherwise both are empty.
     """
 
     rows: Ints32
@@ -84,11 +99,12 @@ class PostingLists(NamedTuple):
 
 
 class Terms(NamedTuple):
-    """A query's terms, in query order.
+    """A query's terms, in query order. Each array has one value per term.
 
-    Each term owns the postings [starts, stops), and its blocks begin at `blocks`. `weights` are the query weights.
-    `ratio` scales the bounds; below 1, some top rows may be missed. `dense` is the term's index among the dense lists
-    or -1, and `steps` is the score per unit of its codes.
+    A term owns the postings [starts, stops), and its block maxima begin at `blocks`. `weights` are the query weights.
+    `ratio` scales the terms' score bounds; below 1, some top rows may be missed. If a term has a one-byte code for
+    every row, `dense` is its index in `PostingLists.codes`, otherwise -1, and `steps` is the score per unit of those
+    codes.
 
     For BM25, `worth` holds the IDF weights, `weights` are scaled so that their products with the stored weights are
     upper bounds, and `gain`, `base` and `slope` define the term frequency saturation. Otherwise `worth` equals
@@ -171,7 +187,7 @@ def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
 
 @part
 def _window_end(lists: PostingLists, terms: Terms, term: int, begin: int, window: int) -> int:
-    """Return the end of the term's postings in the window, given where they begin."""
+    """Return the end of a term's postings in the `WINDOW` rows from row `window` on. They start at position `begin`."""
     if terms.dense[term] >= 0:
         return int(terms.starts[term] + lists.splits[terms.dense[term], window // WINDOW + 1])
     return _seek(lists.rows, begin, terms.stops[term], window + WINDOW)
@@ -213,7 +229,10 @@ def _bound_window(lists: PostingLists, terms: Terms, begins: Ints64, ends: Ints6
 
 @part
 def _sort_by_bound(order: Ints64, bounds: Floats64) -> None:
-    """Sort the terms by bound. Few terms use insertion sort, as the order barely changes between windows."""
+    """Sort the term numbers in `order` by their ascending score `bounds`.
+
+    A short array gets an insertion sort, since the order barely changes from one window of rows to the next.
+    """
     if len(order) > SORTED_BY_HAND_MAX:
         order[:] = np.argsort(bounds)
         return
@@ -226,12 +245,12 @@ def _sort_by_bound(order: Ints64, bounds: Floats64) -> None:
 
 
 class Scratch(NamedTuple):
-    """The kernel's working memory.
+    """The working memory of the MaxScore kernel, which scores one window of `WINDOW` rows at a time.
 
-    Per term: its postings [begins, ends) in the window, its bound there, and whether it is non-essential (`is_weak`).
-    `order` sorts the terms by bound. `sums` has one accumulator per window row, and is 0 between windows. `noted` and
-    `found` hold the offsets of touched rows and of candidates. `retained_scores` and `retained_rows` are the top-k
-    heap.
+    For each term, it has the postings [begins, ends) in the window, the score bound there, and whether the term is
+    non-essential (`is_weak`). `order` sorts the terms by bound. `sums` has one score accumulator per row of the window,
+    and is 0 between windows. `noted` has the rows that postings have touched, and `found` the candidates, both as
+    offsets in the window. `retained_scores` and `retained_rows` are the top-k heap.
     """
 
     begins: Ints64
@@ -274,7 +293,7 @@ def _add_and_track(
 
 @part
 def _add_codes(codes: Uints8, step: float, sums: Floats32) -> None:
-    """Add a dense term's codes for one window to the accumulators."""
+    """Add `step` times each row's one-byte weight in `codes` to that row's score in `sums`."""
     factor = np.float32(step)
     for position in range(len(codes)):
         sums[position] += factor * np.float32(codes[position])
@@ -282,7 +301,7 @@ def _add_codes(codes: Uints8, step: float, sums: Floats32) -> None:
 
 @part
 def _add_four_codes(lists: PostingLists, window: int, dense: Ints64, steps: Floats64, sums: Floats32) -> None:
-    """Add four dense terms at once, in half the time of four `_add_codes` calls."""
+    """Add the one-byte weights of four terms to a window's `sums`, in half the time of four `_add_codes` calls."""
     end = min(window + WINDOW, lists.row_count)
     first, second = lists.codes[dense[0], window:end], lists.codes[dense[1], window:end]
     third, fourth = lists.codes[dense[2], window:end], lists.codes[dense[3], window:end]
@@ -341,7 +360,7 @@ def _look_up(
 
 @part
 def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) -> None:
-    """Add a dense term's `codes` to the accumulators of only the candidates, whose window offsets are `found`."""
+    """Add `step` times the one-byte weights in `codes` to `sums`, but only at the candidates' offsets `found`."""
     factor = np.float32(step)
     for position in found:
         sums[position] += factor * np.float32(codes[position])
@@ -351,7 +370,8 @@ def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) ->
 def _mark_weak(order: Ints64, least: float, scratch: Scratch) -> int:
     """Mark the terms whose bounds together cannot beat the score `least` as non-essential, and return their count.
 
-    `order` sorts the terms by ascending bound. The weakest of the marked terms are also marked as `LIGHT`.
+    `order` sorts the terms by ascending bound. The first of the marked terms, whose bounds sum to less than
+    `LIGHT_SHARE` * `least`, get the mark `LIGHT`.
     """
     total, count = 0.0, 0
     scratch.is_weak[:] = 0
@@ -366,7 +386,10 @@ def _mark_weak(order: Ints64, least: float, scratch: Scratch) -> int:
 
 @part
 def _are_few(terms: Terms, scratch: Scratch) -> bool:
-    """Return whether the essential postings are so few that recording touched rows beats scanning for them."""
+    """Return whether the essential terms have few postings in the current window of rows.
+
+    Recording the rows that those postings touch is then faster than scanning all score accumulators for them.
+    """
     total = 0
     for term in range(len(terms.starts)):
         if not scratch.is_weak[term]:
@@ -386,10 +409,10 @@ def _add_essential_and_track(lists: PostingLists, terms: Terms, window: int, scr
 
 @part
 def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> None:
-    """Accumulate the essential terms.
+    """Add the scores of MaxScore's essential terms to the accumulators of one window of rows.
 
-    Dense terms count as essential unless they are light: adding their codes costs less than the candidates it rules
-    out.
+    A term with a one-byte code for every row counts as essential unless it is marked `LIGHT`. Adding its codes costs
+    less than checking the candidates that they rule out.
     """
     sums, count = scratch.sums, 0
     dense, steps = np.empty(4, np.int64), np.empty(4, np.float64)
@@ -413,7 +436,10 @@ def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scra
 def _add_weak(
     lists: PostingLists, terms: Terms, term: int, window: int, scratch: Scratch, candidate_count: int
 ) -> bool:
-    """Add a non-essential term to the candidates' sums, or to all rows if that is faster. Return True for all rows."""
+    """Add a non-essential term's scores to the candidates' sums, or to the sums of all rows if that is faster.
+
+    Returns whether it added them to all rows.
+    """
     span, candidates, sums = (scratch.begins[term], scratch.ends[term]), scratch.found[:candidate_count], scratch.sums
     if terms.dense[term] >= 0:
         codes = lists.codes[terms.dense[term], window : window + WINDOW]
@@ -431,7 +457,7 @@ def _add_weak(
 
 @part
 def _enter(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> None:
-    """Advance each term's posting range to the given window."""
+    """Set each term's posting range in `scratch` to the next window of rows, which starts at row `window`."""
     for term in range(len(terms.starts)):
         begin = terms.starts[term] if window == 0 else scratch.ends[term]
         scratch.begins[term] = begin

@@ -28,9 +28,10 @@ from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_w
 WINDOW: Final = 4096
 """The number of rows that are scored together. Their float32 sums fit the first-level cache."""
 DEFERRED_SHARE: Final = 0.6
-"""The share of the k-th best score below which the summed upper bounds of deferred dense lists must stay.
+"""The share of the k-th best score below which the summed score bounds of the *deferred* posting lists must stay.
 
-A deferred list is read only at the candidate rows that the other lists leave.
+A deferred list is read only at the candidate rows that the other lists produce. Only a dense list, which has a
+frequency byte for every row, can be deferred.
 """
 _UNLIMITED: Final = 1e300
 """A stand-in for infinity, since kernels are compiled on the assumption that no value is infinite."""
@@ -58,7 +59,10 @@ class Bm25Options(NamedTuple):
 
 
 def _read_values(words: Uints32, first_bit: int, width: int, ordinals: Ints64) -> Ints64:
-    """Return the values at `ordinals` of a sequence that starts at `first_bit` and has `width` bits per value."""
+    """Return the values at the indexes `ordinals` of a bit-packed sequence in `words`.
+
+    The sequence starts at `first_bit`, and has `width` bits per value.
+    """
     bits = first_bit + ordinals * width
     pairs: Ints64 = np.ndarray(len(words) - 1, "<i8", words, strides=words.strides)
     return np.asarray((pairs[bits >> 5] >> (bits & 31)) & ((1 << width) - 1))
@@ -134,7 +138,10 @@ def count_documents_numpy(words: Uints32, dense: Uints8, entries: TermEntries, k
 
 @kernel(count_documents_numpy)
 def count_documents(words: Uints32, dense: Uints8, entries: TermEntries, keep: Uints8, listed: Ints64) -> Ints64:
-    """Count the selected rows that have each term. `keep` is their 0/1 mask, and `listed` has their row numbers."""
+    """Return each term's document frequency among selected rows.
+
+    The caller passes the same selection twice: as the 0/1 mask `keep`, and as the row numbers `listed`.
+    """
     counts = np.empty(len(entries), np.int64)
     for term in range(len(entries)):
         entry = entries[term]
@@ -175,7 +182,10 @@ def best_documents_numpy(
 
 
 def select_best(sums: Floats64, rows: Ints64, options: Bm25Options, k: int) -> tuple[Floats32, Ints64]:
-    """Round the `sums` of the given `rows` to float32, and return the top k within the options' range, best first."""
+    """Round the `sums` of the given `rows` to float32 scores, and return the top k scores and rows, best first.
+
+    Only rows with `options.floor` < score <= `options.ceiling` count.
+    """
     scores = sums[rows].astype(np.float32)
     is_inside = (scores > options.floor) & (scores <= options.ceiling)
     rows, scores = rows[is_inside], scores[is_inside]
@@ -187,10 +197,10 @@ def select_best(sums: Floats64, rows: Ints64, options: Bm25Options, k: int) -> t
 
 
 class _Pass(NamedTuple):
-    """The float32 constants for adding one term to a window's sums.
+    """The float32 constants for adding one term's BM25 scores to the sums of a window of rows.
 
-    `bound` is the most that the term adds to a score, `base` and `slope` are BM25's saturation, and a sum above
-    `threshold` makes its row a candidate.
+    `bound` is the most that the term adds to a score. `base` and `slope` are the coefficients of `bm25.Saturation`. A
+    sum above `threshold` makes its row a candidate.
     """
 
     bound: np.float32
@@ -201,9 +211,9 @@ class _Pass(NamedTuple):
 
 @part
 def _add_dense(counts: Uints8, lengths: Floats32, pass_: _Pass, sums: Floats32, flags: Uints8) -> bool:
-    """Add a dense list's BM25 scores to a window's `sums`, and set `flags` where a sum exceeds the threshold.
+    """Add one term's BM25 scores to a window's `sums`, and set `flags` where a sum exceeds the threshold.
 
-    Returns whether any flag was set.
+    `counts` has the term's frequency in every row of the window. Returns whether any flag was set.
     """
     any_flag = False
     for offset in range(len(counts)):
@@ -232,7 +242,7 @@ def _add_packed(rows: Ints32, counts: Ints32, lengths: Floats32, pass_: _Pass, s
 
 @part
 def _collect_flagged(flags: Uints8, window: int, candidates: Ints64) -> int:
-    """Fill `candidates` with the window's flagged rows, clear the flags, and return their number."""
+    """Fill `candidates` with the window's flagged rows, clear the flags, and return the number of those rows."""
     eights, size = flags.view(np.uint64), 0
     for group in range(len(eights)):
         if eights[group]:
@@ -245,7 +255,10 @@ def _collect_flagged(flags: Uints8, window: int, candidates: Ints64) -> int:
 
 @part
 def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
-    """Return the first position in [begin, end) whose row is >= `row`, or `end`. It is usually near."""
+    """Return the first position in [begin, end) whose row is >= `row`, or `end`.
+
+    The search is linear, since the position is usually near `begin`.
+    """
     while begin + 16 < end and rows[np.uint64(begin + 16)] < row:
         begin += 16
     while begin < end and rows[np.uint64(begin)] < row:
@@ -255,9 +268,10 @@ def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
 
 @part
 def _defer_lightest(dense_numbers: Ints64, bounds: Floats64, is_deferred: Uints8, allowance: float) -> float:
-    """Defer more dense lists, smallest bound first, while their bounds sum to less than `allowance`.
+    """Mark more dense posting lists in `is_deferred`, so that they are read only at candidate rows.
 
-    Return that sum.
+    Lists are taken in the order of ascending score bound, while the newly marked bounds sum to less than `allowance`.
+    Returns that sum.
     """
     total = 0.0
     while True:
@@ -272,13 +286,14 @@ def _defer_lightest(dense_numbers: Ints64, bounds: Floats64, is_deferred: Uints8
 
 
 class _Lists(NamedTuple):
-    """A query's postings. Term t has the packed postings `starts[t]:starts[t + 1]` of `rows` and `counts`.
+    """A query's postings. Term t has the decoded postings `starts[t]:starts[t + 1]` of `rows` and `counts`.
 
-    The other arrays have one value for each term:
+    A frequent term also has a row in the matrix `dense`, with its frequency in every document. The other arrays have
+    one value for each term:
 
     - `dense_numbers`: the term's row of `dense`, or -1.
     - `bounds`: the most that the term adds to a score.
-    - `added`, `probed`: the term's cursors in the packed postings, for the float32 sums and for the exact scores.
+    - `added`, `probed`: the term's cursors in the decoded postings, for the float32 sums and for the exact scores.
     """
 
     starts: Ints64
@@ -311,9 +326,9 @@ def _open_lists(words: Uints32, dense: Uints8, entries: TermEntries, weights: Fl
 def _accumulate(
     lists: _Lists, lengths: Floats32, options: Bm25Options, window: int, threshold: float, sums: Floats32, flags: Uints8
 ) -> bool:
-    """Add up a window's BM25 scores in `sums`, and set `flags` where a sum exceeds `threshold`.
+    """Add up the BM25 scores of a window of rows in `sums`, and set `flags` where a sum exceeds `threshold`.
 
-    Deferred dense lists are left out. Returns whether any flag was set.
+    The dense lists marked in `lists.is_deferred` are left out. Returns whether any flag was set.
     """
     stop = window + WINDOW
     base = np.float32(max(options.base, float(TINY)))  # `TINY` avoids 0 / 0.
@@ -345,7 +360,10 @@ def _select_candidates(listed: Ints64, window: int, any_flag: bool, flags: Uints
 
 @part
 def _estimate_deferred(lists: _Lists, row: int, norm: float) -> float:
-    """Return what the deferred dense lists add to a row's score. `norm` is BM25's length term for the row."""
+    """Return what the posting lists that `_accumulate` left out (`lists.is_deferred`) add to a row's BM25 score.
+
+    `norm` is the row's length normalization: k1 * (1 - b + b * length / average length).
+    """
     total = 0.0
     for term in range(len(lists.bounds)):
         if lists.is_deferred[term]:
@@ -356,7 +374,7 @@ def _estimate_deferred(lists: _Lists, row: int, norm: float) -> float:
 
 @part
 def _score_exactly(lists: _Lists, row: int, norm: float, gain: float) -> float:
-    """Return a row's reported score. The rows of one window must be asked for in ascending order."""
+    """Return a row's final BM25 score. Within a window of rows, calls must come in ascending row order."""
     total = 0.0
     for term in range(len(lists.bounds)):
         cursor = _seek(lists.rows, lists.probed[term], lists.added[term], row)
@@ -446,9 +464,10 @@ def mark_phrase_numpy(
 
 @part
 def _locate_in_packed(rows: Ints32, counts: Ints32, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
-    """Locate the positions of a packed list's term for each of the `common` rows.
+    """Find where each of the `common` rows starts in a term's list of token positions, and how many it has there.
 
-    Adds the term's occurrences in all earlier rows to `firsts`, and its occurrences in the row itself to `sizes`.
+    `rows` and `counts` are the term's decoded postings. The call adds the term's occurrences in all earlier rows to
+    `firsts`, and its occurrences in the row itself to `sizes`.
     """
     cursor, total = 0, 0
     for at in range(len(common)):
@@ -462,9 +481,10 @@ def _locate_in_packed(rows: Ints32, counts: Ints32, common: Ints32, firsts: Uint
 
 @part
 def _locate_in_dense(counts: Uints8, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
-    """Locate the positions of a dense list's term for each of the `common` rows. `counts` has every row's frequency.
+    """Find where each of the `common` rows starts in a term's list of token positions, and how many it has there.
 
-    Adds the term's occurrences in all earlier rows to `firsts`, and its occurrences in the row itself to `sizes`.
+    `counts` has the term's frequency in every row. The call adds the term's occurrences in all earlier rows to
+    `firsts`, and its occurrences in the row itself to `sizes`.
     """
     begin, total = 0, 0
     for at in range(len(common)):

@@ -56,7 +56,7 @@ class Saturation(NamedTuple):
         return cls(k1 + 1, k1 * (1 - b), k1 * b / mean_length)
 
     def added(self, counts: npt.NDArray[np.float32], lengths: npt.NDArray[np.float32]) -> npt.NDArray[np.float64]:
-        """Return the factor on a term's weight for each pair of frequency and document length."""
+        """Return BM25's term frequency factor for each pair of frequency (`counts`) and document length."""
         frequencies = counts.astype(np.float64)
         return np.asarray(
             self.gain * frequencies / (frequencies + (self.base + self.slope * lengths.astype(np.float64)))

@@ -23,15 +23,21 @@ from elanus.index.inverted_index.sparse_interim import PostingChunks, invert_col
 from elanus.model.types import Metric
 
 BASE_SIZE_MIN: Final = 1 << 18
-"""The fewest rows plus entries for which a build creates a base. A smaller column has only append-only postings."""
+"""The smallest size of a growing sparse column at which a build puts its rows into an immutable index.
+
+The size is the number of rows plus the number of their non-zero values. A smaller column has only append-only postings.
+"""
 CAPACITY_MIN: Final = 1 << 19
-"""The smallest capacity of the append-only postings, in rows plus entries."""
+"""The smallest capacity of a growing column's append-only postings, counted as rows plus non-zero values."""
 CAPACITY_SHARE: Final = 0.25
-"""The capacity of the append-only postings, as a share of the rows plus entries of the base."""
+"""The capacity of a growing column's append-only postings, as a share of the size of its immutable index.
+
+Both are counted as rows plus non-zero values.
+"""
 INLINE_SIZE_MAX: Final = 20_000
-"""The most rows plus entries that a read appends on the event loop."""
+"""The most new data, counted as rows plus non-zero values, that a read appends to postings on the event loop."""
 BUILD_ENTRY_BYTES: Final = 32
-"""The peak memory of building a base, in bytes per row or entry."""
+"""The peak memory of building a growing column's immutable index, in bytes per row and per non-zero value."""
 
 
 def _measure(vectors: SparseVectors) -> int:
@@ -39,9 +45,10 @@ def _measure(vectors: SparseVectors) -> int:
 
 
 class GrowingHead(PostingChunks):
-    """An immutable version of the postings of a growing sparse column's first rows: a `base`, then `appended` rows.
+    """An immutable version of the postings of a growing sparse column's first rows.
 
-    `size` is the number of rows plus entries that it covers, and can grow up to `size_max`. Extend only the newest
+    The oldest rows may be in an immutable index, `base`. The others are in the append-only postings `appended`. `size`
+    is the number of rows plus non-zero values that both cover, and can grow up to `size_max`. Extend only the newest
     version, and on one thread at a time.
     """
 
@@ -66,7 +73,7 @@ class GrowingHead(PostingChunks):
         return GrowingHead(self.base, appended, _measure(vectors), self._size_max)
 
     def limited_to(self, row_count: int) -> GrowingHead | None:
-        """Return the postings for a read of the first `row_count` rows, or None if the base alone has more rows."""
+        """Return the postings for a read of the first `row_count` rows, or None if `base` alone has more rows."""
         if row_count >= self.row_count:
             return self
         appended_count = self.appended.row_count - (self.row_count - row_count)

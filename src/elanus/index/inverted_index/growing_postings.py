@@ -59,7 +59,10 @@ class _Storage(NamedTuple):
 
 
 def _append(lists: BlockLists, block_count: int, entries: Entries, first_row: int) -> int:
-    """Append the entries of the rows from `first_row` on, and return the new number of blocks."""
+    """Append postings for the non-zero values `entries`, whose rows are numbered from `first_row` on.
+
+    Returns the new number of used blocks.
+    """
     sizes = entries.offsets[1:] - entries.offsets[:-1]
     rows = repeat_in_chunks(np.arange(first_row, first_row + len(sizes), dtype=np.uint32), sizes)
     for start in range(0, len(rows), APPENDED_AT_ONCE):
@@ -84,7 +87,10 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
 
     @classmethod
     def allocate(cls, metric: Metric, capacity: int) -> GrowingPostings:
-        """Return empty postings for up to `capacity` rows and `capacity` entries. Memory is committed as it fills."""
+        """Return empty postings for up to `capacity` rows and `capacity` non-zero values.
+
+        Memory is committed as it fills.
+        """
         block_count = 1 + capacity // BLOCK + LIST_COUNT  # Block 0, the full ones, and one more for each list.
         newest, sizes = np.zeros((2, LIST_COUNT), np.int32)
         lists = BlockLists(np.empty((block_count, BLOCK), POSTING), np.empty(block_count, np.int32), newest, sizes)

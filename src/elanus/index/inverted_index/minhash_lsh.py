@@ -35,7 +35,7 @@ CALL_US: Final = 100.0
 POSITION_US: Final = 5.0
 """The cost of looking up one hash value of a query's signature, in microseconds."""
 ROW_NS: Final = 0.5
-"""The cost of a query per row of the index if it ranks all rows, in nanoseconds."""
+"""The cost of a query per indexed row, in nanoseconds, if it ranks all rows instead of matching LSH bands."""
 
 
 class SignatureIndex(ExactIndex):
@@ -79,13 +79,16 @@ class SignatureIndex(ExactIndex):
         return result
 
     def _matching_rows(self, query: Numbers) -> list[Rows]:
-        """Return, for each position, the rows that have the query's hash value there."""
+        """Return, for each position in the MinHash signature, the rows that have the query's hash value there."""
         starts = [numbers.searchsorted(number) for numbers, number in zip(self._numbers, query, strict=True)]
         stops = [numbers.searchsorted(number, "right") for numbers, number in zip(self._numbers, query, strict=True)]
         return [rows[start:stop] for rows, start, stop in zip(self._rows, starts, stops, strict=True)]
 
     def _unlike(self, equal_counts: np.ndarray, k: int, alike: int, mask: RowMask | None) -> Rows:
-        """Return rows that share no hash value with the query, lowest first, to fill up the `alike` hits to k."""
+        """Return rows that share no hash value with the query, in ascending order, to pad a result to k hits.
+
+        `alike` is the number of hits that do share one. `equal_counts` has each row's number of shared hash values.
+        """
         first = np.arange(min(k + alike, self.row_count)) if mask is None else mask.rows[: k + alike]
         return np.asarray(first[equal_counts[first] == 0])
 
@@ -138,7 +141,10 @@ class MinHashLsh(Declaration):
         return ResolvedIndex(self.name, Metric.MHJACCARD, {BITS.name: number_bits(params, field)}, needs_file=True)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Sort each signature position independently, splitting the positions across threads."""
+        """Build the file: for each position in the signatures, sort the rows by their hash value there.
+
+        The positions are split across threads.
+        """
         values = np.ascontiguousarray(vectors, np.uint8)
         bits = int(resolved.params[BITS.name])
         by_position = numbers_of(values, bits).T

@@ -36,11 +36,12 @@ _ALL_PASS.flags.writeable = False
 
 
 class SparseScoringParams(NamedTuple):
-    """A search's scoring parameters, parsed once for all indexes searched.
+    """A sparse search's scoring parameters, parsed once for all indexes searched.
 
-    For BM25, `saturation` is derived from `shape` (`K1` and `B`) and `mean_length`. The lightest `dropped_share` of the
-    terms do not select candidates. `ratio` scales the term bounds. Only scores with `floor` < score <= `ceiling` are
-    hits.
+    For BM25, `saturation` is derived from `mean_length` and from `shape`, which is the pair (k1, b). `dropped_share` is
+    `drop_ratio_search`: the share of the query's terms, those with the smallest weights, that select no candidates.
+    `ratio` is `dim_max_score_ratio`, which scales the terms' score bounds. Only scores with
+    `floor` < score <= `ceiling` are hits.
     """
 
     saturation: Saturation
@@ -81,7 +82,8 @@ class VisibleCounts(NamedTuple):
 class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
     """The base class of indexes with a posting list per dimension.
 
-    `L` is the type of one query's looked-up lists. `visible` is a cache that `term_statistics` owns.
+    `L` is the type in which `lists` returns one query's posting lists. `visible` caches the BM25 statistics of the
+    visible rows, and only the module `term_statistics` uses it.
     """
 
     _sorts_hits = False
@@ -110,7 +112,7 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
 
     @property
     def token_count(self) -> int:
-        """For BM25, the token count of all rows."""
+        """For BM25, the total number of tokens in all rows."""
         raise NotImplementedError
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
@@ -121,9 +123,9 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         raise NotImplementedError
 
     def count_among(self, positions: Rows, rows: RowMask) -> Rows:
-        """Count the selected `rows` that have each dimension.
+        """Return the document frequency of some dimensions among the rows in the mask `rows`.
 
-        `positions` are the dimensions' positions in the index.
+        `positions` are the dimensions' positions in the index, as `holders` returns them.
         """
         raise NotImplementedError
 
@@ -152,7 +154,7 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         raise NotImplementedError
 
     def _prepare(self, queries: Sequence[L]) -> None:
-        """Verify the posting lists of several queries at once, so that their parts of the file are fetched together."""
+        """Verify the checksums of several queries' posting lists at once, so that the lists are fetched together."""
 
     def _rank(self, scores: Floats, rows: Rows, k: int) -> BestRows:
         """Return one query's hits sorted best first, and padded to k."""
@@ -165,7 +167,10 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         return padded
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Return the exact top k. `queries` are packed as described in `columns.sparse`."""
+        """Return the top k, which is exact unless `params` trade recall for speed.
+
+        `queries` are packed as described in `columns.sparse`.
+        """
         scoring = SparseScoringParams.of(params, self.metric)
         if len(queries) == 1:
             return self._rank(*self.best(self.find_lists(queries[0]), k, mask, scoring), k)
@@ -181,7 +186,10 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         )
 
     def find_lists(self, packed: np.ndarray) -> L:
-        """Look up a packed query's posting lists. The last result is cached, as a search is costed before it runs."""
+        """Look up the posting lists of one query, which is packed as described in `columns.sparse`.
+
+        The last result is cached, since a search needs it twice: to estimate its cost, and to run.
+        """
         key = packed.tobytes()
         last = self._last
         if last is None or last[0] != key:
@@ -213,6 +221,6 @@ def view_passing(mask: RowMask | None) -> np.ndarray:
 
 
 def mark_heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
-    """Return the mask of weights left after dropping the `dropped` smallest. Ties at the cutoff are kept."""
+    """Return a mask that leaves out the `dropped` weights of the smallest magnitude. Ties at the cutoff are kept."""
     sizes = np.abs(weights)
     return np.asarray(sizes >= np.partition(sizes, dropped)[dropped])

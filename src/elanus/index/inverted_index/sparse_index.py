@@ -68,17 +68,17 @@ ALGORITHMS: Final = (
     "BLOCK_MAX_MAXSCORE",
 )
 DENSE_SHARE: Final = 1 / 12
-"""The smallest share of the rows in which a dimension must occur to be dense.
+"""The smallest share of the rows in which a dimension must occur to also get a one-byte weight for every row.
 
-Its one-byte codes then take at most 1.5 times the size of its postings.
+These bytes then take at most 1.5 times the size of the dimension's postings.
 """
 
 WINDOW_TERM_NS: Final = 4.0
-"""The cost of a search per query term and 1000 rows of the column, in nanoseconds."""
+"""The cost of a search for each query term and each 1000 rows of the column, in nanoseconds."""
 POSTING_NS: Final = 1.5
 """The cost of scoring one posting, in nanoseconds."""
 CODE_NS: Final = 0.12
-"""The cost of a dense term per row of the column, in nanoseconds."""
+"""The cost of scoring a query term that has a one-byte weight for every row, in nanoseconds per row."""
 LOOKED_UP_NS: Final = 60.0
 """The cost of looking up one row in one term's posting list, in nanoseconds."""
 
@@ -150,7 +150,7 @@ class PostingsIndex(InvertedIndex[TermLists]):
         return counts
 
     def _positions_of(self, dimensions: Dimensions) -> tuple[Rows, Bools]:
-        """Return each dimension's insertion position in the index, and whether it is present."""
+        """Return each dimension's `searchsorted` position among the index's dimensions, and whether it is present."""
         positions = self._dimensions.searchsorted(dimensions)
         if not self.term_count:
             return positions, np.zeros(len(positions), np.bool_)
@@ -206,8 +206,8 @@ class PostingsIndex(InvertedIndex[TermLists]):
     ) -> tuple[Floats, Rows]:
         """Run the MaxScore kernel over the terms' `lists`, and return the scores and rows of the top k, unordered.
 
-        The stored BM25 bounds assume the file's average document length. A score grows with the average length, but by
-        at most the ratio of the averages, so the bounds are scaled by that ratio.
+        The stored BM25 bounds assume the file's average document length. If the search's average is larger, scores grow
+        by at most the factor (search's average / file's average), so the bounds are multiplied by that factor.
         """
         bounds = lists
         prunes = self._prunes
@@ -296,7 +296,10 @@ def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str,
 
 
 def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> tuple[np.ndarray, ...]:
-    """Build the sections of the dense dimensions. No dimension is dense if any weight is negative."""
+    """Build the file sections that give each frequent dimension a one-byte weight for every row.
+
+    No dimension gets them if any weight is negative.
+    """
     counts = np.diff(starts)
     is_dense = counts >= max(1.0, DENSE_SHARE * row_count)
     if len(weights) and weights.min() < 0:
@@ -375,7 +378,7 @@ class SparseInverted(Declaration):
         return TextPostings(data) if is_compressed(data) else PostingsIndex(data)
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
-        """Open a file of compressed postings whose `blocks` are verified as reads need them (`BlockIndexType`)."""
+        """Open a file of compressed postings. Its checksummed `blocks` are verified as reads need them."""
         return TextPostings(data, blocks)
 
 

@@ -28,13 +28,16 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 SCAN_US_MIN: Final = 1000.0
-"""The time of one scan from which a column gets postings, in microseconds."""
+"""The estimated time of one scan, in microseconds, at or above which a sparse column gets an interim index."""
 TAIL_SCAN_SHARE: Final = 0.2
-"""The time to scan the rows without postings, as a share of `SCAN_US_MIN`, from which the postings are extended."""
+"""The time to scan a column's unindexed last rows at or above which its postings are extended to cover them.
+
+It is a share of `SCAN_US_MIN`.
+"""
 
 
 class PostingChunks:
-    """The postings of a column's first rows. Chunk i has the rows `bounds[i]:bounds[i + 1]`."""
+    """Inverted indexes (*chunks*) that cover a column's first rows. Chunk i has the rows `bounds[i]:bounds[i + 1]`."""
 
     def __init__(self, chunks: Sequence[InvertedIndex[Any]]) -> None:
         self.chunks = tuple(chunks)
@@ -73,7 +76,10 @@ def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, 
 
 
 def is_worth_postings(vectors: SparseVectors, head: SparseHead | None, metric: Metric) -> bool:
-    """Return whether the rows that the postings `head` (None: no postings) lack are slow enough to scan for a build."""
+    """Return whether scanning a column's unindexed rows is so slow that building postings for them pays.
+
+    `head` has the postings of the column's first rows, or is None if there are none.
+    """
     head_rows = 0 if head is None or head.metric is not metric else head.row_count
     tail_rows = len(vectors) - head_rows
     if tail_rows < 1:
@@ -131,9 +137,10 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return parts
 
     def split(self, mask: RowMask | None) -> _MaskedParts:
-        """Return the column's chunks and its non-empty tail, each with its slice of `mask` (None if all its rows pass).
+        """Return the column's parts, each with its slice of `mask` (None if all rows of the part pass).
 
-        The last result is cached: a BM25 search needs it for its statistics and for its scores, and so does the next
+        Each inverted index is one part. The last rows, which have no postings yet, are another if there are any. The
+        last result is cached: a BM25 search needs it for its statistics and for its scores, and so does the next
         search.
         """
         last = self._last_split
@@ -145,7 +152,7 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return ExhaustivePlanner(self, vectors, prunes_by_radius=True)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Search the chunks and the tail, and merge the results."""
+        """Search the postings, scan the last rows that have none yet, and merge the results."""
         parts = self.split(mask)
         scoring = SparseScoringParams.of(params, self.metric)
         if len(queries) == 1:
@@ -154,7 +161,7 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return BestRows(*map(np.concatenate, zip(*hits, strict=True)))
 
     def _search_one(self, query: np.ndarray, k: int, parts: _MaskedParts, scoring: SparseScoringParams) -> BestRows:
-        """Search the parts in row order. A later row must beat the k-th best so far, since it loses a tie."""
+        """Search a column's `parts` in row order. A later row must beat the k-th best so far, as it loses a tie."""
         all_scores = []
         all_rows = []
         for part, mask in parts:

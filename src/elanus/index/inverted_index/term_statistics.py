@@ -21,13 +21,13 @@ from elanus.model.reads import TermStatistics
 ROW_US: Final = 0.0005
 """The cost of comparing one row's visibility with the cached mask, in microseconds."""
 HIDDEN_ROW_US: Final = 0.005
-"""The cost of looking up a query's terms in one hidden row, in microseconds."""
+"""The cost of looking up a query's terms in one row that the search must not see, in microseconds."""
 COUNTING_SHARE: Final = 0.3
 """The cost of counting a growing column's postings, as a share of the cost of scoring them."""
 CACHED_TERMS_MIN: Final = 256
 """The number of terms whose document frequencies even the smallest index may cache."""
 ROWS_PER_CACHED_TERM: Final = 16
-"""The number of an index's rows for which it may cache the document frequency of one more term."""
+"""The number of rows that earn an index one more entry in its cache of document frequencies."""
 _NO_TERMS: Final[Dimensions] = np.empty(0, np.uint32)
 
 

@@ -40,14 +40,14 @@ from elanus.text.hashing import hash_terms
 from elanus.text.positions import Occurrences
 
 INPUT_RATIO_MAX: Final = 1.5
-"""The most input rows per row of a new segment for which the inputs' postings are reused.
+"""The largest ratio of a compaction's input rows to a new segment's rows at which the inputs' postings are reused.
 
-With more, as after a split, analyzing the segment's texts again takes less memory.
+With a larger ratio, as after a split, analyzing the segment's texts again takes less memory.
 """
 
 
 class InputPostings(NamedTuple):
-    """The postings of a merge's input, and a function that returns the texts from which they were built."""
+    """The postings of a compaction's input segment, and a function that returns the texts they were built from."""
 
     data: memoryview
     read_texts: Callable[[], Column]
@@ -59,9 +59,10 @@ def has_full_text(schema: CollectionSchema) -> bool:
 
 
 def gets_compressed_postings(entry: SegmentEntry, definition: IndexDefinition) -> bool:
-    """Return whether an index of the segment is stored as compressed postings.
+    """Return whether the index `definition` of the segment `entry` is stored as compressed postings.
 
-    It must be a built-in full-text index, and the segment's format must be so new that all its readers know them.
+    The index must be a built-in full-text index. The segment's format must be so new that every release that reads it
+    can also read compressed postings.
     """
     is_built_in = definition.index_type in (Auto.name, SparseInverted.name, SparseWand.name)
     is_full_text = definition.index_type == WORDS or (is_built_in and definition.metric_type == Metric.BM25)
@@ -97,9 +98,10 @@ def without_shared(
 def find_reusable_postings(
     entry: SegmentEntry, inputs: Sequence[SegmentEntry], match_index_id: int
 ) -> list[tuple[SegmentEntry, IndexFile]]:
-    """Return the compressed postings of a text match index in the `inputs` that the segment `entry` replaces.
+    """Return the files of a text match index that the segment `entry` can reuse from the `inputs` that it replaces.
 
-    `match_index_id` identifies the analyzer too. The result is empty if the inputs have far more rows than `entry`.
+    Only files of compressed postings count. `match_index_id` identifies the index, and with it the analyzer. The result
+    is empty if the inputs have far more rows than `entry`.
     """
     if sum(source.row_count for source in inputs) > INPUT_RATIO_MAX * entry.row_count:
         return []
@@ -166,7 +168,7 @@ def _invert(field: FieldSchema, column: Column, inputs: Sequence[InputPostings])
 
 
 def _sum_token_hashes(occurrences: Occurrences) -> Uints32:
-    """Return each row's checksum: the sum of its tokens' dimensions, modulo 2**32."""
+    """Return each row's checksum: the sum of its tokens' hashes (their sparse vector dimensions), modulo 2**32."""
     sums = np.zeros(occurrences.text_count, np.uint32)
     dimensions = hash_terms(occurrences.terms) % np.uint32(PADDING)
     np.add.at(sums, occurrences.texts, repeat_in_chunks(dimensions, np.diff(occurrences.starts).astype(np.int64)))

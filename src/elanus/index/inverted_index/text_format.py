@@ -47,16 +47,19 @@ COMPRESSED_VERSION: Final = 4
 PAGE_ENTRIES: Final = 256
 """The number of entries in one page of the term dictionary."""
 DENSE_SHARE: Final = 1 / 12
-"""The smallest share of the rows in which a term must occur to be stored densely, as one byte per row.
+"""The smallest share of the rows in which a term must occur to be stored densely, as one frequency byte per row.
 
-From this share on, the bytes take less time to score than a packed list.
+From this share on, the bytes take less time to score than a bit-packed posting list.
 """
 DENSE_COUNT_MAX: Final = 255
-"""The largest term frequency that a dense list stores. A row with a larger one goes into the term's packed list."""
+"""The largest term frequency that a dense list (one byte per row) stores.
+
+A row with a larger frequency goes into the term's bit-packed posting list.
+"""
 PACKED_AT_ONCE: Final = 1 << 15
 """The most values that the NumPy fallback packs or unpacks at a time."""
 PAGES: Final = "pages"
-"""The trailer parameter with the first dimension of each page of the term dictionary."""
+"""The trailer parameter with the first term hash (dimension) on each page of the term dictionary."""
 TOKEN_COUNT: Final = "token_count"
 """The trailer parameter with the number of tokens in all rows."""
 ANALYZER: Final = "analyzer"
@@ -64,11 +67,12 @@ ANALYZER: Final = "analyzer"
 
 
 class TermEntry(NamedTuple):
-    """One entry of the term dictionary: where the postings and positions of a term in `frequency` rows are stored.
+    """One entry of the term dictionary, which says where a term's postings and positions are stored.
 
-    `dense` is the number of the term's dense list, or -1. Its `packed_count` packed postings start at `first_bit` of
-    the file's `words`, and its `position_count` positions at `position_bit`. The `*_bits` fields are the widths of one
-    value. The term's text is `terms_bytes[term_start:term_stop]`.
+    `frequency` is the term's document frequency. `dense` is the number of its dense list (one byte per row), or -1. The
+    term's `packed_count` bit-packed postings start at `first_bit` of the file's `words`, and its `position_count`
+    positions at `position_bit`. The `*_bits` fields are the bits per row gap, per frequency and per position. The
+    term's text is `terms_bytes[term_start:term_stop]`.
     """
 
     dimension: int
@@ -207,7 +211,10 @@ def _count_occurrences(dimensions: Dimensions, starts: Ints64, texts: Uints32) -
 
 
 def _prepend_collisions(lists: _Lists) -> _Lists:
-    """Return the lists, preceded by one summed list for each dimension to which several terms hash."""
+    """Return the posting lists, preceded by one merged list for each dimension to which several terms hash.
+
+    A merged list has the sum of those terms' frequencies in each row.
+    """
     _, numbers, term_counts = np.unique(lists.dimensions, return_inverse=True, return_counts=True)
     collides = term_counts[numbers] > 1
     sizes = np.diff(lists.bounds)
@@ -227,7 +234,7 @@ def _prepend_collisions(lists: _Lists) -> _Lists:
 
 
 def _encode_lists(lists: _Lists, row_count: int) -> tuple[TermEntries, Uints32, Uints8]:
-    """Return the lists' entries, in their order, and the arrays `words` and `dense`."""
+    """Encode posting lists. Return their dictionary entries, in order, and the sections `words` and `dense`."""
     entries = np.zeros(len(lists.dimensions), ENTRY)
     sizes = np.diff(lists.bounds)
     entries["dimension"] = lists.dimensions

@@ -61,24 +61,37 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 CACHED_TERMS_MAX: Final = 1 << 12
-"""The most dictionary lookups that an index caches. A fuller cache is cleared."""
+"""The most term dictionary lookups that an index caches. The cache is cleared when it has more."""
 LISTED_SHARE_MAX: Final = 1 / 32
-"""The largest share of rows passing a filter at which dense lists are read only at the passing rows."""
+"""The largest share of the rows that may pass a filter for a BM25 search to score only those rows.
+
+Dense posting lists (one byte per row) are then read only at the passing rows.
+"""
 ROW_NS: Final = 0.1
 """The cost of a search per row of the column, in nanoseconds."""
 DENSE_NS: Final = 0.15
-"""The cost of a dense term per row of the column, in nanoseconds."""
+"""The cost of scoring a term that is stored as one frequency byte per row, in nanoseconds per row."""
 PACKED_NS: Final = 3.0
 """The cost of scoring one packed posting, in nanoseconds."""
 PHRASE_COST: Final = 30.0
-"""The cost of matching a phrase, per word and per row that has its rarest term, in numeric comparisons."""
+"""The cost of matching a phrase, per word of the phrase and per row that contains its rarest term.
+
+The unit is the cost of one numeric comparison in a filter.
+"""
 WEIGHT_MIN: Final = 1e-20
-"""The smallest term weight that the compiled kernel takes. A smaller one could vanish in its float32 sums."""
+"""The smallest term weight that the compiled kernel takes. A query with a smaller one uses the NumPy fallback.
+
+Such a weight could vanish in the kernel's float32 sums.
+"""
 _NO_ROWS: Final[Rows] = np.empty(0, np.int64)
 
 
 class _Term(NamedTuple):
-    """A dictionary lookup: a dimension's first entry (-1: absent), its document frequency, and the cost to score it."""
+    """The result of looking up a term hash (dimension) in the term dictionary.
+
+    It has the `number` of the first entry with that hash (-1: absent), the document frequency, and the cost of scoring
+    the term.
+    """
 
     number: int
     frequency: int
@@ -159,7 +172,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         return self._file.locate("words", first_bit // 32, -(-(first_bit + bit_count) // 32))
 
     def _verify_lists(self, numbers: Sequence[int], ranges: Sequence[ByteRange] = ()) -> None:
-        """Verify the posting lists of the dictionary entries `numbers`, together with the further byte `ranges`."""
+        """Verify the checksums of the posting lists of the dictionary entries `numbers`, and of the byte `ranges`."""
         pending = [number for number in numbers if not self._is_list_verified[number]]
         ranges = list(ranges)
         for entry in map(self._read_entry, pending):
@@ -171,7 +184,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
             self._is_list_verified[number] = True
 
     def _run(self, kernel: Kernel[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run a kernel. A large file starts loading numba; a small one uses compiled code only if it is loaded."""
+        """Run a kernel, as compiled code if that is loaded. Only a file with many tokens starts loading it."""
         if self.token_count >= COMPILED_MIN:
             return kernel.soon(*args, **kwargs)
         return kernel.now(*args, **kwargs)

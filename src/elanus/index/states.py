@@ -46,7 +46,8 @@ def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> S
 def choose_planner(index: KernelSearchable, vectors: Vectors | ScoredVectors) -> IndexPlanner:
     """Return the planner for the current state of a segment's vector field that has a graph or SQ8 codes.
 
-    Any other index has one planner for all states. If the planner `is_provisional`, the caller must choose again for the next search.
+    Any other index has one planner for all states. If the planner `is_provisional`, the caller must choose again for
+    the next search.
     """
     graph = cast("KernelIndex", index)
     if index.kernel_graph is None or not isinstance(vectors, Vectors):

@@ -50,9 +50,7 @@ class Graph(Struct):
     dimension: int
     metric: int
     copies: int
-    """The address of a bitmap of the rows that repeat an earlier row's vector, int64 (n
-
-    64 + 1,), or 0.
+    """The address of a bitmap of the rows that repeat an earlier row's vector, int64 (n // 64 + 1,), or 0.
 
     The traversal skips these rows. The rows with one vector form a chain in ascending order, in which each row's first
     link on level 0 leads to the next.

@@ -37,8 +37,9 @@ _WORST: Final = np.float32(np.inf)
 class Source(msgspec.Struct, frozen=True):
     """The rows of one segment that a search may return.
 
-    `position` is the segment's index among the read's readers. `mask` selects the rows (None: all), `passing` is their
-    number, and `scorer` searches them. If `is_estimated`, the vectors are on disk, and scores are estimated from codes.
+    `position` is the segment's index in the read's list of segment readers. `mask` selects the rows (None: all),
+    `passing` is the number of selected rows, and `scorer` searches them. If `is_estimated`, the full vectors are on
+    disk, and scores are estimated from quantized vectors.
     """
 
     position: int
@@ -49,11 +50,12 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Candidates(msgspec.Struct, frozen=True):
-    """The `depth` nearest rows of each query, as matrices of shape (queries, candidates). The location -1 is padding.
+    """The `depth` nearest rows of each query, as matrices of shape (queries, candidates).
 
-    `frontier` is set if the searched segments (`sources`) have unseen rows that might be hits. It holds, for each
-    query, a score that no unseen row beats, or NaN if no row is left. `are_rescored` means that the scores were first
-    estimated and then computed exactly, which leaves the candidates unsorted.
+    A location packs a segment's position and a row number; -1 is padding. `frontier` is set if the searched segments
+    (`sources`) have unseen rows that might be hits. It holds, for each query, a score that no unseen row beats, or NaN
+    if no row is left. `are_rescored` means that the scores were first estimated and then computed exactly, which leaves
+    the candidates unsorted.
     """
 
     depth: int
@@ -75,7 +77,10 @@ class Candidates(msgspec.Struct, frozen=True):
         )
 
     def replace_queries(self, queries: Rows, deeper: Candidates) -> Candidates:
-        """Return a copy in which the `deeper` candidates replace those of `queries`. `self` must have a frontier."""
+        """Return a copy in which `queries` have the candidates of a search for more rows (`deeper`) instead.
+
+        `self.frontier` must not be None.
+        """
         if len(queries) == len(self.scores):
             return deeper
         assert self.frontier is not None
@@ -103,7 +108,8 @@ class Candidates(msgspec.Struct, frozen=True):
 def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: int = 0) -> Candidates:
     """Convert a segment's nearest rows, or struct elements, to candidates.
 
-    The candidates get a frontier if rows are left unseen, and either fewer than `k` were fetched or keys may repeat.
+    The result has a `frontier` (a bound on the scores of unseen rows) if the segment has unseen rows, and either fewer
+    than `k` rows were fetched or the segment may repeat primary keys.
     """
     scores, rows = nearest
     elements = None
@@ -121,9 +127,9 @@ def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: 
 
 
 def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch) -> Candidates:
-    """Return the `request.k` nearest rows of all sources, and their ties, by exact scores.
+    """Return the `request.k` nearest rows of several segments by exact scores, plus the rows that tie with the k-th.
 
-    `estimates` has each source's rows with approximate scores. Runs on any thread.
+    `estimates[i]` has the rows of `sources[i]` with approximate scores. Runs on any thread.
     """
     depth = request.k
     metric = request.metric
@@ -144,7 +150,7 @@ def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows
 def estimate_choice_us(readers: Sequence[SegmentReader], found: Sequence[Candidates], k: int) -> float:
     """Estimate the cost of choosing each query's top k among the candidates `found`, in microseconds.
 
-    Reading keys is assumed to cost as much in every segment as in the first.
+    Reading primary keys is assumed to cost as much in every segment as in the first.
     """
     hit_count = k * len(found[0].scores)
     count = 0
@@ -157,10 +163,10 @@ def estimate_choice_us(readers: Sequence[SegmentReader], found: Sequence[Candida
 def choose_hits(
     readers: Sequence[SegmentReader], found: Sequence[Candidates], k: int, larger_is_better: bool
 ) -> tuple[Hits, list[int]]:
-    """Return each query's top k hits with their locations, and the indexes into `found` that need a deeper search.
+    """Return each query's top k hits among `found`, and the indexes into `found` of the searches that need more rows.
 
-    The hits are final if no index is returned. `found` must be in segment order, with the rescored candidates last.
-    Runs on any thread.
+    The hits have row locations in place of fields, and are final if the list of indexes is empty. `found` must be in
+    segment order, with the rescored candidates last. Runs on any thread.
     """
     scores = found[0].scores
     locations = found[0].locations
@@ -204,7 +210,10 @@ def choose_hits(
 
 
 def find_open_queries(found: Sequence[Candidates], hits: Hits, k: int, larger_is_better: bool) -> dict[int, Rows]:
-    """Return, by index into `found`, the queries for which an unseen row could still be among the top k `hits`."""
+    """Return the queries for which a row that was not fetched could still be among the top k `hits`.
+
+    The result maps an index into `found` to the numbers of the queries for which that search may have missed a hit.
+    """
     frontiers = {
         number: candidates.frontier for number, candidates in enumerate(found) if candidates.frontier is not None
     }

@@ -24,7 +24,10 @@ class Cutoffs(msgspec.Struct):
     _scores: Sequence[float] = ()
 
     def admit(self, nearest: BestRows, may_repeat_keys: bool) -> bool:
-        """Return whether one of a segment's nearest rows may be a hit. If so, tighten the cutoffs by its k-th rows."""
+        """Return whether one of a segment's `nearest` rows is good enough to be among the top k of all segments.
+
+        If so, and the segment has k rows per query and no repeated primary keys, its k-th scores tighten the cutoffs.
+        """
         is_worse, better = (lt, max) if self.larger_is_better else (gt, min)
         cutoffs = self._scores
         if cutoffs and all(map(is_worse, nearest.scores[:, 0].tolist(), cutoffs)):
@@ -45,9 +48,10 @@ class ScoreFloor:
         self.score = -np.inf
 
     def raise_by(self, nearest: BestRows) -> None:
-        """Raise the floor to just below the k-th score, if `nearest` has k rows of one query.
+        """Raise `score`, which a hit must exceed, to just below the k-th score of `nearest`.
 
-        The rows must come from a segment without repeated keys.
+        Nothing changes unless `nearest` has k rows of one query. They must come from a segment without repeated primary
+        keys.
         """
         if nearest.rows.shape == (1, self._k) and nearest.is_full:
             # Just below the worst score, because a row that ties with it may have a smaller key.

@@ -105,9 +105,9 @@ class SegmentExecutor:
         return plan
 
     def start(self, plan: FilteredPlan[Any], budget: LoopBudget, stage_name: str) -> StartedRead:
-        """Run the plan's steps on the event loop while the budget covers them.
+        """Start a read: run its plan on the event loop for as long as the estimated work fits into `budget`.
 
-        Return the result, or a pending read that runs the remaining steps on threads. A profile shows the work as
+        Return the result, or a pending read that does the remaining work on threads. A profile shows the work as
         `stage_name`.
         """
         span = new_stage(stage_name)

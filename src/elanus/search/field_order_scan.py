@@ -23,13 +23,16 @@ from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 
 SCANNED_SHARE: Final = 8
-"""The divisor that limits an ordered scan: it reads at most a segment's block count divided by this number."""
+"""The limit of an ORDER BY scan that stops early: it gives up after reading 1 / SCANNED_SHARE of a segment's blocks."""
 _ROW_COST: Final = 20
-"""Cost of gathering and ranking one row, in numeric comparisons."""
+"""The cost of gathering and ranking one row, as a multiple of the cost of one numeric comparison."""
 
 
 def first_value(statistics: ValueRange | None, key: OrderKey) -> Any:
-    """Return a value that no row with these min/max statistics precedes in the order of `key`; None if unknown."""
+    """Return the min or max of `statistics`, whichever comes first under the ORDER BY clause `key`.
+
+    No row that the statistics cover sorts before this value. Returns None if there is no such bound.
+    """
     if statistics is None or key.path or (statistics.has_null and key.nulls_first):
         return None
     if key.descending:  # The highest string is truncated, so it is no upper bound.

@@ -31,20 +31,23 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 WINDOW_GROWTH: Final = 2
-"""The factor by which each window of a key order scan has more rows than the one before."""
+"""The factor by which the number of rows read at once (a window) grows during a scan in primary key order."""
 FIRST_WINDOW_ROWS: Final = 128
-"""The size of a scan's window, in rows, below which a window gets no cheaper."""
+"""The batch size, in rows, below which a batch of a scan in primary key order gets no cheaper."""
 PROBED_ROWS_PER_MATCH: Final = 128
-"""The most rows that a key order scan without a cursor examines for each requested row before it gives up."""
+"""The most rows per requested row that a scan in primary key order examines before it gives up.
+
+The limit applies only to a filter without a lower bound on the primary key (an iterator's cursor).
+"""
 GATHER_COST: Final = 4
 """The cost of testing a row that is gathered by its number, as a multiple of testing it in a whole column."""
 REPLANNING_COST: Final = 400_000
-"""Cost of planning a filter's index lookups again for the first windows, in numeric comparisons."""
+"""The cost of planning a filter's index lookups again for the first batches of scanned rows, in numeric comparisons."""
 _CHEAP_LOOKUPS: Final = (key_lookup.INDEX_TYPE, access_paths.INDEX_TYPE)
 
 
 def scans_in_key_order(read: ShardRead, filter_: Filter) -> bool:
-    """Return whether the read wants the first rows by key, from a cursor or without any filter."""
+    """Return whether the read wants the first rows by primary key, and has no filter or one with a lower key bound."""
     return _wants_first_keys(read, filter_) and (filter_.root is None or lowest_key(filter_) is not None)
 
 

@@ -19,9 +19,12 @@ from elanus.segment.growing_columns import GrowingArray
 from elanus.segment.key_filter import Words, probe_of, probes_of
 
 UNFILTERED_SEGMENTS_MAX: Final = 4
-"""The most segments whose key ranges may contain a key before a lookup also uses their Bloom filters."""
+"""The most segments whose min/max ranges may contain one primary key without Bloom filters being checked too."""
 KEYS_PER_SEGMENT_MAX: Final = 2
-"""The most keys per segment for which a lookup prunes segments. More keys would hit most segments anyway."""
+"""The largest ratio of looked-up primary keys to segments at which segments are pruned.
+
+More keys would hit most segments anyway.
+"""
 TESTS_MAX: Final = 1 << 17
 """The most pairs of a key and a segment that pruning tests. More would block the event loop."""
 _PASS_ALL: Final = (0, 1)

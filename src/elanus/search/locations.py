@@ -28,7 +28,10 @@ VISIT_US: Final = 5.0
 
 
 def encode_locations(position: int, rows: Rows) -> dict[int, Column]:
-    """Return the locations of `rows` in the segment at `position`, as the only field of a partial result."""
+    """Return the locations of `rows` in the segment at `position`, as the only field of a partial result.
+
+    A location is an int64 that packs the segment's position in the read and the row number.
+    """
     return {LOCATIONS_ID: Column(rows.astype(np.int64) | position << ROW_BITS)}
 
 

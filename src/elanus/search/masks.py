@@ -33,11 +33,11 @@ COMPARISON_US: Final = 0.001
 """The cost per row of one numeric comparison, in microseconds."""
 _VARIABLE_SIZE_TYPES: Final = (DataType.VARCHAR, DataType.TEXT, DataType.JSON, DataType.ARRAY, DataType.GEOMETRY)
 _USUAL_VALUE_BYTES: Final = 256
-"""The largest mean size of a variable-size value, in bytes, that a filter's base cost estimate covers."""
+"""The mean size of a variable-size value, in bytes, above which a filter's cost estimate adds a cost per byte."""
 _EXCESS_BYTE_US: Final = 0.005
-"""The cost of filtering each byte by which a value exceeds the usual size, in microseconds."""
+"""The cost of filtering each byte by which a value exceeds `_USUAL_VALUE_BYTES`, in microseconds."""
 CANDIDATE_SHARE: Final = 16
-"""The least ratio of all blocks to those whose min/max statistics allow a match, for a filter to read only those."""
+"""A filter skips blocks by their min/max statistics only if at most 1 / CANDIDATE_SHARE of the blocks may match."""
 _BLOCK_STATISTICS_BYTES: Final = 64
 
 
@@ -132,7 +132,10 @@ def _rows_of_candidate_blocks(segment: SealedSegment, filter_: Filter) -> Rows |
 
 
 class UncachedMask(NamedTuple):
-    """A filter evaluation that is yet to run, on any thread. `source` presents the rows of `reader` from `start` on."""
+    """The pending evaluation of a filter on one segment, because its result is not cached. It may run on any thread.
+
+    `source` gives the filter the rows of `reader` from row `start` on.
+    """
 
     reader: SealedSegment | GrowingReader
     key: str
@@ -158,7 +161,10 @@ class UncachedMask(NamedTuple):
 
 
 def estimate_decoding(reader: SegmentReader, tree: Tree, field_id: int, row_count: int) -> float:
-    """Estimate the extra cost of decoding a field for the filter `tree`, and of long values, in numeric comparisons."""
+    """Estimate what decoding `row_count` values of a field adds to the cost of the filter `tree`.
+
+    The estimate includes the extra cost of filtering long values. Its unit is the cost of one numeric comparison.
+    """
     cost_us = reader.decode_us((field_id,), row_count)
     if field_id in _find_variable_size_fields(tree):
         cost_us += row_count * _excess_us(reader, field_id)
@@ -166,7 +172,7 @@ def estimate_decoding(reader: SegmentReader, tree: Tree, field_id: int, row_coun
 
 
 def filter_row_us(reader: SegmentReader, filter_: Filter) -> float:
-    """Estimate the cost of evaluating the filter on one decoded row."""
+    """Estimate the cost of evaluating the filter on one decoded row, in microseconds."""
     if filter_.root is None:
         return 0.0
     excess_us = sum(_excess_us(reader, field_id) for field_id in _find_variable_size_fields(filter_.root))

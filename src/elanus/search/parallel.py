@@ -19,7 +19,7 @@ R = TypeVar("R")
 
 
 class Lanes:
-    """Shares cores among concurrent reads. `cores` is the number of compute threads of this process."""
+    """Limits how many work items concurrent reads process at once, so that they share `cores` compute threads."""
 
     def __init__(self, cores: int) -> None:
         self._cores = cores

@@ -55,7 +55,7 @@ _BISECTED_BOUNDS_MAX: Final = 16
 _TEXTS_MAX: Final = 4096
 """The most strings of an IN list that pruning tests singly. Of a longer list, only the minimum and maximum are used."""
 CACHED_FILTERS_MAX: Final = 64
-"""Number of filters whose pruning result a view caches."""
+"""The most filters whose pruning results are cached for one list of segments."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +216,10 @@ def _column(values: list[Any], operand: Operand) -> npt.NDArray[Any]:
 
 
 def _has_text_within(texts: pa.Array, lowest: str, highest: str) -> bool:
-    """Return whether one of the sorted strings, truncated as the bounds are, lies within them."""
+    """Return whether one of the sorted `texts` lies between a segment's min and max strings, `lowest` and `highest`.
+
+    Stored bounds are truncated, so a text is truncated likewise before it is compared with `highest`.
+    """
     read_text = make_string_reader(texts)
     first = bisect_left(range(len(texts)), lowest.encode(), key=read_text)
     return first < len(texts) and read_text(first).decode()[:RANGE_CHARACTERS_MAX] <= highest

@@ -33,7 +33,7 @@ class SegmentScorer(msgspec.Struct, frozen=True):
 
     The index is used only if it has the search's metric. Only the `non_null` rows (None: all) have a vector. `lists` is
     set in a search of the elements of vector arrays; the masks and results of `planner` then refer to elements, not
-    rows. `codes` is set if the index can estimate scores without reading vectors.
+    rows. `codes` is set if the index can estimate scores from quantized vectors, without reading the full ones.
     """
 
     vector_index: VectorIndex | None
@@ -43,9 +43,9 @@ class SegmentScorer(msgspec.Struct, frozen=True):
     lists: MultiVectors | None = None
     codes: Estimator | None = None
     _non_null_masks: dict[RowMask | None, RowMask] = {}
-    """Recent masks with their null rows removed.
+    """Recently used row masks, each mapped to the same mask without the rows whose vector is null.
 
-    Returning the same object lets plans cached by mask identity be reused.
+    Search plans are cached by the identity of their mask, so returning the same object lets them be reused.
     """
 
     def is_current(self, index: VectorIndex | None, row_count: int) -> bool:

@@ -47,9 +47,9 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 CACHED_US_MIN: Final = 15.0
-"""The least cost of a filter's result, in microseconds, for it to be cached on the filter's first use."""
+"""The least cost of evaluating a filter, in microseconds, at which its result is cached on the filter's first use."""
 CACHED_BYTE_US: Final = 0.01
-"""The further cost per byte of a filter's result, in microseconds, that caching it on first use requires."""
+"""The microseconds that each byte of a filter's result adds to `CACHED_US_MIN`, the cost that justifies caching it."""
 INLINE_PREDICATES_MAX: Final = 128
 """The most predicates of a filter that is planned directly on the event loop.
 
@@ -113,7 +113,7 @@ class Selection(msgspec.Struct):
     ) -> Steps[tuple[RowMask, float]]:
         """Return the rows that match the filter, and the estimated cost of finding them in microseconds.
 
-        `prefix` is a cached result from when the growing segment had fewer or more rows, or None.
+        `prefix` is the filter's cached result for a growing segment at a different row count, or None.
         """
         filter_ = self.filter
         row_count = reader.row_count

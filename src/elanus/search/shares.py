@@ -19,11 +19,17 @@ DEVIATIONS: Final = 3.5
 DEPTH_MIN: Final = 10
 """The fewest rows for which a segment is searched. A search for fewer costs no less."""
 DEPTH_SHARE_MAX: Final = 2 / 3
-"""The largest fraction of k to which a segment's search is reduced. More saves too little to risk a second search."""
+"""The largest fraction of k for which a segment is searched instead of for all k rows.
+
+A larger fraction saves too little to risk a second search.
+"""
 SHARED_K_MIN: Final = math.ceil(DEPTH_MIN / DEPTH_SHARE_MAX)
 """The least k at which a segment can be searched for fewer than k rows."""
 SHARED_CANDIDATES_FACTOR: Final = 4
-"""The most candidates that segments searched for shares of k hold, as a multiple of `Thresholds.candidates_max`."""
+"""The most candidates held at once if segments fetch fewer than k rows, as a multiple of `Thresholds.candidates_max`.
+
+If there would be more, every segment is searched for k rows.
+"""
 
 
 def choose_depth(k: int, share: float) -> int:
@@ -50,22 +56,22 @@ class Shares:
 
     @property
     def are_in_use(self) -> bool:
-        """Whether the depths are chosen, so that all candidates must be held until the last segment is searched."""
+        """Whether each segment's k has been chosen, so that all candidates must stay until the last is searched."""
         return bool(self._depths)
 
     def add(self, source: Source) -> None:
         self._sources[source.position] = source
 
     def find_depth(self, source: Source) -> int:
-        """Return for how many rows to search the source."""
+        """Return how many nearest rows to fetch at first from the segment of `source`."""
         if self._depths is None:
             self._depths = self._choose_depths()
         return self._depths.get(source.position, self._k)
 
     def _choose_depths(self) -> dict[int, int]:
-        """Return the depth of each source by position, or nothing if their candidates are too many to hold at once.
+        """Return how many rows to fetch from each segment, by position; {} if they are too many to hold at once.
 
-        Collecting some of them early would make the hits depend on the order in which the segments finish.
+        Merging some candidates early would make the hits depend on the order in which the segments finish.
         """
         passing = sum(source.passing for source in self._sources.values())
         depths = dict.fromkeys(self._sources, self._k)

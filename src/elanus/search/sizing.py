@@ -56,7 +56,7 @@ def is_oversized_answer(error: RequestError) -> bool:
 
 
 def taken_bytes(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> float:
-    """Return the size of these rows' values: exact for strings and JSON, whose lengths may be skewed."""
+    """Return the size, in bytes, of these fields in `rows`. It is exact for strings and JSON, whose lengths vary."""
     total = 0.0
     for field_id in field_ids:
         size_bytes = reader.field_reader(field_id).count_bytes(rows)

@@ -33,7 +33,10 @@ class LiveMask(NamedTuple):
 
 
 def find_expiry_times(segment: SealedSegment, visibility: Visibility) -> dict[int, int]:
-    """Return, by field id, the time against which rows expire: for the collection's TTL and for an expiry field."""
+    """Return the times at which a segment's rows are checked for expiry, by the id of the field to compare.
+
+    The row timestamps are compared for the collection's TTL, and an expiry field is compared with the current time.
+    """
     times = {}
     if visibility.expire_before > segment.entry.timestamp_min:
         times[TIMESTAMP_ID] = visibility.expire_before

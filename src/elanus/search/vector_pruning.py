@@ -36,7 +36,7 @@ from elanus.search.grouping.reduce import merge_searched
 ByNode: TypeAlias = Mapping[int, tuple[int, ...]]
 
 PAUSE_MAX: Final = 64
-"""Maximum number of consecutive searches that skip the probe."""
+"""The most consecutive searches that skip pruning, and search all segments at once, after pruning saved nothing."""
 NUMBER_MAX: Final = 1e12
 """The largest magnitude of a query's components for pruning. With larger ones, products would overflow float32."""
 PRODUCTS_MAX: Final = 8 << 20
@@ -47,30 +47,30 @@ A larger batch of queries needs nearly all segments anyway.
 
 
 class _ProbeBackoff:
-    """Exponential backoff of probes that prune nothing."""
+    """Exponential backoff for two-phase searches (nearest segments first), when the first phase prunes no segment."""
 
     def __init__(self) -> None:
         self._pause = 0
         self._left = 0
 
     def begin(self) -> bool:
-        """Return whether the next search should probe."""
+        """Return whether the next search should try to prune, by searching the nearest segments first."""
         self._left -= 1
         return self._left < 0
 
     def end(self, *, has_paid: bool) -> None:
-        """Record whether a probe pruned any segment."""
+        """Record whether searching the nearest segments first has pruned any other segment (`has_paid`)."""
         self._pause = 0 if has_paid else min(2 * self._pause + 1, PAUSE_MAX)
         self._left = self._pause
 
 
 @dataclass(frozen=True)
 class PruningPlan:
-    """The two-phase plan of a search.
+    """The plan of a search in two phases: each query's nearest segment first, then the segments that may beat it.
 
     `requested` has the search's segments by node. `others` are the segments deferred to the second phase. `bounds`, of
-    shape (others, queries), is the best score that each query can reach in them. `near` marks the deferred segments
-    that are searched if their bound does not rule them out.
+    shape (others, queries), is the best score that each query can reach in them. Deferred segments that their bound
+    does not rule out are searched if `near` marks them, or if a query has fewer than k hits.
     """
 
     requested: ByNode
@@ -106,7 +106,7 @@ class PruningPlan:
 
 @dataclass(frozen=True)
 class _Field:
-    """The segments of a view that have bounding spheres for one field."""
+    """The segments that have bounding spheres for one vector field, with those spheres (`balls`)."""
 
     segment_ids: npt.NDArray[np.int64]
     balls: BoundingSpheres
@@ -114,7 +114,7 @@ class _Field:
 
 
 class SegmentRegions:
-    """The bounding spheres of the vectors in a view's segments."""
+    """The bounding spheres of the vectors in a fixed list of segments, by which a search skips distant segments."""
 
     def __init__(self, entries: Sequence[SegmentEntry]) -> None:
         self._entries = [entry for entry in entries if entry.regions]

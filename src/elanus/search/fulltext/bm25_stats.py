@@ -39,7 +39,7 @@ TERM_US: Final = 3.0
 
 
 def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None) -> Step:
-    """Return the estimated cost and the call that count a segment's BM25 statistics over the rows in `mask`."""
+    """Return (estimated microseconds, function) for counting a segment's BM25 statistics over the rows in `mask`."""
     index = reader.index(request.field_id)
     texts = as_planning(index).unread_vectors
     if texts is None:

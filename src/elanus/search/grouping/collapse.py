@@ -13,7 +13,10 @@ from elanus.search.merging.reduce import key_ranks, position_in_run, queries_of,
 
 
 class Collapse(NamedTuple):
-    """How to score a row: the `max`, `sum` or `avg` of its best `top` elements (0: all)."""
+    """How a row's score is computed from the scores of its struct array elements.
+
+    It is the `max`, `sum` or `avg` (`strategy`) of the row's best `top` elements (0: all).
+    """
 
     strategy: str = MAX
     top: int = 0

@@ -52,18 +52,18 @@ Queries that would exceed the limit together are searched a few at a time.
 """
 
 SearchSources: TypeAlias = Callable[[Sequence[Source], np.ndarray, int], Steps[Candidates]]
-"""A function (sources, query vectors, depth) that finds the `depth` nearest rows of the sources for each query.
+"""A function (sources, query vectors, n) that finds each query's n nearest rows among some segments' rows (`Source`).
 
-Its result has a frontier, a bound on the scores of unseen rows, unless no row is left.
+Its result has a `frontier`, a bound on the scores of unseen rows, unless no row is left.
 """
 
 
 class _Outcome(NamedTuple):
     """The result of one round of a grouped search.
 
-    `hits` belong to the finished queries. `entries` are the candidates of the unfinished ones, which need `searches`.
-    `duplicates` pairs a query with unseen rows that share a primary key with its hits; if there are any, the round is
-    void and must be repeated.
+    `hits` belong to the finished queries. `entries` are the candidates of the unfinished queries, and `searches` will
+    fetch more for them. `duplicates` pairs a query with unseen rows that share a primary key with one of its hits. If
+    there are such rows, the round is void and must be repeated.
     """
 
     hits: Entries | None
@@ -73,10 +73,10 @@ class _Outcome(NamedTuple):
 
 
 class GroupCollector:
-    """Finds the best `vector.k` groups for each of `vector.queries` among the rows of `units`. Use an instance once.
+    """Finds the best `vector.k` groups for each of `vector.queries`. Use an instance once.
 
-    If the units are restricted to the rows of some groups (`Grouping.among`), `unmasked` has their sources without that
-    restriction.
+    Each of `units` is a segment, or several that are searched as one. If their rows are restricted to some groups
+    (`Grouping.among`), `unmasked` has each segment's searchable rows without that restriction.
     """
 
     def __init__(
@@ -120,7 +120,10 @@ class GroupCollector:
         """
 
     def collect(self, first: Sequence[Candidates]) -> Steps[Hits]:
-        """Return the groups, with locations in place of fields, given the first candidates of each unit."""
+        """Return the hits of the best groups, with row locations in place of fields.
+
+        `first` has the results of the initial searches, one for each `Unit` (a segment, or several searched as one).
+        """
         is_alone = len(first) == 1 and len(self._masked) <= 1
         self._needs_keys = not is_alone or first[0].are_rescored or not self._search.units[0].has_ties
         if not (self._needs_keys or self._grouping.among is not None or self._grouping.is_strict_cast):
@@ -135,9 +138,9 @@ class GroupCollector:
 
     # --- rounds -----------------------------------------------------------------------------------------------------
     def _settle(self, first: Entries) -> Steps[list[Entries]]:
-        """Run rounds, starting from the `first` candidates, until all queries are finished.
+        """Group the candidates and fetch more, starting from `first`, until no query's hits can change.
 
-        Return the hits in parts, each of which covers some of the queries.
+        Return the hits as a list, each item of which covers some of the queries.
         """
         parts = []
         waiting = [(first, not self._needs_keys)]
@@ -181,7 +184,10 @@ class GroupCollector:
     def _deepen(
         self, entries: Entries, is_sorted: bool, searches: Sequence[DeeperSearch]
     ) -> Steps[tuple[Entries, bool]]:
-        """Run the deeper searches. Return the entries with the results added, and whether the entries are sorted."""
+        """Run `searches`, which fetch more rows, and add their results to the candidates `entries`.
+
+        Return the candidates, and whether they are sorted by query, score and primary key.
+        """
         results = yield from run_together(list(map(self._search_deeper, searches)))
         searched = [(search.queries, deeper) for search, deeper in zip(searches, results, strict=True) if deeper]
         if len(self._search.units) == len(searches) == 1 and not self._masked:  # It has found the earlier rows again.
@@ -196,7 +202,7 @@ class GroupCollector:
         return joined, False
 
     def _search_deeper(self, search: DeeperSearch) -> Steps[Candidates | None]:
-        """Run one deeper search. Return its candidates, or None if its group filter leaves no row."""
+        """Search segments again for more rows. Return the candidates, or None if the group filter leaves no row."""
         sources = self._search.units[search.unit].sources
         if search.groups is not None:
             self._masked = {source.position: source for source in sources} | self._masked
@@ -208,7 +214,7 @@ class GroupCollector:
 
     # --- masks ------------------------------------------------------------------------------------------------------
     def _mask_sources(self, sources: Sequence[Source], groups: GroupFilter) -> list[Source]:
-        """Return the sources restricted to the rows that pass the group filter, without any left empty."""
+        """Restrict each segment's searchable rows (`sources`) to those that pass `groups`. Omit segments with none."""
         masks = [self._build_mask(source, groups) for source in sources]
         pairs = zip(sources, masks, strict=True)
         return [replace(source, mask=mask, passing=mask.count) for source, mask in pairs if mask.count]
@@ -254,7 +260,10 @@ class GroupCollector:
         return duplicates
 
     def _find_in_other_groups(self, source: Source, hits: Entries, keys: Column) -> tuple[Rows, Rows]:
-        """Return (hit indexes, rows) for the source's rows that have a hit's primary key but not the hit's group."""
+        """Find the rows of `source` that have the primary key of one of `hits`, but belong to a different group.
+
+        `keys` are the hits' primary keys. Returns parallel arrays (index of the hit, row number).
+        """
         reader = self._readers[source.position]
         owners, rows = reader.find(keys.values)
         rows = rows.astype(np.int64, copy=False)
@@ -283,7 +292,7 @@ class GroupCollector:
 
     # --- keys and groups --------------------------------------------------------------------------------------------
     def _read(self, searched: Sequence[tuple[Rows, Candidates]]) -> Steps[Entries]:
-        """Read the group and the primary key of each candidate, and return the candidates as entries.
+        """Read the group and the primary key of each candidate, and return all candidates as one table (`Entries`).
 
         `searched` pairs query numbers with their candidates. The cost is estimated from the first segment alone.
         """
@@ -314,7 +323,10 @@ class GroupCollector:
         return Entries(queries, scores, locations, depths, element_column, groups, keys)
 
     def _flatten(self, queries: Rows, candidates: Candidates) -> list[np.ndarray]:
-        """Return the candidates as flat arrays without padding: queries, scores, locations, depths and any elements."""
+        """Return the candidates without padding, as flat arrays for the leading fields of `Entries`.
+
+        The arrays are `queries`, `scores`, `locations`, `depths` and, in a search of struct elements, `elements`.
+        """
         is_row = candidates.locations >= 0
         depths = np.zeros(is_row.shape, np.int64)
         if candidates.frontier is not None:
@@ -356,7 +368,7 @@ class GroupCollector:
 
 
 def _halve(entries: Entries) -> list[Entries]:
-    """Split the entries of two or more queries into those of the later half of them, and those of the earlier."""
+    """Split the candidates of two or more queries by query: [later half of the queries, earlier half]."""
     queries = np.unique(entries.queries)
     is_later = entries.queries >= queries[len(queries) // 2]
     return [entries.take(is_later.nonzero()[0]), entries.take((~is_later).nonzero()[0])]

@@ -124,7 +124,7 @@ def cached_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups | None
 def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
     """Return the group of every row of a segment, and cache the result if the segment is sealed.
 
-    A JSON value of the wrong type counts as null here, even with a strict cast, which fails only for a hit.
+    A JSON value of the wrong type counts as null here. Even a strict cast raises an error only if that row is a hit.
     """
     cached = cached_groups(reader, grouping)
     if cached is not None:

@@ -76,9 +76,10 @@ def offsets_within_runs(counts: Rows) -> Rows:
 
 
 def grouped_rows(selected: Rows, queries: Rows, codes: Codes, limit: int, size: int) -> tuple[Rows, Rows]:
-    """Select at most `size` rows from each of each query's first `limit` groups.
+    """Keep each query's best `limit` groups, and the best `size` hits of each group.
 
-    `selected` must be sorted by (query, cost). Return the rows group by group, and each row's rank in its group.
+    `selected` are indexes into `queries` and `codes` (group numbers), sorted by query and then best first. Return the
+    kept indexes group by group, and the rank of each within its group.
     """
     owners = queries[selected]
     groups = codes[selected] + 1  # null is 0

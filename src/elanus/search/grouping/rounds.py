@@ -35,11 +35,14 @@ GROWTH: Final = 4
 FIRST_K_MIN: Final = 64
 """The fewest nearest rows that the first round of a grouped search fetches for a query."""
 FIRST_ROWS_PER_HIT: Final = 2
-"""Rows that all segments together give in the first round, per requested hit."""
+"""The number of candidates per requested hit that the first round of a grouped search fetches from all segments."""
 BATCHES_MAX: Final = 16
-"""The most differently masked searches of one segment in a round. Beyond it, shallow ones become unmasked searches."""
+"""The most separate searches of one segment in a round of a grouped search at which all keep their group filters.
+
+With more, the searches that fetch few rows drop their filters, so that they can be combined.
+"""
 DEEP_SHARE: Final = 16
-"""The divisor from which a search counts as deep: it fetches at least the passing rows divided by this number."""
+"""A search that fetches at least 1 / DEEP_SHARE of a segment's passing rows always keeps its group filter."""
 
 
 def choose_first_k(limit: int, grouping: Grouping) -> int:
@@ -50,7 +53,8 @@ def choose_first_k(limit: int, grouping: Grouping) -> int:
 class Unit(NamedTuple):
     """The segments that a grouped search queries as one: a single segment, or all whose scores are rescored together.
 
-    `has_ties` means that the unit's results include every row that ties with their last row and has a smaller key.
+    `has_ties` means that a search of these segments breaks ties by primary key: it omits no row that has the score of
+    its last row and a smaller key.
     """
 
     sources: Sequence[Source]
@@ -58,9 +62,10 @@ class Unit(NamedTuple):
 
 
 class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
-    """The fixed parameters of a search for the best `limit` groups of `query_count` queries.
+    """The fixed parameters of a search for the best `limit` groups of each of `query_count` queries.
 
-    `unit_of` maps a segment's position to its index in `units`. `may_exclude` allows masking out complete groups.
+    Each of `units` is a segment, or several that are searched as one, and `unit_of` maps a segment's position to its
+    index in `units`. With `may_exclude`, later searches may filter out the groups whose members are already final.
     """
 
     grouping: Grouping
@@ -70,9 +75,9 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
     units: Sequence[Unit]
     unit_of: Rows
     has_fixed_probes: bool
-    """Whether the user has set `nprobe`, which suits the first round but misses deeper rows.
+    """Whether the user has set `nprobe`, which finds the rows of the first round but misses rows that are farther away.
 
-    A masked search probes more lists.
+    A search with a group filter probes more IVF lists.
     """
     may_exclude: bool
     has_codes: bool = False
@@ -80,10 +85,11 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Entries(NamedTuple):
-    """The candidates of a grouped search as columns, with one entry for each pair of a query and a row.
+    """The candidates of a grouped search, as parallel arrays with one entry for each pair of a query and a row.
 
-    `depths` is 0, except for the last candidate of a search that left rows unseen (its frontier), where it is the
-    number of rows that the search fetched. `keys` is None if the locations are in primary key order and no key repeats.
+    `depths` marks the worst candidate of each search that left rows unseen: there it is the number of rows that the
+    search fetched, and elsewhere 0. `keys` are the primary keys, or None if `locations` sort like the keys and no key
+    repeats.
     """
 
     queries: Rows
@@ -112,10 +118,10 @@ def concatenate_entries(parts: Sequence[Entries]) -> Entries:
 
 
 class GroupFilter(NamedTuple):
-    """A filter on the groups to which the rows at `locations` belong.
+    """A filter that excludes or keeps whole groups: those to which the rows at `locations` belong.
 
-    If `values` is None, a search excludes these groups. Otherwise `values` are their keys, and a search keeps only
-    them.
+    If `values` is None, a search excludes these groups. Otherwise a search keeps only these groups, and `values` are
+    their group-by values.
     """
 
     locations: Rows
@@ -139,7 +145,8 @@ class DeeperSearch(NamedTuple):
 class _Batch(NamedTuple):
     """The parameters that queries must share to be searched together.
 
-    The search excludes the groups numbered `codes` or, with `is_restricted`, keeps only them.
+    The search fetches `depth` rows from the `Unit` (one or more segments) numbered `unit`. It excludes the groups
+    numbered `codes` or, with `is_restricted`, keeps only those groups.
     """
 
     unit: int
@@ -151,8 +158,9 @@ class _Batch(NamedTuple):
 class Round:
     """Groups the candidates found so far (`entries`), and plans the searches that could change the result.
 
-    `hits` are the indexes of the entries in the current result, group by group. An entry's *place* is its index in the
-    order of query, score and key. `is_sorted` says that the entries are already in that order, without repeated keys.
+    `hits` are the indexes of the candidates in the current result, group by group. A candidate's *place* is its index
+    after sorting by query, score and primary key. `is_sorted` says that `entries` are already sorted so, and repeat no
+    primary key.
     """
 
     def __init__(self, search: GroupSearch, entries: Entries, *, is_sorted: bool) -> None:
@@ -222,9 +230,10 @@ class Round:
         return self._search.unit_of.take(self._entries.locations[entries] >> ROW_BITS)
 
     def _find_reaches(self, frontiers: Rows, units: Rows) -> Rows:
-        """Return, for each frontier, the last position in the sorted entries before which its unit has no unseen row.
+        """Return, for each earlier search, the last position in the sorted candidates up to which it has missed no row.
 
-        A frontier is the last entry of a unit's search. `units` has each frontier's unit.
+        `frontiers` has the index of each search's worst candidate, and `units` the number of the `Unit` (one or more
+        segments) that it searched.
         """
         reaches = self._places[frontiers]
         has_ties = [unit.has_ties for unit in self._search.units]
@@ -239,10 +248,11 @@ class Round:
         return np.where(np.array(has_ties)[units], reaches, before_tie)
 
     def _find_unreliable(self, frontiers: Rows, last_needed: Rows) -> Bools:
-        """Return which `frontiers` (last entries of searches) must be searched again because `nprobe` is fixed.
+        """Return which earlier searches must be repeated because the user's fixed `nprobe` may have missed rows.
 
-        They end a shallow search for a query whose hits lie beyond the rows that the first round aims at. `last_needed`
-        is each query's last position in the sorted entries that matters.
+        That is so if a search fetched few rows, and its query needs candidates that rank beyond the first round's k.
+        `frontiers` has the index of each search's worst candidate. `last_needed` has, for each query, the last position
+        in the sorted candidates that affects its hits.
         """
         entries = self._entries
         first_k = choose_first_k(self._search.limit, self._search.grouping)
@@ -252,14 +262,15 @@ class Round:
         return np.asarray((entries.depths[frontiers] < GROWTH * first_k) & (ranks[queries] >= first_k))
 
     def _choose_member_depth(self, unit: Unit) -> int:
-        """Return how many rows to fetch from a unit to fill up groups, if groups need not be full."""
+        """Return how many rows to fetch from `unit`'s segments to fill up groups, if the group size is not strict."""
         return choose_first_k(self._search.limit, self._search.grouping) * min(GROWTH, len(unit.sources))
 
     def _find_shallow(self, frontiers: Rows, units: Rows, is_in_short_group: Bools) -> Bools:
-        """Return which `frontiers` (last entries of searches) belong to a unit that may fill up an underfilled group.
+        """Return which earlier searches should fetch more rows, to fill up a group that has too few members.
 
-        Such a unit has a hit in that group, and has given fewer rows than `_choose_member_depth` allows.
-        `is_in_short_group` has a flag for each hit.
+        Such a search covers segments with a hit in that group, and has fetched fewer rows than `_choose_member_depth`
+        allows. `frontiers` has the index of each search's worst candidate, and `units` the number of the `Unit` that it
+        searched. `is_in_short_group` has a flag for each hit.
         """
         search = self._search
         entries = self._entries
@@ -270,10 +281,10 @@ class Round:
         return np.asarray(is_shallow & has_member[entries.queries[frontiers], units])
 
     def _choose_batch(self, frontier: int, unit: int, lacks_groups: Bools, is_complete: Bools) -> _Batch:
-        """Return the depth and the group filter of the search that continues after the entry `frontier`.
+        """Return how many rows to fetch, and with which group filter, when an earlier search is repeated for more rows.
 
-        `lacks_groups` marks the queries that may still find a better group, and `is_complete` the groups whose members
-        are final.
+        `frontier` is the index of that search's worst candidate. `lacks_groups` marks the queries that may still find a
+        better group, and `is_complete` marks the groups whose members are final.
         """
         search = self._search
         query = self._entries.queries.item(frontier)
@@ -293,9 +304,9 @@ class Round:
         return _Batch(unit, self._choose_member_depth(search.units[unit]))
 
     def _drop_costly_masks(self, batches: dict[_Batch, list[int]]) -> dict[_Batch, list[int]]:
-        """Drop the group filters of shallow batches in a unit with many batches, and join those that become equal.
+        """Drop the group filters of searches for few rows, if a segment has more than `BATCHES_MAX` planned searches.
 
-        One search without a mask then costs less than building a mask for each batch.
+        Searches (`batches`) that become equal are combined: one unfiltered search costs less than a row mask for each.
         """
         search = self._search
         batch_counts = Counter(batch.unit for batch in batches)
@@ -322,7 +333,10 @@ class Round:
         return searches
 
     def _build_filter(self, batch: _Batch, queries: Rows, ordered_queries: Rows) -> GroupFilter:
-        """Return the filter for the groups of a batch, from the entries of its queries."""
+        """Return the group filter of the planned search `batch`, built from the candidates of its `queries`.
+
+        `ordered_queries` has the query number of each candidate, in sorted order.
+        """
         query_entries = self._order
         if self._search.query_count > 1:
             bounds = ordered_queries.searchsorted(queries), ordered_queries.searchsorted(queries, "right")

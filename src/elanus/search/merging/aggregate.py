@@ -137,7 +137,7 @@ def _state_functions(aggregate: Aggregate) -> tuple[str, ...]:
 
 
 def _list_folds(aggregation: Aggregation) -> list[tuple[str, str]]:
-    """Return each aggregate state as (column name, function that computes the state)."""
+    """Return (column name, aggregate function) for each intermediate column, such as an average's sum and count."""
     functions = [function for aggregate in aggregation.aggregates for function in _state_functions(aggregate)]
     return [(f"s{position}", function) for position, function in enumerate(functions)]
 

@@ -55,10 +55,10 @@ class BoundLevel(NamedTuple):
 
 
 class Buckets(NamedTuple):
-    """The buckets of one level, contiguous by parent.
+    """The buckets of one level of a nested aggregation. Buckets with the same parent bucket are adjacent.
 
-    `per_parent` is each parent's bucket count. `hits` are the indexes of the returned hits, and `per_bucket` is their
-    count in each bucket.
+    `per_parent` has the number of buckets under each parent. `hits` are the indexes of the returned hits, bucket by
+    bucket, and `per_bucket` has the number of returned hits in each bucket.
     """
 
     per_parent: Rows
@@ -94,7 +94,10 @@ def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = No
 
 
 class _BucketedRows(NamedTuple):
-    """Rows with their parent indexes. `by_bucket` orders their positions by bucket; `counts` are the bucket sizes."""
+    """The hits (`rows`) that one aggregation level puts into buckets, each with its parent bucket's index (`parents`).
+
+    `by_bucket` has the positions in `rows`, bucket by bucket, and `counts` are the bucket sizes.
+    """
 
     rows: Rows
     parents: Rows

@@ -23,15 +23,18 @@ from elanus.search.merging.query_results import in_order, merge_query_results
 from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys, taken_rows
 
 GROWTH: Final = 4
-"""The factor by which the limit sent to the sources grows when newer rows have replaced too many of the result."""
+"""The factor by which an ORDER BY query's limit grows for a retry, if newer rows have superseded too many results."""
 _KEYS: Final = "elanus_first_keys"
 
 ReadSources: TypeAlias = Callable[[ShardRead, Filter, Sequence[int]], Awaitable[Sequence[QueryResult]]]
-"""A function (read, bound filter, source indexes) that runs the read on those sources, all at one timestamp."""
+"""A function (read, bound filter, indexes) that runs the read on those nodes or segments, all at one timestamp."""
 
 
 def needs_newest_check(read: ShardRead, filter_: Filter) -> bool:
-    """Return whether a merge must look for newer rows with the result's keys, as ORDER BY with a limit must."""
+    """Return whether a merge must check that no newer row has the primary key of a result row.
+
+    That is needed for ORDER BY with a limit, where the newer row may lie beyond the limit.
+    """
     return bool(read.order) and read.wants_first_rows and filter_.sample is None and filter_.elements is None
 
 
@@ -46,7 +49,8 @@ async def merge_first_rows(
 ) -> QueryResult:
     """Merge the results (`parts`) of an ORDER BY query with a limit, keeping only each primary key's newest row.
 
-    `newest` has an upper bound on the row timestamps of each source. `read_sources` reads sources again where needed.
+    Each result comes from one source, such as a node or a segment. `newest` has an upper bound on the row timestamps of
+    each source. `read_sources` reads sources again where needed.
     """
     deep = read
     while any(part.row_count >= deep.limit for part in parts):
@@ -80,7 +84,7 @@ async def merge_first_rows(
 
 
 def _first_of_all(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
-    """Return the first `read.limit` of all rows, whether or not their keys repeat."""
+    """Return the first `read.limit` rows of all `parts` in ORDER BY order, without removing repeated primary keys."""
     parts = [part for part in parts if part.row_count]
     whole = replace(
         parts[0],
@@ -93,7 +97,7 @@ def _first_of_all(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
 
 
 def _keep_newest(first: QueryResult, others: Sequence[QueryResult], limit: int) -> QueryResult:
-    """Return the first `limit` rows of `first` whose key has no newer row in `first` or `others`."""
+    """Return the first `limit` rows of `first` whose primary key has no newer row in `first` or `others`."""
     parts = [part for part in (*others, first) if part.row_count]
     keys = concatenate([part.keys for part in parts if part.keys is not None])
     rows = newest_rows(rank_keys(keys), np.concatenate([part.timestamps for part in parts]), -1)

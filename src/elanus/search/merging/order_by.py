@@ -66,7 +66,7 @@ def _reorder(hits: Hits, rows: Rows) -> Hits:
 
 
 def sorted_within(owners: Rows, columns: Sequence[Column], order: Sequence[OrderKey]) -> Rows:
-    """Return the stable sort order by owner, then by `order`."""
+    """Return the indexes that sort rows stably by `owners` (such as their query or bucket), and then by `order`."""
     return np.lexsort((*_keys(columns, order), owners))
 
 
@@ -118,7 +118,10 @@ def _values(ranks: Ranks, valid: Mask | None, key: OrderKey) -> list[Ranks]:
 
 
 def _candidates(keys: Sequence[Ranks], limit: int) -> Rows:
-    """Return a superset of the first `limit` rows: those that the leading keys do not rule out."""
+    """Return the indexes of a superset of the first `limit` rows, without sorting.
+
+    `keys` are the sort keys, most significant first. Each in turn rules out the rows that cannot be among the first.
+    """
     among = np.arange(len(keys[0]))
     requested = limit
     settled: list[Rows] = []

@@ -110,7 +110,10 @@ def decode_sort_keys(keys: Column) -> Column:
 
 
 def list_state_inputs(function: str, values: Shred) -> tuple[Column, ...]:
-    """Return an input column for each state of an aggregate of JSON values, in the order of `STATE_FUNCTIONS`."""
+    """Return the columns from which an aggregate of JSON values is computed, such as the numbers to sum and to count.
+
+    There is one column for each intermediate aggregate that `STATE_FUNCTIONS` lists for `function`.
+    """
     match function:
         case "count":
             return (Column(values.kinds, values.kinds != MISSING),)

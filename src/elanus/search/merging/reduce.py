@@ -133,7 +133,10 @@ def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, 
 
 
 def drop_repeated_keys(order: Rows, queries: Rows, ranks: Rows) -> Rows:
-    """Return the hit indexes `order`, keeping only the first for each pair of a query and a key (`ranks`)."""
+    """Return the hit indexes `order`, keeping only the first hit for each pair of a query and a primary key.
+
+    `queries` and `ranks` have a value for each hit. `ranks` are integers that stand for the primary keys.
+    """
     if len(order) < 2:
         return order
     queries = queries[order]
@@ -146,9 +149,10 @@ def drop_repeated_keys(order: Rows, queries: Rows, ranks: Rows) -> Rows:
 
 
 def best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
-    """Return the indexes of one query's `limit` lowest-cost hits with distinct keys (`ranks`), sorted by (cost, key).
+    """Return the indexes of one query's `limit` best hits with distinct primary keys, sorted by (cost, key).
 
-    This common case takes a third of the steps of `best_rows`.
+    Lower `costs` are better, and `ranks` are integers that sort like the keys. This common case takes a third of the
+    operations of `best_rows`.
     """
     order = np.lexsort((ranks, costs))
     if len(ranks) <= SMALL_HIT_COUNT and len(set(ranks.tolist())) == len(ranks):

@@ -48,7 +48,7 @@ Steps: TypeAlias = Generator[Step, Any, T]
 """A generator that yields steps (cost, call), is sent the result of each call, and returns a T."""
 
 BARRIER: Final[Step] = (sys.float_info.max, None)
-"""A step at which a segment waits until all others have reached it or have ended."""
+"""A marker that a segment's generator yields to pause until all other segments have yielded it too, or have ended."""
 
 SEGMENT_US: Final = 10.0
 """The fixed cost of one step, in microseconds. It makes many tiny segments exhaust the event loop's budget too."""
@@ -58,9 +58,9 @@ LONG_STEP_US: Final = 50_000.0
 Long steps leave the serving thread pool's spare thread to short ones, which would otherwise queue behind them.
 """
 BATCH_SEGMENTS_MAX: Final = 32
-"""The most segments in one hand-off to a thread.
+"""The most segments whose work is handed to a thread at once.
 
-Their masks exist at the same time, and are built without yielding to the event loop.
+Their row masks exist at the same time, and are built without yielding to the event loop.
 """
 MISSED_SEGMENTS_MAX: Final = 256
 """The most segments that wait together for one fetch of uncached data. Each holds its row mask meanwhile."""
@@ -69,8 +69,9 @@ MISSED_SEGMENTS_MAX: Final = 256
 class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     """One read of some segments. It runs once.
 
-    Subclasses define the steps that read one segment and those that merge the results. `parts` holds the results so
-    far, by the position of their segment. `on_done` is called after the last step.
+    Subclasses define generators that read one segment and that merge the results. These yield their work as steps:
+    pairs of an estimated cost and a call. `parts` holds the results so far, by the position of their segment. `on_done`
+    is called after the last step.
     """
 
     readers: Sequence[SegmentReader]
@@ -92,7 +93,9 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     """The steps whose missing data has been fetched, and which are due to run again."""
     _segment_of: dict[Steps[None], int] = {}
     _handed_in: set[int] = set()
-    """The positions of the segments that cannot restart, because their steps have taken over other segments' results.
+    """The positions of the segments whose read cannot restart after a cache miss.
+
+    Their generators have begun to merge other segments' results, which a restart would lose.
     """
     _statistics: ReadPlan[Any] | None = None
     """The plan that collects BM25 statistics and must end before this plan starts; None if there is none left."""
@@ -103,7 +106,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     """Whether any step may wait for a page fault, so that none runs on the event loop."""
     _at_barrier: list[Steps[None]] = []
     _past_barrier: list[Steps[None]] = []
-    """The steps of the segments that the barrier has released, in reverse order of resumption."""
+    """The generators of the segments that have waited at `BARRIER` and may now go on. The last one resumes first."""
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         """Return the steps that read `readers[position]`. Segments start in order, but finish in any."""
@@ -137,7 +140,10 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         self._profile[1].run(span.__enter__)
 
     def run_inline(self, budget: LoopBudget, driver: str = "inline") -> T | None:
-        """Run steps while the budget covers them. Return the result, or None if an `Offloader` must do the rest."""
+        """Run the plan on the event loop while its estimated work fits into `budget`.
+
+        Return the result, or None if an `Offloader` must do the rest on threads.
+        """
         if self._statistics is not None:
             if (counted := self._statistics.run_inline(budget)) is None:
                 return None
@@ -188,7 +194,10 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return untaken_count + len(self._repeated) + len(self._past_barrier)
 
     def _start_next(self, budget: LoopBudget) -> tuple[Steps[None], Step] | None:
-        """Run the next segment or, after the last one, the merge, up to a step that the budget does not cover."""
+        """Start reading the next segment or, after the last one, start the merge, and run it while `budget` lasts.
+
+        Return its generator and the first step (cost, call) that exceeds the budget; None if it has ended or must wait.
+        """
         if self._past_barrier:
             resumed = self._past_barrier.pop()
             step = self.resume(resumed, None, budget)
@@ -211,14 +220,17 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return None if step is None else (steps, step)
 
     def resume(self, steps: Steps[None], result: Any, budget: LoopBudget) -> Step | None:
-        """Send a step's result, and run further steps inline. Return the first that the budget does not cover."""
+        """Send `result` to the generator `steps`, and make the calls that it yields while `budget` lasts.
+
+        Return the first step (cost, call) that exceeds the budget; None if the generator has ended or must wait.
+        """
         return self._run_from(steps, (-math.inf, None), budget, result)
 
     def _run_from(self, steps: Steps[None], step: Step, budget: LoopBudget, result: Any = None) -> Step | None:
-        """Run `step` and the following steps while the budget covers them. Return the first that it does not cover.
+        """Run `step`, and the steps (cost, call) that the generator `steps` yields next, while `budget` lasts.
 
-        If `step` has no call, `result` is sent in its place. Returns None if the steps end, have a cache miss or reach
-        a barrier.
+        Return the first step that exceeds the budget, or None if the generator ends, has a cache miss or yields
+        `BARRIER`. If `step` has no call, `result` is sent to the generator in place of the call's result.
         """
         while step[0] <= budget.left_us and step[0] != BARRIER[0]:
             if step[1] is not None:
@@ -247,9 +259,10 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         self.miss.add(miss)
 
     def _restart(self, position: int, miss: CacheMissError) -> None:
-        """Schedule a segment to be read from the start once the missed data is fetched.
+        """Schedule a segment to be read from the start once the data of the cache miss is fetched.
 
-        Raises CacheMissError for steps that have consumed results, such as the merge, since they cannot run again.
+        Raises CacheMissError for work that has consumed other segments' results, such as the merge, since it cannot run
+        again.
         """
         if position == len(self.readers) or position in self._handed_in:
             raise CacheMissError(miss.message, miss.blocks)
@@ -306,7 +319,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             yield from self.read_segment(position, LoopBudget(-1.0)) or ()
 
     def take_segment(self) -> tuple[Steps[None], Step] | None:
-        """Return the next step of a segment that no driver has taken, or None if none is left."""
+        """Claim a segment that nothing is running yet. Return its generator and next step, or None if none is left."""
         if self._pending is not None and self._started <= len(self.readers):
             return self.take_pending()
         if self._repeated:
@@ -318,15 +331,16 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return None
 
     def take_pending(self) -> tuple[Steps[None], Step] | None:
-        """Return the step at which `run_inline` stopped, if no driver has taken it."""
+        """Claim the generator and the step at which `run_inline` stopped. Return None if they are already claimed."""
         pending, self._pending = self._pending, None
         return pending
 
 
 def run_together(branches: Sequence[Steps[T]]) -> Steps[list[T]]:
-    """Return the result of each branch. Their steps are joined, so that they share hand-offs, threads and fetches.
+    """Run several generators of steps (`branches`) in lockstep, and return the result of each.
 
-    At most `BATCH_SEGMENTS_MAX` branches run at once.
+    Their steps (cost, call) are combined, so that they share thread hand-offs and fetches of uncached data. At most
+    `BATCH_SEGMENTS_MAX` generators run at once.
     """
     if len(branches) == 1:
         return [(yield from branches[0])]
@@ -360,7 +374,10 @@ def _advance(
 
 
 def _call_together(waiting: Sequence[tuple[int, Context, Step]]) -> Steps[list[tuple[int, Context, Any]]]:
-    """Yield the branches' steps as one, and return the outcome of each."""
+    """Yield the next steps (cost, call) of several generators as one combined step.
+
+    `waiting` has (generator number, context, step) triples. Return them with each step replaced by its result.
+    """
     calls = []
     cost_us = 0.0
     for _, context, (step_us, call) in waiting:
@@ -410,7 +427,10 @@ class Offloader:
             plan.abandon()
 
     async def _run_on_threads(self, plan: ReadPlan[Any]) -> None:
-        """Run the segments' steps, or else the merge's, until all have ended or wait for a fetch or a barrier."""
+        """Run a plan's work on threads: the reads of its segments or, after those, the merge.
+
+        Returns when all of that work has ended, or waits for uncached data or at a `BARRIER`.
+        """
         weight = 0 if plan.is_background else 1
         self._count_running(weight)
         try:
@@ -428,7 +448,7 @@ class Offloader:
         CORE_SHARES.add_reads(change)
 
     async def _run_batch(self, plan: ReadPlan[Any], batch: list[tuple[Steps[None], Step]]) -> None:
-        """Run these steps on threads, and then those that follow them."""
+        """Run each (generator, step) pair's call on a thread, and go on until each generator has ended or must wait."""
         while batch:
             results = await self._call([step for _, step in batch], plan.is_background)
             budget = LoopBudget(-1.0) if plan.waits_for_disk else LoopBudget()
@@ -511,7 +531,10 @@ def _call_on_one_core(calls: Sequence[Any]) -> list[Any]:
 
 
 def _in_context(context: Context, steps: Steps[None]) -> Steps[None]:
-    """Run profiled steps in a context of their own, since their stages stay open while other segments' steps run."""
+    """Run the generator `steps`, and the calls that it yields, in the contextvars `context`.
+
+    A profiled segment needs its own context, since its profile stages stay open while other segments are read.
+    """
     result = None
     while True:
         try:

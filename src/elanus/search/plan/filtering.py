@@ -42,7 +42,7 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
         return Selection(filter_, self.visibility, masking, is_repeated, self.read.with_deleted)
 
     def combine(self, parts: Sequence[P]) -> P:
-        """Merge some segments' results into one that can be merged with the others'. Runs on any thread."""
+        """Merge the results of some segments into one, which can later be merged with the rest. Runs on any thread."""
         raise NotImplementedError
 
     def take_parts(self) -> list[P]:

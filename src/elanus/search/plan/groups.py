@@ -36,7 +36,10 @@ class GroupedSources:
         self.unmasked: dict[int, Source] = {}
 
     def collect(self, searcher: SourceSearcher, held: HeldCandidates, read: ShardRead) -> Steps[Hits]:
-        """Return the best groups. `held` has every segment's first candidates, or is empty if none was searched."""
+        """Return the hits of the best groups.
+
+        `held` has the candidates of every segment's initial search, or is empty if those searches were postponed.
+        """
         sources = [self.sources[position] for position in sorted(self.sources)]
         units = [
             Unit([source], has_ties=not searcher.readers[source.position].may_repeat_keys)

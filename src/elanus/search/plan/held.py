@@ -14,10 +14,10 @@ from elanus.search.plan.sources import SourceSearcher
 
 
 class HeldCandidates(msgspec.Struct):
-    """The search candidates of each segment so far, by the segment's position.
+    """The candidates that a search has found so far, by the position of their segment.
 
-    `exact` has those with exact scores, and `estimates` those that need rescoring. The caller keeps their number in
-    `count`.
+    `exact` has the candidates with exact scores, and `estimates` has those that need rescoring. The caller keeps the
+    total number of candidates in `count`.
     """
 
     exact: dict[int, Candidates] = {}
@@ -28,7 +28,10 @@ class HeldCandidates(msgspec.Struct):
         return bool(self.exact or self.estimates)
 
     def take(self, searcher: SourceSearcher) -> Steps[list[Candidates]]:
-        """Remove and return all candidates: each segment's exact ones, then all estimated ones after rescoring."""
+        """Remove and return all candidates: one item per segment with exact scores, then one for all other segments.
+
+        That last item is the result of rescoring the candidates with estimated scores together.
+        """
         candidates = list(map(self.exact.__getitem__, sorted(self.exact)))
         estimates = list(map(self.estimates.__getitem__, sorted(self.estimates)))
         self.clear()

@@ -47,7 +47,7 @@ from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 GROWTH: Final = 4
-"""The factor by which an ORDER BY query collects more rows when newer rows have replaced too many of its result."""
+"""The factor by which an ORDER BY query collects more rows in a retry, if newer rows have superseded too many."""
 _UNSET: Final[Any] = None
 
 
@@ -76,15 +76,18 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     _depth: int = 0
     """The number of rows to collect from the start of the query's order; -1 for all."""
     _unsorted: list[Rows] = []
-    """The locations from each segment that has been read since the last sort."""
+    """The locations of the rows collected since the last sort, as one array per segment."""
     _sorted: list[_SortedRows] = []
     _held_count: int = 0
     _is_in_order: bool = True
     """Whether every segment's collected rows are already in the query's order, without a repeated key."""
     _firsts: Sequence[Any] = ()
-    """For each reader, a bound on its first value of the leading sort key; None if unknown."""
+    """For each segment, a value of the first sort key that none of its rows precedes; None if unknown."""
     _cutoff: Any = None
-    """The leading sort key of the last row needed so far, or None. Segments that start after it are skipped."""
+    """The value of the first sort key in the last row that the result needs so far, or None.
+
+    A segment is skipped if all its rows sort after this value.
+    """
 
     def __post_init__(self) -> None:
         read = self.read
@@ -265,7 +268,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             self.parts[0] = yield located.estimate_us(field_ids), partial(self._fetch, located, field_ids, fields)
 
     def _condense(self) -> Steps[None]:
-        """Reduce the rows collected so far to the first in the query's order, to bound memory and update the cutoff."""
+        """Keep only those collected rows that come first in the query's order.
+
+        This bounds memory, and updates `_cutoff`, the sort value after which segments are skipped.
+        """
         chosen = yield from self._sort()
         self._sorted.append(chosen)
         count = len(chosen.locations)
@@ -342,9 +348,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return order[newest_rows(ranks, timestamps, -1)]
 
     def _keep_newest(self, chosen: _SortedRows) -> Steps[_SortedRows]:
-        """Return the first `read.limit` rows of an ORDER BY query, omitting rows whose key has a newer matching row.
+        """Return an ORDER BY query's first `read.limit` rows, without those superseded by a newer matching row.
 
-        The newer row may be anywhere in the order. If too few rows are left, the segments are read again for more.
+        The newer row has the same primary key, and may be anywhere in the order. If too few rows are left, the segments
+        are read again for more.
         """
         limit = self.read.limit
         while True:

@@ -58,11 +58,11 @@ _UNSET: Final[Any] = None
 
 
 class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
-    """Finds the top k hits, or groups, of each query over all segments, with each key at most once.
+    """Finds the top k hits, or groups, of each query over all segments, with each primary key at most once.
 
-    `vector` is the read's vector query. A step may split a search among `threads` threads. If `are_vectors_on_disk`,
-    segments with quantized vectors only estimate scores, and full vectors are read only for the rows that can be among
-    the top k of all segments.
+    `vector` is the read's vector query. One segment's search may be split among `threads` threads. If
+    `are_vectors_on_disk`, segments with quantized vectors only estimate scores, and full vectors are read only for the
+    rows that can be among the top k of all segments.
     """
 
     vector: VectorQuery
@@ -158,7 +158,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             yield from self.bound_memory(position)
 
     def _find_source(self, position: int, mask: RowMask | None) -> Source | None:
-        """Return the searchable rows of the segment at `position`: those in `mask` with a vector. None if none is."""
+        """Return the rows in `mask` that have a vector in the segment at `position`, or None if there are none."""
         reader = self.readers[position]
         metric = self._searcher.request.metric
         scorer = find_scorer(reader, self.vector, metric, self.shape)
@@ -222,7 +222,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._held.exact[position] = yield from searcher.find_candidates(source, request, budget)
 
     def _wait_for_share(self, shares: Shares, source: Source) -> Steps[VectorSearch]:
-        """Wait until all segments have counted their passing rows. Return the request for the source's share of k."""
+        """Wait until all segments have counted their rows that pass the filter, and return this segment's request.
+
+        Its k is reduced to the number of hits that the segment is likely to contribute, plus a margin.
+        """
         shares.add(source)
         yield BARRIER
         request = self._searcher.request
@@ -231,7 +234,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     # --- hits of one segment ----------------------------------------------------------------------------------------
     def _search_alone(self, source: Source, hit_count: int) -> Steps[Hits]:
-        """Return the hits of one segment, in chunks of queries. Raises RequestError if it has too many."""
+        """Return one segment's own top k hits, regardless of other segments. Queries are searched a chunk at a time.
+
+        `hit_count` is the most hits of all queries. Raises RequestError if the hits exceed the response size limit.
+        """
         queries = self.vector.queries
         field_bytes = sum(map(self.readers[source.position].value_bytes, self.read.output_field_ids))
         parts: list[Hits] = []

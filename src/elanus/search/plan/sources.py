@@ -50,7 +50,10 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     _floor: ScoreFloor | None = None
 
     def search(self, sources: Sequence[Source], queries: np.ndarray, depth: int) -> Steps[Candidates]:
-        """Return the `depth` nearest rows of one source, or of several whose scores are all estimated and rescored."""
+        """Return each query's `depth` nearest rows among `sources`, each of which is the passing rows of one segment.
+
+        Several segments may be passed only if all estimate their scores; their rows are then rescored together.
+        """
         request = self.request.for_queries(queries, depth)
         if sources[0].is_estimated:
             return self._estimate_and_rescore(sources, request)
@@ -75,7 +78,10 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         return locate_nearest(source, nearest, self.readers[source.position].may_repeat_keys, needed_count)
 
     def score(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
-        """Return the source's `request.k` nearest rows, plus one to detect a tie if the segment's keys may repeat."""
+        """Return the `request.k` nearest rows among one segment's passing rows (`source`).
+
+        If the segment may repeat primary keys, one more row is returned, to detect a tie.
+        """
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         k = min(request.k + may_repeat_keys, source.passing)
         floor = self._find_floor() if source.scorer.planner.index_planner.prunes_by_radius else None
@@ -91,7 +97,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         return nearest
 
     def _find_floor(self) -> ScoreFloor | None:
-        """Return the score that a row must exceed in any segment of a sparse search.
+        """Return the minimum score that all segments of a sparse search share: a row must exceed it to be a hit.
 
         Returns None unless the read has a single query and ranks by score alone.
         """
@@ -100,7 +106,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         return self._floor
 
     def _find_nearest(self, source: Source, request: VectorSearch, budget: LoopBudget) -> Steps[BestRows]:
-        """Return the source's nearest rows: inline if the budget covers the search, and otherwise from threads."""
+        """Search one segment's passing rows: on the event loop if the cost fits into `budget`, and else on threads."""
         planner = source.scorer.planner
         queries = request.queries
         with stage("vector_search", k=request.k) as span:
@@ -140,7 +146,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     def rescore(
         self, sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch
     ) -> Steps[Candidates]:
-        """Return the top k of all these sources by exact scores, given the estimates of each."""
+        """Return the top k rows of several segments by exact scores. `estimates[i]` belongs to `sources[i]`."""
         cost_us = READ_ROW_US * sum(estimated.best.rows.size for estimated in estimates)
         with stage("rescore", segments=len(sources)):
             candidates: Candidates = yield cost_us, partial(rescore_sources, sources, estimates, request)

@@ -15,13 +15,13 @@ from elanus.search.masks import UncachedMask
 from elanus.search.plan.drivers import LONG_STEP_US, Steps
 
 STEP_US: Final = 1.2 * LONG_STEP_US
-"""The estimated cost of one step of a long string scan, in microseconds.
+"""The estimated cost of each row range into which a long scan of strings is split, in microseconds.
 
-It is high enough to keep the step off the thread that is reserved for short steps. Estimates assume a regular
+It is high enough to keep the work off the thread that is reserved for short work. Estimates assume a regular
 expression; a substring search takes a tenth as long.
 """
 STEPS_MAX: Final = 64
-"""The most steps into which a scan is split. Each step rebuilds the masks of the filter's indexed predicates."""
+"""The most row ranges into which a scan is split. Each range rebuilds the masks of the filter's indexed predicates."""
 
 
 def count_scan_steps(uncached: UncachedMask, filter_: Filter, cost_us: float) -> int:

@@ -24,7 +24,7 @@ GROWTH: Final = 4
 def collect_top_k(searcher: SourceSearcher, candidates: list[Candidates], request: VectorSearch) -> Steps[Hits]:
     """Return each query's top `request.k` hits, with row locations in place of fields.
 
-    Segments that may hold further hits are searched again, and their entries in `candidates` are replaced.
+    Segments that may hold further hits are searched again, and the new results replace theirs in the list `candidates`.
     """
     readers = searcher.readers
     queries = request.queries

@@ -19,7 +19,7 @@ Numbers = npt.NDArray[np.float64]
 
 
 class ChainRun:
-    """The state of hits as they pass through a chain. The hits must include the fields that the chain names.
+    """The state of hits as they pass through a function chain. The hits must include the fields that the chain names.
 
     Pass `turned` if the scores are distances: the chain then sees them negated, so that larger is better.
     """

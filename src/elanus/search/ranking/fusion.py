@@ -85,7 +85,7 @@ def fuse(
 
 
 def _read_input(hits: Hits, rows: Rows, ranker: Ranker) -> npt.NDArray[np.float64]:
-    """Return the ranker's input in these hits, with infinity where there is no number."""
+    """Return the value of the ranker's input field for the hits at `rows`, with infinity where it is not a number."""
     path = ranker.input_path if isinstance(ranker, Decay) else ()
     column = read_numbers(hits.fields[ranker.input_field_id].take(rows), path)
     numbers = np.asarray(column.values, np.float64)
@@ -128,7 +128,10 @@ class _ScoreAccumulator:
 
 
 class _Rows(NamedTuple):
-    """Distinct rows, each with its query, group, tie rank and cost (lower is better). `tie_costs` order equal costs."""
+    """The distinct rows of a hybrid search, as parallel arrays. `codes` are their group numbers.
+
+    Rows sort by `costs` (lower is better), then by `tie_costs`, and then by `ranks`.
+    """
 
     queries: Rows
     codes: npt.NDArray[np.int64]

@@ -17,14 +17,17 @@ from elanus.search.merging.reduce import concatenate_hits, key_ranks, position_i
 
 
 def list_run_starts(limit: int, offset: int) -> range:
-    """Return the first positions of the one or two aligned runs of `limit` hits that the page at `offset` overlaps."""
+    """Return the start positions of the runs that the page of `limit` hits at `offset` overlaps: one or two.
+
+    A run is `limit` consecutive hits that start at a multiple of `limit`, and are reranked together.
+    """
     return range(offset - offset % limit, offset + limit, limit)
 
 
 def cut_hits(hits: Hits, start: int, stop: int, *, by_best_element: bool = False) -> Hits:
-    """Return each query's hits at the positions from `start` to below `stop`.
+    """Return each query's hits at the positions from `start` to below `stop`. A grouped search counts groups.
 
-    With `by_best_element`, a row belongs only to the range that has its best element.
+    With `by_best_element`, a hit of a struct element is kept only if it is the best element of its row.
     """
     queries = queries_of([hits], len(hits.counts))
     positions = position_in_run(queries) if hits.groups is None else group_positions(hits)
@@ -35,7 +38,10 @@ def cut_hits(hits: Hits, start: int, stop: int, *, by_best_element: bool = False
 
 
 def join_runs(runs: Sequence[Hits], limit: int, offset: int) -> Hits:
-    """Return the page of `limit` hits at `offset`, from the reranked runs that it overlaps. A run may be short."""
+    """Return the page of `limit` hits at `offset`, cut from the one or two `runs` that it overlaps.
+
+    A run is up to `limit` consecutive hits that start at a multiple of `limit`, and were reranked together.
+    """
     starts = list_run_starts(limit, offset)
     parts = [cut_hits(run, offset - start, offset + limit - start) for run, start in zip(runs, starts, strict=True)]
     parts = [part for part in parts if len(part.scores)] or parts[:1]

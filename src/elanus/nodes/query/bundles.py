@@ -33,17 +33,20 @@ from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
 MEMBERS_MAX: Final = 1024
-"""The most segments in one bundle."""
+"""The most segments in one bundle (a copy of many small segments that is read as one)."""
 MEMBER_ROWS_MAX: Final = 1023
-"""The most rows of a segment that may join a bundle. A larger segment gets indexes, which a bundle lacks."""
+"""The most rows of a segment that may be copied into a bundle of small segments.
+
+A larger segment gets indexes, which a bundle lacks.
+"""
 READ_SHARE: Final = 4
-"""The largest ratio of a bundle's segments to those that a scan needs, at which the scan still uses the bundle."""
+"""A scan uses a bundle (a merged copy of small segments) only if it needs at least 1 / READ_SHARE of those segments."""
 SHARDS_MAX: Final = 1024
-"""The most shards for which the cost of reading small segments singly is tracked."""
+"""The most shards for which the node tracks the time that a bundle (a merged copy of small segments) would save."""
 BYTES_MAX: Final = 512 * MIB
 """The largest total size of the segments in one bundle, in bytes."""
 MEMORY_SHARE: Final = 8
-"""The divisor of the process's memory limit that gives the largest size of one bundle."""
+"""A bundle (a merged copy of small segments) may take at most 1 / MEMORY_SHARE of the process's memory limit."""
 COPIED_SEGMENT_US: Final = 500.0
 """The fixed cost of copying one segment into a bundle, in microseconds."""
 COPIED_BYTE_US: Final = 0.001
@@ -51,17 +54,17 @@ COPIED_BYTE_US: Final = 0.001
 _WORKING_COPIES: Final = 3
 """The memory that building a bundle needs, as a multiple of the size of its segments."""
 _CODE_SHARE: Final = 8
-"""The least ratio of the size of dense vectors to that of their two-bit codes.
+"""The memory of a dense field's interim index (two-bit codes) is estimated as 1 / _CODE_SHARE of that of its vectors.
 
-The postings of sparse vectors take about as much as the vectors.
+The postings of a sparse field take about as much as its vectors.
 """
 _BUNDLE: Final = "bundle"
 
 
 class _Contents(NamedTuple):
-    """What a bundle holds: the fields `field_ids` of the segments `members`.
+    """What a bundle (a merged copy of small segments) holds: the fields `field_ids` of the segments `members`.
 
-    `searches` has, by field id, a search whose metric and parameters the field's interim index is built for.
+    `searches` maps a field id to a search. The field's interim index is built for that search's metric and parameters.
     """
 
     schema: CollectionSchema
@@ -138,7 +141,10 @@ class BundleCache:
             self._cache.remove(key)
 
     def _count_visits(self, vchannel: str, visit_count: int, contents: _Contents) -> None:
-        """Count the segment reads that a bundle would have saved, and build the bundle once they outweigh its cost."""
+        """Add up the time that a bundle would have saved, and start building it once that exceeds the cost of copying.
+
+        `visit_count` is the number of separate segment reads that a bundle with `contents` would have saved this time.
+        """
         size_bytes = sum(segment.entry.size_bytes + segment.entry.scalar_bytes for segment in contents.members)
         if (
             self._is_building
@@ -184,7 +190,7 @@ def _are_resident(segments: Sequence[SealedSegment]) -> bool:
 def _find_needs(
     segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter, members_min: int, has_codes: bool
 ) -> _Contents | None:
-    """Return the segments, fields and interim indexes that a bundle needs for the read; None if no bundle suits it."""
+    """Return what a bundle (a merged copy of small segments) must hold to serve the read; None if none can."""
     vector = read.vector
     schema = segments[0].schema
     if vector is not None and (vector.boosting is not None or vector.segment_chain is not None):

@@ -49,9 +49,12 @@ from elanus.segment.formats.open_files import VectorFile
 from elanus.segment.sealed import SealedSegment
 
 VERIFY_DELAY_S: Final = 0.25
-"""The delay before a newly opened graph is verified, in seconds. It lets the search that opened it read first."""
+"""The delay before the checksums of a newly opened graph index are verified, in seconds.
+
+It lets the search that opened the index read first.
+"""
 POSTPONED_S: Final = 5.0
-"""The interval at which a postponed verification checks whether the files fit into memory, in seconds."""
+"""The seconds between checks of whether the loaded files fit into memory. Checksum verification waits until they do."""
 VERIFICATIONS_MAX: Final = 2
 """The most graphs that are verified concurrently in the background."""
 FAILED_SEGMENTS_MAX: Final = 4096
@@ -92,9 +95,10 @@ class IndexFiles:
     def add(
         self, segment: SealedSegment, files: CachedSegmentFiles, index: IndexFile, in_memory: bool
     ) -> CachedFile[Any]:
-        """Register an index file.
+        """Add an index file to the segment's cached `files`, and return it. The file is opened later.
 
-        `in_memory` copies it into process memory, except the parts read from disk on demand.
+        With `in_memory`, it is copied into process memory, except for the parts that the index reads from disk on
+        demand.
         """
         kind = index.resolved_type
         is_on_disk = not is_scalar(kind) and is_disk_index(kind)
@@ -212,7 +216,7 @@ class IndexFiles:
 
 
 async def _unverified_vectors(file: CachedFile[VectorFile]) -> list[tuple[FileRef, BlockVerifier]]:
-    """Open a vector file, and return it with its verifier if some of its rows are not verified."""
+    """Open a vector file. Return [(file, its checksum verifier)] if some rows are unverified, and otherwise []."""
 
     async def open_column() -> Column:
         return file.get().column

@@ -28,7 +28,7 @@ from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
 MISSES_MIN: Final = 2
-"""The number of cache misses on an index file after which its field gets quantized vectors in memory."""
+"""The number of cache misses on an index file after which quantized vectors of its field are kept in memory."""
 IMPROVE_S: Final = 1.0
 """The shortest interval between two background passes that quantize fields and fetch files, in seconds."""
 
@@ -44,9 +44,10 @@ class InterimIndexes:
         self._improved_s = 0.0
 
     async def build(self, segment: SealedSegment, files: CachedSegmentFiles, metrics: Mapping[int, str]) -> None:
-        """Give large unindexed fields an interim index, and fields whose index is not resident quantized vectors.
+        """Build stand-ins for the vector indexes of a segment that are missing or not cached.
 
-        Until this returns, the growing rows or the segments that this one replaces serve the searches.
+        A large field without an index gets an interim index. A field whose index file is not resident gets quantized
+        vectors in memory. Until this returns, searches use the growing rows or the segments that this segment replaces.
         """
         for field_id, metric in metrics.items():
             built = segment.indexes.get(field_id)
@@ -157,14 +158,15 @@ class InterimIndexes:
 
 
 def _has_cold_form(index_file: CachedFile[Any]) -> bool:
-    """Return whether a search needs only some blocks of the file."""
+    """Return whether the index can be searched while only some blocks of its file are cached."""
     return index_file.open_lazily is not None and index_file.may_be_sparse
 
 
 def _optional_files(segment: SealedSegment, field_id: int, index_file: CachedFile[Any]) -> list[CachedFile[Any]]:
-    """Return the files whose fetching would speed up a field's searches next: its graph, and after that its vectors.
+    """Return the files to prefetch next for a vector field: its graph index or, once that is cached, its vectors.
 
-    The vectors rescore the graph's candidates. Inverted lists are not prefetched, since searches fetch those they use.
+    The vectors serve to rescore the graph's candidates. IVF lists are not prefetched, since searches fetch those they
+    use.
     """
     index = index_file.value
     if index_file.absent_bytes:

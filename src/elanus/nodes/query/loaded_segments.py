@@ -27,9 +27,9 @@ from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
 from elanus.segment.sealed import SealedSegment
 
 RAW_VECTORS_SHARE: Final = 3
-"""The least ratio of the process's memory limit to the size of the raw vectors at which recall is measured."""
+"""Recall is measured only if the raw vectors take at most 1 / RAW_VECTORS_SHARE of the process's memory limit."""
 IN_MEMORY_SHARE: Final = 2
-"""The divisor of the process's memory limit that bounds the files copied into memory. Further ones are mapped."""
+"""Files copied into memory may take 1 / IN_MEMORY_SHARE of the process's memory limit. Further files are mapped."""
 
 
 class LoadedSegments:
@@ -70,7 +70,7 @@ class LoadedSegments:
         self.update_plan_caching(segment)
 
     def adopt_files(self, segment: SealedSegment, entry: SegmentEntry) -> None:
-        """Record that the segment now uses the indexes, vectors and texts of `entry`."""
+        """Record that the segment now uses the index, vector and text files that the manifest's `entry` lists."""
         if self.segments.get(entry.segment_id) is segment:
             self.forget_plans(segment)
             self.page_cache.replace_entry(segment.entry, entry)
@@ -120,10 +120,10 @@ class LoadedSegments:
         segment.prepared = {}
 
     def update_plan_caching(self, segment: SealedSegment) -> None:
-        """Decide whether a segment may cache plans and be read on the event loop, and set its `is_resident`.
+        """Set the segment's `is_resident`, which lets it cache search plans and be read on the event loop.
 
-        It may not while a size-limited file cache must see each use of its files: while an index waits to be fetched,
-        and once the cache evicts files, which a cached plan would keep mapped.
+        It is False while a size-limited file cache must see each use of the segment's files. That is so while an index
+        waits to be fetched, and once the cache evicts files, which a cached plan would keep mapped.
         """
         is_resident = not self._is_cache_full and not segment.awaits_index
         if is_resident or not self.file_cache.is_limited:

@@ -63,7 +63,7 @@ LOADS_AT_ONCE: Final = 4
 FAILOVER_LOADS_AT_ONCE: Final = 32
 """The most segments that one load opens concurrently in a failover, which waits only for their files' footers."""
 REPORTED_FILES_MAX: Final = 16_384
-"""The most files in the disk cache that the node reports."""
+"""The most files that the node names when asked what its disk cache holds. It names the largest."""
 LOADING_COLLECTIONS_MAX: Final = 256
 """The most collections for which the time of the last segment load is remembered."""
 LOADING_PAUSE_S_MAX: Final = 5.0
@@ -173,7 +173,10 @@ class QueryNode(LocalSegments):
         return tuple(sorted(missed))
 
     def _journaled(self, entry: SegmentEntry, load: SegmentLoad) -> AbstractAsyncContextManager[None]:
-        """Return the crash journal's record of a load that opens files; one that only adds deletes needs none."""
+        """Return a context that records the load in the crash journal, so that a crash can be attributed to it.
+
+        A load that only adds deletes opens no files, and is not recorded.
+        """
         loaded = self._loaded.segments.get(entry.segment_id)
         if loaded is not None and loaded.entry.indexes == entry.indexes:
             return nullcontext()
@@ -193,7 +196,10 @@ class QueryNode(LocalSegments):
     async def _load_indexes(
         self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage
     ) -> None:
-        """Replace the segment's indexes with the entry's. The old ones serve until the new ones are warmed up."""
+        """Replace the segment's indexes with those in the manifest's `entry`, once the new ones are warmed up.
+
+        The old indexes serve until then. The future `outage` ends the wait for warmup early, in a failover.
+        """
         files_by_ref = {file.ref: file for file in files.all}
         readable = [index for index in entry.indexes if is_readable(index)]
         # Fields with an unreadable index are scanned until the coordinator has it rebuilt.

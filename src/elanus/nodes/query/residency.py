@@ -31,16 +31,15 @@ FULL_SHARE: Final = 0.9
 """The fraction of the page cache that vectors and indexes may fill. Libraries, scalar fields and the WAL need the rest.
 """
 RETURN_SHARE: Final = 0.75
-"""The fraction of the page cache below which vectors and indexes must fall for searches to return from disk to memory.
-"""
+"""The fraction of the page cache below which vectors and indexes must shrink to count as fitting into memory again."""
 CHECK_S: Final = 2.0
 """The shortest interval between two measurements of the page cache, in seconds."""
 REMEMBERED_CHECKS: Final = 300
-"""The number of recent page cache measurements of which the smallest counts."""
+"""The number of recent measurements of the page cache's size that are kept. The smallest is taken as its size."""
 MEASURED_BYTES_MIN: Final = 32 * MIB
 """The least size of vectors and indexes, in bytes, for which the page cache is measured. Less always fits."""
 PAGE_BYTES_MIN: Final = 4096
-"""The smallest size of a memory page, in bytes: the stride at which graphs are touched."""
+"""The smallest size of a memory page, in bytes: the stride at which graph indexes are read to keep them cached."""
 TOUCHED_BYTES_PER_S: Final = 2 * GIB
 """The most bytes of graphs that are touched per second to keep them cached: about a hundredth of a core's time."""
 

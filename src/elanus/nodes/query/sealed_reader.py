@@ -44,7 +44,9 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 READS_AT_ONCE: Final = 4
-"""The most segments read concurrently, across all requests, when the cache is too small. A lone request reads one more.
+"""The most segments that all requests read concurrently when the file cache cannot hold all of a request's files.
+
+A request that runs alone reads one more.
 """
 THREADED_US_MIN: Final = 150.0
 """The cost above which a busy node moves a read to a thread, in microseconds.
@@ -54,7 +56,7 @@ A cheaper read takes the event loop no longer than the hand-off would.
 WINDOW_S: Final = 0.05
 """The period over which the cost of reads is summed to tell whether the event loop is busy, in seconds."""
 BUSY_US: Final = 0.4e6 * WINDOW_S
-"""The estimated cost of the small reads in one window, in microseconds, from which the event loop counts as busy.
+"""The total estimated cost of small reads per `WINDOW_S`, in microseconds, at which the event loop counts as busy.
 
 Together with its other work, the loop is then nearly full.
 """
@@ -167,8 +169,8 @@ class SealedReader:
     ) -> StartedRead:
         """Finish a read that had to wait: all segments at once or, if the file cache is too small, a few at a time.
 
-        `started` may hold the plan that has begun. It is removed from the list, so that no caller keeps its files
-        mapped.
+        `started` is a list that may hold the read's partly run plan. This call removes the plan from the list, so that
+        no caller keeps the plan's files mapped.
         """
         try:
             with suppress(_NoSpaceError):
@@ -192,7 +194,7 @@ class SealedReader:
         stage_name: str,
         started: list[FilteredPlan[Any]] | None,
     ) -> StartedRead:
-        """Run one plan for all segments, whose misses are fetched together."""
+        """Read all segments with one plan, so that the data of all their cache misses is fetched at once."""
         execution = self._execution
         cache = self._loaded.file_cache
         viewed = list(map(self._files_of, segments)) if cache.is_limited else []
@@ -229,7 +231,7 @@ class SealedReader:
     async def _read_in_turn(
         self, segments: Sequence[SegmentReader], read: ShardRead, plan_of: _Planner, stage_name: str
     ) -> Any:
-        """Read the segments one by one, so that the files of few are pinned at once."""
+        """Read each segment with a plan of its own, so that only a few segments' files are pinned at once."""
         if read.corpus is not None:
             count_terms = partial(
                 plan_of, filter_=MATCH_ALL, visibility=corpus_visibility(plan_of.keywords["visibility"], read.corpus)

@@ -85,9 +85,9 @@ class Warmer:
         return outage
 
     async def warm(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage) -> None:
-        """Fetch the segment's files whose warmup is `sync`, and the parts needed to open its other indexes.
+        """Fetch the segment's files whose warmup policy is `sync`, and enough of its other indexes to open them.
 
-        With a disk cache, return early once `outage` completes.
+        With a disk cache, return early once a failover completes the future `outage`.
         """
         await self._run_until(outage, partial(self._fetch_sync_files, files, entry, load))
 
@@ -124,11 +124,11 @@ class Warmer:
         self._cold_files[entry.segment_id] = list(self._due(files, entry, load, Warmup.DISABLE))
 
     def cold_bytes(self) -> int:
-        """Return the estimated memory, in bytes, of the unfetched parts of the files whose warmup is disabled."""
+        """Return the estimated bytes of memory that files with warmup disabled would add if they were fetched whole."""
         return int(sum(absent_bytes for _, absent_bytes, _ in self._measure_cold_files()))
 
     def fetched_cold_bytes(self) -> dict[int, int]:
-        """Return, by segment id, the estimated memory in bytes of the fetched parts of files without warmup."""
+        """Return, by segment id, the estimated memory in bytes of the fetched parts of files with warmup disabled."""
         fetched = Counter[int]()
         for segment_id, _, present_bytes in self._measure_cold_files():
             fetched[segment_id] += int(present_bytes)
@@ -144,7 +144,10 @@ class Warmer:
         return total_bytes
 
     def _measure_cold_files(self) -> Iterator[tuple[int, float, float]]:
-        """Yield (segment id, unfetched bytes, fetched bytes) of the memory footprint of each file without warmup."""
+        """Yield (segment id, unfetched bytes, fetched bytes) for each file with warmup disabled.
+
+        The two sizes add up to the file's estimated memory, not to its size on disk.
+        """
         for segment_id in self._cold_files.keys() & self._loaded.segments.keys():
             footprints = dict(file_footprints(self._loaded.segments[segment_id].entry))
             for file in self._cold_files[segment_id]:
@@ -198,7 +201,10 @@ class Warmer:
             await self._index_files.verify(due)
 
     async def _build_interims(self, segment: SealedSegment, files: CachedSegmentFiles, load: SegmentLoad) -> None:
-        """Build the interim indexes, except where that would fetch vectors for an index without warmup."""
+        """Build the segment's interim indexes. With a size-limited cache, skip the fields whose index has no warmup.
+
+        Building theirs would fetch their vectors.
+        """
         metrics = load.metrics
         if self._loaded.file_cache.is_limited:
             metrics = {field_id: metric for field_id, metric in metrics.items() if field_id not in load.cold_fields}
@@ -207,10 +213,10 @@ class Warmer:
     def _due(
         self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
     ) -> Sequence[CachedFile[Any]]:
-        """Return the files to fetch at this warmup stage.
+        """Return the segment's files whose warmup policy is `when`.
 
-        Without a cache limit, all are fetched synchronously except text files, indexed term vectors, and default and
-        deferred indexes.
+        Without a cache limit, all files count as `sync`, with these exceptions: text files, BM25 vectors that have an
+        index, default scalar indexes, and indexes that are opened on first use.
         """
         if not self._loaded.file_cache.is_limited:
             needed = {*entry.data_files, *(index.file for index in entry.indexes)}
@@ -243,6 +249,6 @@ def _absent_bytes(files: CachedSegmentFiles) -> int:
 
 
 def _indexed_term_vectors(entry: SegmentEntry) -> list[FileRef]:
-    """Return the outputs of BM25 functions that no search reads, because they have postings."""
+    """Return the files of BM25 sparse vectors that no search reads, because their field has an inverted index."""
     indexed_ids = {index.field_id for index in entry.indexes if index.metric_type == Metric.BM25}
     return [file for field_id, file in entry.vectors.items() if field_id in indexed_ids]

@@ -14,7 +14,7 @@ from elanus.index.scalars.file import VALID, MappedFile, ScalarTrailer
 from elanus.model.columns import Mask
 
 MASK_COST: Final = 1 / 4
-"""Cost per row of building and reading a mask, in numeric comparisons."""
+"""The cost per row of building and reading a mask, as a multiple of the cost of one numeric comparison."""
 
 
 class MappedIndex:

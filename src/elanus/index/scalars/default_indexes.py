@@ -42,7 +42,7 @@ PATH_SHARE_MIN: Final = 0.05
 SAMPLE_ROWS_MAX: Final = 512
 """The most documents that are sampled to choose the JSON paths to index."""
 ROWS_MIN: Final = 4096
-"""The fewest rows of a segment with default indexes. A smaller one is scanned in about the time of a lookup."""
+"""The fewest rows at which a segment gets default indexes. A smaller one is scanned in about the time of a lookup."""
 STRING_BYTES_MAX: Final = 128
 """The largest mean size of strings that get a default index, in bytes. An index would only repeat longer content."""
 ARRAY_BYTES_MAX: Final = 1024
@@ -111,7 +111,7 @@ def build_default_index(field: FieldSchema, column: Column) -> Sequence[memoryvi
 
 
 def choose_paths(column: Column) -> list[Path]:
-    """Return the most frequent paths with short values, judging by a sample of the documents."""
+    """Return the JSON paths to index by default: the most frequent ones with short values, judging by a sample."""
     affordable_count = 1 + len(column) * BLOCK_BYTES // max(1, column.nbytes)
     sample_count = min(len(column), SAMPLE_ROWS_MAX, affordable_count)
     # Evenly spaced rows could miss a kind of document that recurs periodically.

@@ -24,10 +24,11 @@ SOLID: Final = "solid"
 
 
 class DocumentPath(msgspec.Struct, frozen=True):
-    """Where a JSON document index stores the values of one path.
+    """Where an index of whole JSON documents stores the values of one path.
 
-    `spans` has a (start, stop) range of keys for each value type's section. Its last range is in the section of rows
-    where the path exists with a value of no indexed type, such as an object.
+    The file has a section of sorted distinct values for each value type, and `spans` has the path's (start, stop) range
+    in each section. The last range is in the section that lists the rows where the path has a value of no indexed type,
+    such as an object.
     """
 
     path: Path
@@ -37,11 +38,13 @@ class DocumentPath(msgspec.Struct, frozen=True):
 class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metadata at the end of a scalar index file.
 
-    `value_type` is the data type of one value, and with `is_list` a row may have many. `path` is their JSON path, if
-    any; with `numeric_texts`, numeric strings are indexed as numbers. `gram_lengths` are the indexed n-gram lengths in
-    bytes. `level_count` is the height of an R-tree. `analyzer` is the version of the analyzer that produced the terms.
-    `is_documents` marks an index of everything below `path`; `paths` lists the paths it covers, and with `knows_all` no
-    document has any other.
+    `value_type` is the data type of one value, and with `is_list` a row may have many values. `path` is their JSON
+    path, if any; with `numeric_texts`, numeric strings are indexed as numbers. `gram_lengths` are the indexed n-gram
+    lengths in bytes. `level_count` is the height of an R-tree. `analyzer` is the version of the analyzer that produced
+    the terms.
+
+    `is_documents` marks an index of the JSON paths below `path`, and `paths` lists those that it covers. `knows_all`
+    means that no document has a path outside that list.
     """
 
     index_type: str

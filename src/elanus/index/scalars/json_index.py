@@ -50,7 +50,10 @@ from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.types import DataType
 
 PATHS_MAX: Final = 1024
-"""The maximum number of indexed paths. Documents with more use objects as maps, whose keys few documents share."""
+"""The most JSON paths that one index covers. Filters on further paths scan the column.
+
+Documents with more paths use objects as maps, whose keys few documents share.
+"""
 
 
 Spans: TypeAlias = tuple[tuple[int, int], ...]
@@ -58,7 +61,7 @@ Spans: TypeAlias = tuple[tuple[int, int], ...]
 
 
 class _Section(NamedTuple):
-    """A section for values of one type, found either directly at a path or in an array there."""
+    """A section of the index file. It has the JSON values of one type: array elements if `is_list`, else scalars."""
 
     name: str
     value_type: DataType
@@ -86,7 +89,7 @@ _EMPTY: Final[dict[DataType, Values]] = {
 
 
 class _Values(NamedTuple):
-    """Values of one section: value i belongs to row owners[i], in ascending row order."""
+    """JSON values of one type, for one section of the index file: value i belongs to row owners[i], in row order."""
 
     values: Values
     owners: Rows
@@ -123,7 +126,7 @@ class _PathValues:
 
 
 class _Members(NamedTuple):
-    """The values at a path, with the ascending rows that have one."""
+    """The JSON `values` at one `path`, and the ascending `rows` to which they belong."""
 
     path: Path
     rows: Rows
@@ -155,7 +158,7 @@ def _flatten_documents(column: Column, prefix: Path) -> tuple[dict[Path, _PathVa
 
 
 def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
-    """Yield the members of the objects at a path, grouped by key."""
+    """Descend one level: for each key of the JSON objects among `at.values`, yield its path, rows and values."""
     objects: list[dict[str, Any]] = list(compress(at.values, is_object.tobytes()))
     if not objects:
         return
@@ -221,7 +224,7 @@ def _write_documents(
 
 
 class _Keyed(NamedTuple):
-    """The sorted distinct values at a path, the row count of each, and those rows."""
+    """The postings of one JSON path: its sorted distinct values (`keys`), their row `counts`, and their `rows`."""
 
     keys: Values
     counts: Rows
@@ -274,7 +277,7 @@ class DocumentIndex(MappedIndex):
         return None
 
     def _spans_at(self, operand: Operand) -> Spans | None:
-        """Return the spans of the operand's path, or None if the index does not cover it."""
+        """Return the (start, stop) range of the operand's JSON path in each file section; None if it is not indexed."""
         if operand.kind is not OperandKind.JSON or operand.path[: len(self._prefix)] != self._prefix:
             return None
         beneath = operand.path[len(self._prefix) :]
@@ -289,9 +292,9 @@ class DocumentIndex(MappedIndex):
         return self._pages[key]
 
     def _lookups(self, operand: Operand, leaf: KeyPredicate) -> KeyLookups | None:
-        """Return the evaluator for the operand's path and the type of the predicate's constants, or None.
+        """Return an evaluator over the values at the operand's JSON path that have the type of the constants in `leaf`.
 
-        There is none for numbers if numeric strings must count as numbers.
+        Returns None if the index cannot answer, as for a numeric comparison in which numeric strings count as numbers.
         """
         spans = self._spans_at(operand)
         is_list = isinstance(leaf, Contains)

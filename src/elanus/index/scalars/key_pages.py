@@ -27,7 +27,7 @@ from elanus.model.columns import Mask, Values
 PAGE_KEYS: Final = 512
 """The number of keys in a page, which is the unit in which keys are read from a partly cached file."""
 WHOLE_PAGES_MAX: Final = 4
-"""The most pages of keys that are read whole, so that later lookups need not select pages."""
+"""The most pages of keys that an index reads all at once, which saves later lookups from selecting pages."""
 
 KeyPredicate: TypeAlias = Compare | Between | InSet | Like | Contains
 
@@ -45,10 +45,10 @@ def build_fences(name: str, keys: Values) -> dict[str, npt.NDArray[Any]]:
 
 
 class KeyPages:
-    """Reads the range `span` of the sorted keys in section `name`, and their posting lists, page by page.
+    """Reads an index's sorted distinct values (keys), and their posting lists, page by page.
 
-    The posting lists are in the sections named `prefix` + "starts" and `prefix` + "rows". `is_partition` means that
-    every row has exactly one key.
+    The keys are the range `span` of the file section `name`. The posting lists are in the sections named `prefix` +
+    "starts" and `prefix` + "rows". `is_partition` means that every row has exactly one key.
     """
 
     def __init__(self, file: MappedFile, name: str, prefix: str, span: range, *, is_partition: bool = False) -> None:
@@ -132,7 +132,10 @@ class KeyPages:
         return keys, _UnverifiedPostings(file, self._rows_name, starts)
 
     def _bound_bytes(self, run: range) -> list[int]:
-        """Return the start and stop byte offsets of the pages with the strings `run`; [] if the keys have no pages."""
+        """Return the [start, stop] byte offsets of the pages that hold the string keys at the positions `run`.
+
+        Returns [] if the keys are not divided into pages.
+        """
         if not self._has_fences:
             return []
         pages = self._file.read(f"{self._name}_pages")
@@ -162,7 +165,7 @@ def _select_pages(fences: Values, leaf: KeyPredicate) -> Mask:
 class _UnverifiedPostings(Postings):
     """The posting lists of some ranges of keys, whose checksums are verified as they are read.
 
-    `runs` has, for each range, the offsets at which its lists start and the last one ends.
+    `runs` has an array for each range of keys: the start offset of each posting list, and then the end of the last.
     """
 
     def __init__(self, file: MappedFile, name: str, runs: list[npt.NDArray[Any]]) -> None:

@@ -58,7 +58,7 @@ class KeyType(NamedTuple):
         return not leaf.lists and all(map(self._fits_all, leaf.sets))
 
     def _fits(self, value: Any) -> bool:
-        """Return whether a constant has the keys' type and compares with them as with the stored values."""
+        """Return whether comparing the constant with the index's keys gives the same result as with the raw values."""
         kind = self.value_type
         if isinstance(value, list) or value != value:
             return False
@@ -82,10 +82,10 @@ class KeyType(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class KeyLookups:
-    """Evaluates predicates on `keys`, the sorted distinct values of `value_type`.
+    """Evaluates predicates on an index's `keys`, the sorted distinct values of `value_type`.
 
-    With `of_json`, rows may also have values of other types. `known` returns the rows on which a predicate is not
-    UNKNOWN.
+    With `of_json`, rows may also have values of other types. `known` returns the rows on which a predicate is TRUE or
+    FALSE, rather than UNKNOWN as on NULL.
     """
 
     index_type: str
@@ -126,7 +126,7 @@ class KeyLookups:
         return Lookup(self.index_type, cost, count, mask, self.known, rows=partial(postings.sorted_rows, ordinals))
 
     def _of_many(self, probes: NumberSet | StringSet) -> Lookup:
-        """Look up a large IN list, deferring the key search until the mask is needed."""
+        """Look up a large IN list. Its members are searched among the index's keys only when the result is needed."""
         members_max = min(len(probes.values), len(self.keys))
         posting_count = self.postings.count(range(len(self.keys)))
         rows = min(self.row_count, members_max * -(-posting_count // max(1, len(self.keys))))
@@ -137,12 +137,15 @@ class KeyLookups:
         )
 
     def _listed(self, find: Callable[[], KeyOrdinals]) -> Callable[[], Rows] | None:
-        """Return a function that lists the rows of the keys that `find` returns, or None for bitmaps."""
+        """Return a function that lists the rows with the keys whose positions `find` returns.
+
+        Returns None if the index stores bitmaps instead of posting lists.
+        """
         postings = self.postings
         return (lambda: postings.sorted_rows(find())) if isinstance(postings, Postings) else None
 
     def _ordinals(self, leaf: Between | InSet) -> KeyOrdinals:
-        """Return the keys for which the predicate is TRUE."""
+        """Return the positions of the sorted keys for which the predicate is TRUE."""
         if isinstance(leaf, InSet):
             return members(self.keys, leaf.values)
         lower = in_relation(self.keys, ">=" if leaf.lower_inclusive else ">", leaf.lower)

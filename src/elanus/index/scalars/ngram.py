@@ -98,7 +98,10 @@ def _grams_of(
     block: tuple[int, int],
     span: tuple[int, int] = (0, NUMBERS_END),
 ) -> Groups:
-    """Return the grams of the strings in the range `block` whose values lie in `span`."""
+    """Return the n-grams of the strings numbered block[0] to below block[1], with their posting lists.
+
+    Only the n-grams whose integer value lies in [span[0], span[1]) are included.
+    """
     first, last = block
     counts = np.maximum(np.diff(offsets[first : last + 1]) - length + 1, 0)
     texts = repeat_in_chunks(np.arange(first, last), counts)
@@ -186,6 +189,6 @@ class GramLists:
         return stop - start
 
     def texts(self) -> Rows:
-        """Return the intersection of the shortest lists, in ascending order."""
+        """Return the ascending numbers of the strings that are in all of the pattern's shortest posting lists."""
         lists = [self._texts[start:stop].astype(np.int64) for start, stop in self._spans]
         return reduce(lambda left, right: np.intersect1d(left, right, assume_unique=True), lists)

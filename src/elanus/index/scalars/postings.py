@@ -50,14 +50,17 @@ class KeyPostings(Protocol):
 
 
 class Groups(NamedTuple):
-    """Rows grouped by sorted distinct `labels`: labels[i] has the sorted distinct rows[starts[i]:starts[i + 1]]."""
+    """Posting lists by integer label. `labels` are sorted and distinct.
+
+    The rows with labels[i] are rows[starts[i]:starts[i + 1]], also sorted and distinct.
+    """
 
     labels: npt.NDArray[Any]
     starts: Rows
     rows: Rows
 
     def narrowed(self) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
-        """Return the starts and rows as uint32 where they fit."""
+        """Return `starts` and `rows` as uint32. `starts` is int64 instead if uint32 cannot hold it."""
         fits_uint32 = len(self.rows) <= np.iinfo(np.uint32).max
         return self.starts.astype(np.uint32 if fits_uint32 else np.int64), self.rows.astype(np.uint32)
 
@@ -72,7 +75,10 @@ def concatenate_groups(parts: Sequence[Groups]) -> Groups:
 
 
 def group_rows_by_label(labels: npt.NDArray[Any], owners: Rows) -> Groups:
-    """Group rows by non-negative integer labels. `owners` must be ascending within each label."""
+    """Build posting lists from pairs: row `owners[i]` has the non-negative integer `labels[i]`.
+
+    The rows of each label must be in ascending order.
+    """
     order = stable_order(labels)
     labels = labels[order]
     rows = owners[order]

@@ -28,7 +28,7 @@ Boxes = npt.NDArray[np.float64]
 NODE_BOXES: Final = 16
 """The number of child boxes that one R-tree node covers."""
 COARSE_NODES: Final = 256
-"""The fewest nodes of the R-tree level from which the number of intersecting boxes is estimated."""
+"""The fewest nodes that an R-tree level needs for estimating from it how many boxes intersect a query box."""
 _CANDIDATE_COST: Final = 40.0
 """Cost of reading and testing one geometry, in numeric comparisons."""
 

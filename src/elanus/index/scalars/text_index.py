@@ -34,7 +34,7 @@ WORDS: Final = "WORDS"
 """The type name of the text match index."""
 TERMS: Final = "terms"
 FIRST_ID: Final = 1 << 62
-"""The lowest id of a text match index's implicit definition, far above all allocated ids."""
+"""The lowest id of the text match indexes, which the schema defines implicitly. It is above all allocated ids."""
 FUZZY_EFFORT: Final = 10
 """The cost of comparing one indexed term with one word of a fuzzy match, as a multiple of setting one row of a mask."""
 FUZZY_ROW_EFFORT_MAX: Final = 100
@@ -43,7 +43,7 @@ FUZZY_ROW_EFFORT_MAX: Final = 100
 The cap keeps the lookup cheaper than a scan of all rows, which compares the same terms after analyzing the texts.
 """
 SPAN_CACHE_MAX: Final = 1 << 12
-"""The most terms whose locations each index caches. Filters tend to repeat their terms."""
+"""The most terms for which each index caches where their postings are. Filters tend to repeat their terms."""
 
 
 def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
@@ -115,7 +115,7 @@ class TextMatchIndex(MappedIndex):
         return Lookup(self.index_type, cost, rows, lambda: test.passing(occurrences, spans), self.known)
 
     def _spans_of(self, terms: Sequence[str]) -> list[slice]:
-        """Return the cached range of each term's occurrences. Thread-safe: at worst a term is looked up twice."""
+        """Return each term's slice of the posting arrays, and cache it. Thread-safe: at worst it is looked up twice."""
         cached = self._spans
         uncached = [term for term in terms if term not in cached]
         if uncached:

@@ -446,7 +446,10 @@ def open_as_missing(data: memoryview) -> VectorIndex | None:
 
 
 def reads_whole_column(index: VectorIndex | ScalarIndex | ColdForm) -> bool:
-    """Return whether the index's fastest search reads vectors at random, so that all must be checksummed first."""
+    """Return whether the whole vector column must be checksummed before the index's fastest search can run.
+
+    Such a search may read any vector, and does not check the ones that it reads.
+    """
     return isinstance(index, ColdGraph) or as_planning(index).reads_whole_column
 
 

@@ -134,7 +134,7 @@ def _rows_of_candidate_blocks(segment: SealedSegment, filter_: Filter) -> Rows |
 class UncachedMask(NamedTuple):
     """The pending evaluation of a filter on one segment, because its result is not cached. It may run on any thread.
 
-    `source` gives the filter the rows of `reader` from row `start` on.
+    `source` is the filter's input: the columns of the segment `reader`, from the row `start` on.
     """
 
     reader: SealedSegment | GrowingReader

@@ -56,7 +56,10 @@ class Shares:
 
     @property
     def are_in_use(self) -> bool:
-        """Whether each segment's k has been chosen, so that all candidates must stay until the last is searched."""
+        """Whether segments are being searched for their shares of k.
+
+        Candidates must then not be merged early: only all of them together show which segments to search again.
+        """
         return bool(self._depths)
 
     def add(self, source: Source) -> None:

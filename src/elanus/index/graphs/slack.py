@@ -164,9 +164,9 @@ def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths
 def _lowest_factor(
     graph: KernelGraph, sample: Sample, rank: int, ef_max: int, fixed_ef: int | None, goal: SlackGoal
 ) -> float | None:
-    """Return the slack (distance margin) with which searches for the `rank` nearest rows reach the recall `goal`.
+    """Return the factor on the minimum slack with which searches for the `rank` nearest rows reach the recall `goal`.
 
-    The result is a multiple of `least_slack`, or None if no slack is enough.
+    The slack is the margin beyond the k-th best distance within which a search goes on. None means that no factor does.
     """
 
     @cache

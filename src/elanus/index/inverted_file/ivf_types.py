@@ -204,7 +204,7 @@ class IvfRabitq(IvfType):
     def search_parameters_of(self, nprobe: int, chosen: Any, params: SearchParams) -> Any:
         """Return faiss's search parameters, including `rbq_bits_query`: the bits per dimension of the quantized query.
 
-        A value of 0 uses as many bits as the lookup tables hold. Milvus's user guide calls the parameter
+        A value of 0 selects the highest precision that faiss's scan offers. Milvus's user guide calls the parameter
         `rbq_query_bits`. `chosen` is a faiss selector of the passing rows, or None for all.
         """
         requested = params.get("rbq_bits_query", params.get("rbq_query_bits", 0))

@@ -69,10 +69,10 @@ ANALYZER: Final = "analyzer"
 class TermEntry(NamedTuple):
     """One entry of the term dictionary, which says where a term's postings and positions are stored.
 
-    `frequency` is the term's document frequency. `dense` is the number of its dense list (one byte per row), or -1. The
-    term's `packed_count` bit-packed postings start at `first_bit` of the file's `words`, and its `position_count`
-    positions at `position_bit`. The `*_bits` fields are the bits per row gap, per frequency and per position. The
-    term's text is `terms_bytes[term_start:term_stop]`.
+    `frequency` is the term's document frequency. A common term has an array with its frequency in every row, and
+    `dense` is the index of that array, or -1. The term's `packed_count` bit-packed postings start at `first_bit` of the
+    file's `words`, and its `position_count` positions at `position_bit`. The `*_bits` fields are the bits per row gap,
+    per frequency and per position. The term's text is `terms_bytes[term_start:term_stop]`.
     """
 
     dimension: int

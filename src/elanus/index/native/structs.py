@@ -71,9 +71,9 @@ class Graph(Struct):
     norm_max: float
     """An upper bound on the norms of the encoded vectors, which is the default for `Request.norm_max`."""
     terms: int
-    """During a build, the address of float32 (n,): the summand of each row's distances that depends on it alone.
+    """During a build, the address of float32 (n,): a precomputed part of each row's distances, such as |x|² for L2.
 
-    The address is 0 if the distances have no such summand.
+    The address is 0 if the distances have no such part.
     """
     vamana_degree: int
     """During the build of a Vamana graph, the most links that a row keeps after pruning; otherwise 0.
@@ -86,7 +86,10 @@ class Graph(Struct):
     exact_encoding: int
     exact_bytes: int
     zeros: int
-    """If the `exact` vectors have yet to be normalized for COSINE, the address of a float32 zero vector. Else 0."""
+    """The address of a float32 zero vector if COSINE has to normalize the `exact` vectors, and otherwise 0.
+
+    The kernel computes a vector's norm as its L2 distance from this zero vector.
+"""
 
 
 class Request(Struct):

@@ -42,7 +42,7 @@ A larger segment gets indexes, which a bundle lacks.
 READ_SHARE: Final = 4
 """A scan uses a bundle (a merged copy of small segments) only if it needs at least 1 / READ_SHARE of those segments."""
 SHARDS_MAX: Final = 1024
-"""The most shards for which the node tracks the time that a bundle (a merged copy of small segments) would save."""
+"""The most shards for which the node counts how much read time it would save by merging their small segments."""
 BYTES_MAX: Final = 512 * MIB
 """The largest total size of the segments in one bundle, in bytes."""
 MEMORY_SHARE: Final = 8

@@ -139,7 +139,7 @@ def _keep_in_memory(parts: Sequence[Bytes], do_fit: bool) -> None:
     """Keep memory-mapped `parts` in the page cache by touching each page, if they fit (`do_fit`).
 
     If they do not fit, turn read-ahead off, so that a page fault reads one page. It stays on for parts that fit,
-    because Linux ignores the uses of pages without read-ahead, and would evict them.
+    because with read-ahead off, Linux does not mark accessed pages as recently used, and evicts them.
     """
     for part in parts:
         SYSTEM.set_mapped_read_ahead(part.ctypes.data, part.nbytes, is_enabled=do_fit)

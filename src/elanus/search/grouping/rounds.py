@@ -75,9 +75,10 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
     units: Sequence[Unit]
     unit_of: Rows
     has_fixed_probes: bool
-    """Whether the user has set `nprobe`, which finds the rows of the first round but misses rows that are farther away.
+    """Whether the user has set `nprobe`.
 
-    A search with a group filter probes more IVF lists.
+    The lists that it probes may hold the nearest rows, but not those of the farther groups. If the first candidates are
+    too few, the search is then repeated with a filter on the groups, since a filtered search probes more lists.
     """
     may_exclude: bool
     has_codes: bool = False

@@ -79,7 +79,7 @@ serve: $(READY) ## Run a server on 127.0.0.1:19530 with its data in ./elanus-dat
 
 lint: $(READY_DEV)
 	@$(PY) -m ruff format --check .
-	@$(PY) -m ruff check .
+	@$(PY) -m ruff check --no-cache .
 
 types: $(READY_DEV)
 	@$(PY) -m mypy

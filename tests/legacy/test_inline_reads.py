@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import Any
 
 import numpy as np
+from elanus.search.grouping.segment_search import GroupedSearch
 from msgspec.structs import replace
 
 from elanus.base.runtime.offload import LoopBudget
@@ -17,7 +18,6 @@ from elanus.model.requests import Consistency, QueryRequest, SearchRequest
 from elanus.model.types import ConsistencyLevel, DataType, Metric
 from elanus.nodes.proxy.reads.search_plan import search_plan
 from elanus.quotas.rates import Quota
-from elanus.search.grouping.segment_search import GroupedSearch
 from elanus.segment.reader import Visibility
 from elanus.testing.client import STRONG, Client, row
 from elanus.testing.harness.standalone import Options, World, play

@@ -30,7 +30,7 @@ T = TypeVar("T")
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing a checksum is cheaper than switching threads."""
 READ_BYTES: Final = 8 * MIB
-LOCAL_READ_BYTES: Final = MIB
+LOCAL_READ_BYTES: Final = 3 * MIB
 """Below malloc's threshold for `mmap`, so that each chunk reuses the pages of the one before."""
 LOCAL_CALL_BYTES: Final = 64 * MIB
 """What one call on a thread reads of a local file. Each call waits for a turn of the event loop, which may be busy."""

@@ -22,6 +22,7 @@ from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import gather_all
 from elanus.index.contract import ColdForm, VectorIndex
 from elanus.index.errors import IndexPluginError
 from elanus.index.graphs.cold_graph import ColdGraph
@@ -201,14 +202,16 @@ class IndexFiles:
             pending = [] if graph.vector_file is None else await _unverified_vectors(graph.vector_file)
             if graph.blocks is not None and not graph.blocks.is_verified(0, file.size_bytes):
                 pending.append((file.ref, graph.blocks))
-            for ref, blocks in pending:
-                # Reading the file keeps its pages out of the process's memory.
-                await verify_file(self._runtime, self._objects, ref)
-                blocks.mark_verified()
+            await gather_all([self._verify_whole(ref, blocks) for ref, blocks in pending])
             if pending:
                 if isinstance(cold := graph.index, ColdForm):
                     await self._runtime.compute.run_io(lambda: cold.graph)
                 self._forget_plans(graph)
+
+    async def _verify_whole(self, ref: FileRef, blocks: BlockVerifier) -> None:
+        """Verify a file by reading it, which keeps its pages out of the process's memory."""
+        await verify_file(self._runtime, self._objects, ref)
+        blocks.mark_verified()
 
     def _forget_plans(self, graph: _UnverifiedGraph) -> None:
         if (segment := self._loaded.segments.get(graph.segment_id)) is not None:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
@@ -114,10 +115,11 @@ class MilvusServer:
     def _search_params(self) -> dict[str, Any]:
         return {"metric_type": "COSINE", "params": {"ef": self.width} if self.width else {}}
 
-    def search(self, query: Floats) -> list[int]:
-        """Return the nearest keys among all acknowledged rows."""
-        options = {"search_params": self._search_params(), "consistency_level": "Strong"}
-        return list(self._client.search(NAME, [query], anns_field="vector", limit=K, **options)[0].ids)
+    def search(self, queries: Floats) -> list[list[int]]:
+        """Return each query's nearest keys among all acknowledged rows. Only the first call must wait for those."""
+        search = partial(self._client.search, NAME, anns_field="vector", limit=K, search_params=self._search_params())
+        levels = chain(["Strong"], repeat("Bounded"))
+        return [list(search(data=[query], consistency_level=next(levels))[0].ids) for query in queries]
 
     def prepare_searches(self, queries: Floats) -> Callable[[int], Searches]:
         """Return a picklable function that connects callers."""
@@ -181,10 +183,10 @@ class PostgresServer:
         with connection.transaction():
             connection.cursor().executemany(statement, zip(keys[order].tolist(), vectors[order], strict=True))
 
-    def search(self, query: Floats) -> list[int]:
+    def search(self, queries: Floats) -> list[list[int]]:
         connection = self._connect()
         connection.execute(f"SET hnsw.ef_search = {self.width}")
-        return [key for (key,) in connection.execute(_NEAREST.format("%b"), (query,))]
+        return [[key for (key,) in connection.execute(_NEAREST.format("%b"), (query,))] for query in queries]
 
     def prepare_searches(self, queries: Floats) -> Callable[[int], Searches]:
         vectors = [struct.pack(">HH", len(query), 0) + query.astype(">f4").tobytes() for query in queries]

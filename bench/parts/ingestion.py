@@ -7,7 +7,7 @@ burst    Another program uses a core, and searches arrive at a third of the capa
 start    A server starts, and gets one search or 8 callers. The time ends when its searches are cheap.
 build    Searches arrive at a tenth of the capacity while another collection is indexed.
 
-Milvus and pgvector take part in the first. They search as narrowly as a recall of 0.95 at rest allows.
+Milvus and pgvector take part in the first. They search as widely as they can without exceeding Elanus's recall at rest.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -46,9 +47,7 @@ WRITERS: Final = 8
 """Writes in flight, so that slow answers do not lower their rate."""
 WINDOW_S: Final = 20.0
 WARM_UP_S, REST_S = 10.0, 10.0
-CHECKED_QUERIES: Final = 100
-RECALL_MIN: Final = 0.95
-WIDTHS: Final = (16, 24, 32, 48, 64, 96, 128, 256, 512)
+WIDTHS: Final = (16, 24, 32, 48, 64, 96, 128, 192, 256, 384, 512)
 BURST_ROWS, BURST_S_MAX = 80_000, 100.0
 START_CALLERS, START_S, START_SAMPLE_S = 8, 15.0, 0.25
 BUILT_ROWS: Final = 50_000
@@ -57,6 +56,7 @@ ELANUS, PREVIOUS = "Elanus", "Previous release"
 
 FILL: Final = "Loading and indexing, s"
 REST: Final = "Searches a second at rest"
+REST_RECALL: Final = "… their recall@10"
 MEAN: Final = "Searches a second under writes"
 MEAN_SHARE: Final = "… over those at rest"
 WORST_SHARE: Final = f"… in the worst {WINDOW_S:.0f} s"
@@ -69,7 +69,7 @@ Figures = dict[str, float]
 
 
 def measure_recall(server: MilvusServer | PostgresServer, rows: Rows) -> float:
-    return rows.measure_recall([server.search(query) for query in rows.queries[:CHECKED_QUERIES]])
+    return rows.measure_recall(server.search(rows.queries))
 
 
 @contextmanager
@@ -103,6 +103,9 @@ def measure_writes(server: MilvusServer | PostgresServer, rows: Rows, options: a
         callers.set_rate(math.inf)
         time.sleep(WARM_UP_S)
         rest_rate = callers.measure_rate(REST_S)
+        callers.set_rate(0)
+        rest_recall = measure_recall(server, rows)
+        callers.set_rate(math.inf)
         with writing(server, rows, options.writes) as writes:
             first, cpu_s, start_s = callers.answered, server.process.cpu_s(), time.monotonic()
             rates = [callers.measure_rate(WINDOW_S) for _ in range(max(1, round(options.seconds / WINDOW_S)))]
@@ -114,6 +117,7 @@ def measure_writes(server: MilvusServer | PostgresServer, rows: Rows, options: a
     mean_rate = sum(rates) / len(rates)
     return {
         REST: rest_rate,
+        REST_RECALL: rest_recall,
         MEAN: mean_rate,
         MEAN_SHARE: mean_rate / rest_rate,
         WORST_SHARE: min(rates) / rest_rate,
@@ -152,7 +156,7 @@ def measure_start(server: MilvusServer, rows: Rows, *, is_busy: bool) -> float:
     server.load()
     if not is_busy:
         start_s = time.monotonic()
-        server.search(rows.queries[0])
+        server.search(rows.queries[:1])
         samples = []
         while time.monotonic() - start_s < START_S / 2:
             cpu_s = server.process.cpu_s()
@@ -226,15 +230,21 @@ def measure_elanus(source: Path, options: argparse.Namespace) -> Figures:
     return figures
 
 
-def measure_peer(name: str, options: argparse.Namespace) -> Figures:
+def choose_width(server: MilvusServer | PostgresServer, rows: Rows, recall_max: float) -> int:
+    """Return the largest width whose recall is at most `recall_max`, or else the smallest."""
+    for narrower, server.width in pairwise(WIDTHS):
+        if measure_recall(server, rows) > recall_max:
+            return narrower
+    return WIDTHS[-1]
+
+
+def measure_peer(name: str, recall_max: float, options: argparse.Namespace) -> Figures:
     rows = make_rows(options)
     with serve_peer(name) as server:
         start_s = time.monotonic()
         server.fill(rows, options.rows)
         figures = {FILL: time.monotonic() - start_s}
-        for server.width in WIDTHS:
-            if measure_recall(server, rows) >= RECALL_MIN:
-                break
+        server.width = choose_width(server, rows, recall_max)
         return figures | measure_writes(server, rows, options)
 
 
@@ -286,7 +296,7 @@ def main() -> int:
         results[PREVIOUS] = measure_elanus(unpack_source(PREVIOUS_COMMIT), options)
     for system in (MILVUS, POSTGRES):
         if system.name in options.peers and "writes" in options.only:
-            figures = measure_peer(system.name, options)
+            figures = measure_peer(system.name, results[ELANUS][REST_RECALL], options)
             results[f"{NAMES[system.name]} {system.version()}"] = figures
     title = f"{options.rows:,} rows, and {options.writes:g} a second for {options.seconds:g} s"
     lines = [(name, *(format_figure(figures.get(name)) for figures in results.values())) for name in results[ELANUS]]

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from elanus.client.sync_client import ElanusClient
     from elanus.exchange import read, splits, write
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 __all__ = [
     "AsyncElanusClient",
     "ElanusClient",

@@ -202,8 +202,8 @@ class IndexFiles:
             pending = [] if graph.vector_file is None else await _unverified_vectors(graph.vector_file)
             if graph.blocks is not None and not graph.blocks.is_verified(0, file.size_bytes):
                 pending.append((file.ref, graph.blocks))
-            await gather_all([self._verify_whole(ref, blocks) for ref, blocks in pending])
             if pending:
+                await gather_all([self._verify_whole(ref, blocks) for ref, blocks in pending])
                 if isinstance(cold := graph.index, ColdForm):
                     await self._runtime.compute.run_io(lambda: cold.graph)
                 self._forget_plans(graph)

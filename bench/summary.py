@@ -20,7 +20,7 @@ class Columns(NamedTuple):
 
 
 class Headline(NamedTuple):
-    """A figure of the page, of which less is better. `position` chooses among a cell's numbers."""
+    """A figure of the page. In a chart, less must be better. `position` chooses among a cell's numbers."""
 
     title: str
     columns: Columns
@@ -51,9 +51,19 @@ RAG_HEADLINES: Final = (
     Headline("Top 10 at rest, within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
     Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
-README_GROUPS: Final = {"A million vectors": MILLION_HEADLINES, "100,000 document chunks": RAG_HEADLINES}
-"""Their tables have the same three servers."""
-SATURATION_TITLE: Final = "Searches a second at saturation: 32 callers, top 100 of 20,000 chunks"
+_INGESTION: Final = _DOCUMENTS._replace(section="Ingestion")
+_SATURATION: Final = _DOCUMENTS._replace(section="Saturation")
+README_GROUPS: Final = {
+    "A million vectors": MILLION_HEADLINES,
+    "300,000 vectors, while 640 rows are written a second": (
+        Headline("Searches a second: 16 callers, top 10", _INGESTION, "Searches a second under writes"),
+    ),
+    "100,000 document chunks": RAG_HEADLINES,
+    "20,000 document chunks": (
+        Headline("Searches a second: 32 callers, top 100", _SATURATION, "The capacity, searches/s"),
+    ),
+}
+"""Their tables name the same three servers alike."""
 CHARTS: Final = {
     "million-peers": MILLION_HEADLINES,
     "rag": RAG_HEADLINES,
@@ -140,9 +150,7 @@ def format_readme_table(sections: Mapping[str, str]) -> str:
         for headline in headlines:
             section = sections[headline.columns.section]
             figures = read_row(section, headline.row) | read_figures(headline, section)  # A cell may have only words.
-            cells.append((headline.title, *(figures[server] for server in servers)))
-    rates = read_row(sections["Saturation"], "The capacity, searches/s")
-    cells.append((SATURATION_TITLE, *(rates.get(server, "not measured") for server in servers)))
+            cells.append((headline.title, *(figures.get(server, "not measured") for server in servers)))
     return format_table(("Median latency in ms, unless the row says otherwise", *servers), cells)
 
 

@@ -27,6 +27,11 @@ class Entry:
     bare_params: Callable[[dict[str, Any]], Any] = lambda effort: None
 
     @property
+    def title(self) -> str:
+        """The name in tables."""
+        return "HNSW, binary vectors" if self.name == "BIN_HNSW" else self.name
+
+    @property
     def index_type(self) -> str:
         """The index type. HNSW has two entries, for float and binary vectors."""
         return "HNSW" if self.name == "BIN_HNSW" else self.name

@@ -29,6 +29,7 @@ from elanus.index.native.graph import KERNEL
 from elanus.index.scan.faiss_kernels import initialize_thread
 
 RANGE_LIMITS: Final = (20, 16_384)
+CHARTED: Final = ("HNSW", "IVF_SQ8", "IVF_RABITQ", "SCANN", "DISKANN")
 
 
 class Point(NamedTuple):
@@ -91,7 +92,7 @@ def report(results: Sequence[Figures], row_count: int) -> None:
         if faiss_points:
             cells = list(map("{} ({})".format, cells, format_cells(faiss_points[position], faiss_build_s)))
         params = ", ".join(f"`{name}` {value:g}" for name, value in entry.efforts[position].items())
-        print_row(entry.name, params, *cells, f"{built.size_bytes / row_count:,.0f}")
+        print_row(entry.title, params, *cells, f"{built.size_bytes / row_count:,.0f}")
 
 
 def format_cells(point: Point, build_s: float) -> list[str]:
@@ -110,14 +111,14 @@ def report_defaults(workload: Workload) -> None:
 
 
 def draw(results: Sequence[Figures], path: Path, heading: str) -> None:
-    """Plot recall against queries per second."""
+    """Plot recall against queries per second, for the types in `CHARTED`."""
     from matplotlib.figure import Figure
 
     figure = Figure(figsize=(8, 5.5), layout="tight")
     panel = figure.subplots()
-    for position, figures in enumerate(results):
-        colour, marker = f"C{position % 10}", "o" if position < 10 else "s"
-        panel.plot(*zip(*figures.points, strict=True), label=figures.entry.name, color=colour, marker=marker)
+    for position, figures in enumerate(figures for figures in results if figures.entry.name in CHARTED):
+        colour = f"C{position}"
+        panel.plot(*zip(*figures.points, strict=True), label=figures.entry.name, color=colour, marker="o")
         panel.plot(*zip(*figures.faiss_points, strict=True), color=colour, linestyle=":", alpha=0.6)
     panel.set_yscale("log")
     panel.set_xlabel(f"recall@{K}")

@@ -47,11 +47,12 @@ class NodeLayout(NamedTuple):
 
 
 class Records(NamedTuple):
-    """The node records that a step of the beam search may use: those just read from disk, and the cached ones.
+    """The DISKANN node records (vector and neighbours) that one step of a search can use.
 
-    `floats` and `integers` are two views of the 4-byte words just read. `starts` (q, beam) has the offset in them of
-    the record of each node that the step visits. Nodes with a number below `cached_count` are never read: their records
-    are in `cached_floats` and `cached_integers`, laid out by `placing`.
+    - `floats`, `integers`: the records just read from disk, as two views of the same 4-byte words.
+    - `starts` (q, beam): the offset in those words of each node that the step visits.
+    - `cached_floats`, `cached_integers`: the records of the first `cached_count` nodes, which stay in memory.
+    - `placing`: the layout of the cached records.
     """
 
     floats: Floats32
@@ -104,7 +105,10 @@ def start_beam_search(query_count: int, row_count: int, capacity: int, beam: int
 
 
 def step_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamState) -> int:
-    """NumPy fallback of `step`: process all nodes read, then continue while the frontiers are cached in memory."""
+    """Advance all DISKANN searches until each is done or needs a disk read. The NumPy fallback of `step`.
+
+    Returns the total number of nodes to read next.
+    """
     ready = np.flatnonzero(walk.frontier_counts)
     while len(ready):
         _advance_numpy(codes, batch, records, walk, ready)
@@ -137,7 +141,10 @@ def _advance_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: Be
 def _score_numpy(
     batch: BeamQueries, records: Records, walk: BeamState, queries: Ints64, positions: Ints64
 ) -> tuple[Ints64, Ints64]:
-    """Score the nodes just read exactly, and return their links as two parallel arrays: query number and neighbour."""
+    """Compute the exact scores of the nodes that were just read, store them in `walk`, and return their neighbours.
+
+    The result is two parallel arrays: the number of the query, and the neighbouring node.
+    """
     dimension = batch.queries.shape[1]
     placing = records.placing
     nodes = walk.frontier[queries, positions].astype(np.int64)
@@ -249,7 +256,7 @@ def _choose_next(walk: BeamState, query: int) -> int:
 
 @part
 def _is_cached(walk: BeamState, query: int, retained_count: int) -> bool:
-    """Return whether all nodes that the query reads next are cached, as the first `retained_count` nodes are."""
+    """Return whether all nodes that the query visits next are in memory. The first `retained_count` nodes are."""
     is_cached = True
     for position in range(walk.frontier_counts[query]):
         is_cached &= walk.frontier[query, position] < retained_count

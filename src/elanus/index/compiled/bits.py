@@ -40,7 +40,7 @@ Nearest = tuple[Floats32, Ints32, Ints64]
 
 
 def nearest_bits_numpy(lists: BitLists, queries: Uints64, options: BitSearchOptions) -> Nearest:
-    """Return the top k rows of each query from its nearest lists. The NumPy fallback of `nearest_bits`."""
+    """Search a binary IVF index for each query's top k rows. The NumPy fallback of `nearest_bits`."""
     scores = np.empty((len(queries), options.k), np.float32)
     rows = np.empty((len(queries), options.k), np.int32)
     counts = np.zeros(len(queries), np.int64)
@@ -96,7 +96,7 @@ def _near(vector: Uints64, query: Uints64, is_jaccard: bool) -> float:
 
 @kernel(nearest_bits_numpy)
 def nearest_bits(lists: BitLists, queries: Uints64, options: BitSearchOptions) -> Nearest:
-    """Return the top k rows of each query from its nearest lists."""
+    """Search a binary IVF index: return each query's top k rows from the lists with the nearest centroids."""
     scores = np.empty((len(queries), options.k), np.float32)
     rows, counts = np.empty((len(queries), options.k), np.int32), np.zeros(len(queries), np.int64)
     list_scores, nearest = np.empty(options.list_count, np.float32), np.empty(options.list_count, np.int32)

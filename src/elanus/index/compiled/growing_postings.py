@@ -28,7 +28,7 @@ BLOCK: Final = 32
 POSTING: Final = np.dtype([("dimension", np.uint32), ("row", np.uint32), ("weight", np.float32)], align=True)
 
 Postings: TypeAlias = npt.NDArray[Any]
-"""Records of `POSTING`."""
+"""A structured array of (dimension, row, weight) records: the non-zero entries of sparse vectors."""
 
 
 class BlockLists(NamedTuple):

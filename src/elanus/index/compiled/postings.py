@@ -41,33 +41,38 @@ BLOCK: Final = 128
 WINDOW: Final = 1 << 14
 """The number of rows that are scored together. Their float32 accumulators take 64 KB."""
 CHUNK: Final = 32
-"""The number of score accumulators that the search for candidates skips at once if none exceeds the threshold."""
-SCATTERED: Final = 12
-"""The ratio of a posting list's postings to the remaining candidates below which the whole list is scored.
+"""The number of row scores that are tested together when looking for those above a threshold.
 
-At a higher ratio, each candidate is looked up in the list instead. Both counts refer to one window of rows.
+If the largest of them is not above it, all are skipped.
+"""
+SCATTERED: Final = 12
+"""The break-even point between two ways to add a term's scores to the candidate rows, in postings per candidate.
+
+With fewer postings, the term's whole posting list is read. With more, each candidate is looked up in the list. Both
+counts refer to the range of `WINDOW` rows that is being scored.
 """
 GATHERED: Final = 64
-"""The ratio of a window's rows to the remaining candidates below which a dense list is scored for all rows.
+"""The break-even point between two ways to add a frequent term's scores to the candidates, in rows per candidate.
 
-A dense list has a one-byte code for every row. At a higher ratio, only the candidates' codes are read. Reading one
-row's code is likely a cache miss, whereas a whole window is prefetched.
+Such a term has an array with a one-byte weight for every row. If more than 1 row in 64 is a candidate, the array is
+read in sequence, which the CPU prefetches. Otherwise only the candidates' bytes are read, each a likely cache miss.
 """
 FEW: Final = 2048
-"""The most postings of essential terms in a window of rows for which MaxScore records the rows that they touch.
+"""The most postings for which a sparse search keeps a list of the rows whose scores it has added to.
 
-With more postings, it finds its candidates by scanning all score accumulators.
+With more, it finds those rows by scanning all scores. The count is per range of `WINDOW` rows, and leaves out the terms
+that cannot put a row into the top k by themselves.
 """
 LIGHT: Final = 2
-"""The value in `Scratch.is_weak` that marks a *light* term: a non-essential term with a very small score bound.
+"""The mark, in `Scratch.is_weak`, of a query term that can add only very little to a row's score.
 
-A term with a dense list (one byte per row) is normally added to all rows before the candidates are chosen, even if it
-is non-essential. A light term is added only afterwards.
+Such a *light* term is scored only after the candidate rows are chosen. Without the mark, a frequent term that stores a
+weight for every row is scored for all rows before that, even if MaxScore could skip it.
 """
 LIGHT_SHARE: Final = 0.25
-"""The share of the k-th best score below which the summed score bounds of the *light* terms must stay.
+"""The most that the query terms marked `LIGHT` may together add to a score, as a share of the k-th best score.
 
-Light terms are scored only after the candidates are chosen, even if they have dense lists (see `LIGHT`).
+These weakest terms are scored only after the other terms have chosen the candidate rows.
 """
 SORTED_BY_HAND_MAX: Final = 64
 """The most query terms that are sorted by insertion sort. More are sorted by `np.argsort`."""
@@ -80,12 +85,13 @@ ROUNDING: Final = 1.2e-7
 
 
 class PostingLists(NamedTuple):
-    """The concatenated posting lists of a column of `row_count` rows, with each block's maximum weight.
+    """The inverted index of a sparse vector column with `row_count` rows, as flat arrays.
 
-    A *dense* list, which contains many of the rows, also has a one-byte quantized weight for every row in `codes`
-    (dense lists, row_count). `splits` (dense lists, windows + 1) has the offset in such a list's postings at which each
-    window of `WINDOW` rows starts. For BM25, `counts` holds each posting's term frequency and `lengths` each row's
-    token count; otherwise both are empty.
+    - `rows`, `weights`: all posting lists, concatenated.
+    - `block_maxima`: the largest weight in each block of `BLOCK` postings.
+    - `codes` (frequent terms, row_count): for each term that occurs in many rows, a one-byte weight for every row.
+    - `splits` (frequent terms, ranges + 1): where each range of `WINDOW` rows starts in such a term's posting list.
+    - `counts`, `lengths`: for BM25, each posting's term frequency and each row's token count; otherwise empty.
     """
 
     rows: Ints32
@@ -99,16 +105,17 @@ class PostingLists(NamedTuple):
 
 
 class Terms(NamedTuple):
-    """A query's terms, in query order. Each array has one value per term.
+    """The terms of a sparse query. Each array has one value per term, in query order.
 
-    A term owns the postings [starts, stops), and its block maxima begin at `blocks`. `weights` are the query weights.
-    `ratio` scales the terms' score bounds; below 1, some top rows may be missed. If a term has a one-byte code for
-    every row, `dense` is its index in `PostingLists.codes`, otherwise -1, and `steps` is the score per unit of those
-    codes.
+    - `starts`, `stops`: the term's slice of the postings in `PostingLists`.
+    - `blocks`: where its values start in `PostingLists.block_maxima`.
+    - `dense`: its row in `PostingLists.codes`, or -1 if it has none.
+    - `steps`: the score that one unit of those codes stands for.
+    - `worth`: its weight in exact scores: the query weight, or the IDF weight for BM25.
+    - `weights`: the same, except that for BM25 it is scaled so that products with stored weights are upper bounds.
 
-    For BM25, `worth` holds the IDF weights, `weights` are scaled so that their products with the stored weights are
-    upper bounds, and `gain`, `base` and `slope` define the term frequency saturation. Otherwise `worth` equals
-    `weights`.
+    `gain`, `base` and `slope` are BM25's coefficients (`bm25.Saturation`). `ratio` scales the terms' upper bounds;
+    below 1, some top rows may be missed.
     """
 
     starts: Ints64
@@ -159,7 +166,10 @@ def best_rows_numpy(lists: PostingLists, terms: Terms, options: PostingSearchOpt
 
 
 def _shares_numpy(lists: PostingLists, terms: Terms, start: int, stop: int) -> Floats64 | Floats32:
-    """Return each posting's score contribution per unit of its term's weight."""
+    """Return the scores of the postings [start, stop) before they are multiplied by the query term's weight.
+
+    These are the stored weights, or for BM25 the saturated term frequencies.
+    """
     if not len(lists.lengths):
         return lists.weights[start:stop]
     counts = lists.counts[start:stop].astype(np.float64)
@@ -187,7 +197,10 @@ def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
 
 @part
 def _window_end(lists: PostingLists, terms: Terms, term: int, begin: int, window: int) -> int:
-    """Return the end of a term's postings in the `WINDOW` rows from row `window` on. They start at position `begin`."""
+    """Return the position of a term's first posting at or after the row `window + WINDOW`, or the end of its list.
+
+    `begin` is the position of its first posting at or after the row `window`.
+    """
     if terms.dense[term] >= 0:
         return int(terms.starts[term] + lists.splits[terms.dense[term], window // WINDOW + 1])
     return _seek(lists.rows, begin, terms.stops[term], window + WINDOW)
@@ -195,7 +208,10 @@ def _window_end(lists: PostingLists, terms: Terms, term: int, begin: int, window
 
 @part
 def _exact(lists: PostingLists, terms: Terms, begins: Ints64, ends: Ints64, row: int) -> float:
-    """Return the exact score of a row. Call in ascending row order within a window, as it advances `begins`."""
+    """Return a row's exact score, by looking it up in each term's postings [begins, ends).
+
+    The call advances `begins`, so rows must be scored in ascending order.
+    """
     total, is_text = 0.0, len(lists.lengths) > 0
     length_part = terms.base + terms.slope * np.float64(lists.lengths[row]) if is_text else 0.0
     for term in range(len(begins)):
@@ -245,12 +261,14 @@ def _sort_by_bound(order: Ints64, bounds: Floats64) -> None:
 
 
 class Scratch(NamedTuple):
-    """The working memory of the MaxScore kernel, which scores one window of `WINDOW` rows at a time.
+    """The working memory of a sparse top-k search (MaxScore), which scores a window of `WINDOW` rows at a time.
 
-    For each term, it has the postings [begins, ends) in the window, the score bound there, and whether the term is
-    non-essential (`is_weak`). `order` sorts the terms by bound. `sums` has one score accumulator per row of the window,
-    and is 0 between windows. `noted` has the rows that postings have touched, and `found` the candidates, both as
-    offsets in the window. `retained_scores` and `retained_rows` are the top-k heap.
+    - `begins`, `ends`: each term's postings in the window.
+    - `bounds`: the most that each term can add to a score there. `order` sorts the terms by it.
+    - `is_weak`: non-zero for the terms that together cannot put a row into the top k.
+    - `sums`: the score so far of each row in the window. All are 0 between windows.
+    - `noted`, `found`: the rows that have a score, and the candidates, both as offsets in the window.
+    - `retained_scores`, `retained_rows`: the top-k heap.
     """
 
     begins: Ints64
@@ -267,7 +285,10 @@ class Scratch(NamedTuple):
 
 @part
 def _add_up(lists: PostingLists, span: tuple[int, int], weight: float, window: int, sums: Floats32) -> None:
-    """Add the postings in `span` to the accumulators of their rows."""
+    """Add `weight` times each posting's weight to its row's score, for the postings in `span` (start, stop).
+
+    `sums[i]` is the score of the row `window + i`.
+    """
     factor = np.float32(weight)
     rows, weights = lists.rows[span[0] : span[1]], lists.weights[span[0] : span[1]]
     for at in range(len(rows)):
@@ -278,9 +299,10 @@ def _add_up(lists: PostingLists, span: tuple[int, int], weight: float, window: i
 def _add_and_track(
     lists: PostingLists, span: tuple[int, int], weight: float, window: int, scratch: Scratch, count: int
 ) -> int:
-    """Add the postings in `span` to their rows' accumulators, and record the rows that are touched for the first time.
+    """Add `weight` times each posting's weight to its row's score, and list the rows that had no score before.
 
-    Their offsets are appended after the first `count` entries of `scratch.noted`. Returns the new count.
+    `span` is the (start, stop) of the postings. A row is listed as its offset from the row `window`, after the first
+    `count` entries of `scratch.noted`. Returns the list's new length.
     """
     factor, sums, noted = np.float32(weight), scratch.sums, scratch.noted
     for at in range(span[0], span[1]):
@@ -314,7 +336,7 @@ def _add_four_codes(lists: PostingLists, window: int, dense: Ints64, steps: Floa
 
 @part
 def _positions_above(sums: Floats32, threshold: float, found: Ints32) -> int:
-    """Fill `found` with the ascending offsets whose sum exceeds both the threshold and 0; return their count."""
+    """Write the indexes of the `sums` that exceed both `threshold` and 0 to `found`, ascending. Return their count."""
     count = 0
     limit = np.float32(max(threshold, 0.0))
     for start in range(0, len(sums), CHUNK):
@@ -350,7 +372,11 @@ def _only_above(found: Ints32, count: int, sums: Floats32, limit: float) -> int:
 def _look_up(
     lists: PostingLists, span: tuple[int, int], weight: float, window: int, found: Ints32, sums: Floats32
 ) -> None:
-    """Add a term's postings in `span` to the accumulators of only the candidates, whose window offsets are `found`."""
+    """Add one term's contribution to the scores of the candidate rows, by searching its postings for each of them.
+
+    `span` is the (start, stop) of the postings. `found` has the candidates as offsets from the row `window`, which are
+    also their indexes in `sums`.
+    """
     factor = np.float32(weight)
     for position in found:
         at = _seek(lists.rows, span[0], span[1], window + position)
@@ -368,10 +394,11 @@ def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) ->
 
 @part
 def _mark_weak(order: Ints64, least: float, scratch: Scratch) -> int:
-    """Mark the terms whose bounds together cannot beat the score `least` as non-essential, and return their count.
+    """Mark the weakest query terms, which together cannot give a row a score above `least`. Return their count.
 
-    `order` sorts the terms by ascending bound. The first of the marked terms, whose bounds sum to less than
-    `LIGHT_SHARE` * `least`, get the mark `LIGHT`.
+    MaxScore calls these terms non-essential. `order` sorts the terms by the most that they can add to a score,
+    ascending. The mark in `scratch.is_weak` is `LIGHT` while the running total is below `LIGHT_SHARE` * `least`, and 1
+    after that.
     """
     total, count = 0.0, 0
     scratch.is_weak[:] = 0
@@ -386,9 +413,9 @@ def _mark_weak(order: Ints64, least: float, scratch: Scratch) -> int:
 
 @part
 def _are_few(terms: Terms, scratch: Scratch) -> bool:
-    """Return whether the essential terms have few postings in the current window of rows.
+    """Return whether the terms not marked in `scratch.is_weak` have at most `FEW` postings in the current rows.
 
-    Recording the rows that those postings touch is then faster than scanning all score accumulators for them.
+    Listing the rows of those postings is then faster than finding them by a scan of all scores.
     """
     total = 0
     for term in range(len(terms.starts)):
@@ -409,10 +436,11 @@ def _add_essential_and_track(lists: PostingLists, terms: Terms, window: int, scr
 
 @part
 def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> None:
-    """Add the scores of MaxScore's essential terms to the accumulators of one window of rows.
+    """Add the scores of the query's strongest terms to `scratch.sums`, for the `WINDOW` rows from row `window` on.
 
-    A term with a one-byte code for every row counts as essential unless it is marked `LIGHT`. Adding its codes costs
-    less than checking the candidates that they rule out.
+    These are the terms that are not marked in `scratch.is_weak`. A marked term is added too if it stores a one-byte
+    weight for every row, unless its mark is `LIGHT`. Adding its weights costs less than checking the candidates that
+    they rule out.
     """
     sums, count = scratch.sums, 0
     dense, steps = np.empty(4, np.int64), np.empty(4, np.float64)
@@ -436,9 +464,9 @@ def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scra
 def _add_weak(
     lists: PostingLists, terms: Terms, term: int, window: int, scratch: Scratch, candidate_count: int
 ) -> bool:
-    """Add a non-essential term's scores to the candidates' sums, or to the sums of all rows if that is faster.
+    """Add the scores of one query term to `scratch.sums`, at least for the remaining candidate rows.
 
-    Returns whether it added them to all rows.
+    It adds them for all rows in the current range if that is faster, and returns whether it did so.
     """
     span, candidates, sums = (scratch.begins[term], scratch.ends[term]), scratch.found[:candidate_count], scratch.sums
     if terms.dense[term] >= 0:
@@ -457,7 +485,10 @@ def _add_weak(
 
 @part
 def _enter(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> None:
-    """Set each term's posting range in `scratch` to the next window of rows, which starts at row `window`."""
+    """Set `scratch.begins` and `scratch.ends` to each term's postings in the `WINDOW` rows from row `window` on.
+
+    Calls must go through the rows in order, starting at 0.
+    """
     for term in range(len(terms.starts)):
         begin = terms.starts[term] if window == 0 else scratch.ends[term]
         scratch.begins[term] = begin
@@ -468,9 +499,10 @@ def _enter(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> 
 def _offer(
     lists: PostingLists, terms: Terms, scratch: Scratch, count: int, row: int, limits: tuple[float, float]
 ) -> int:
-    """Push a row onto the heap if limits[0] < score <= limits[1], and return the heap's new size.
+    """Score `row` exactly, and push it onto the top-k heap if limits[0] < score <= limits[1].
 
-    Rows arrive in ascending order and the lower row wins a tie, so a row that only equals the k-th best is no hit.
+    `count` is the heap's size, and the new size is returned. A row that only ties with the k-th best is no hit, since
+    rows arrive in ascending order and the lower row wins a tie.
     """
     score = _exact(lists, terms, scratch.begins, scratch.ends, row)
     if score > limits[0] and score <= limits[1]:
@@ -482,7 +514,10 @@ def _offer(
 def _max_score_window(
     lists: PostingLists, terms: Terms, options: PostingSearchOptions, window: int, scratch: Scratch, count: int
 ) -> int:
-    """Run MaxScore on one window, for rows with a positive score. Return the heap's new size."""
+    """Update the top-k heap with the `WINDOW` rows from row `window` on, skipping rows that cannot win (MaxScore).
+
+    Only rows with a positive score are considered. `count` is the heap's size, and the new size is returned.
+    """
     cutoff = max(options.floor, 0.0)
     if count == options.k:
         cutoff = max(cutoff, np.float64(scratch.retained_scores[0]))
@@ -535,7 +570,10 @@ def _max_score_window(
 def _score_window_exhaustively(
     lists: PostingLists, terms: Terms, options: PostingSearchOptions, window: int, scratch: Scratch, count: int
 ) -> int:
-    """Score every row of one window that matches any term, without pruning. Return the heap's new size."""
+    """Update the top-k heap by scoring every row that has a query term, among the `WINDOW` rows from `window` on.
+
+    `count` is the heap's size, and the new size is returned.
+    """
     cutoff = max(options.floor, np.float64(scratch.retained_scores[0])) if count == options.k else options.floor
     candidate_count = 0
     for term in range(len(terms.starts)):

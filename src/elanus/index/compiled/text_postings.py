@@ -28,16 +28,16 @@ from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_w
 WINDOW: Final = 4096
 """The number of rows that are scored together. Their float32 sums fit the first-level cache."""
 DEFERRED_SHARE: Final = 0.6
-"""The share of the k-th best score below which the summed score bounds of the *deferred* posting lists must stay.
+"""The most that a BM25 search's postponed terms may together add to a score, as a share of the k-th best score.
 
-A deferred list is read only at the candidate rows that the other lists produce. Only a dense list, which has a
-frequency byte for every row, can be deferred.
+A postponed (*deferred*) term is scored only for the candidate rows that the other terms find. Only a frequent term,
+which stores its frequency for every row, can be postponed.
 """
 _UNLIMITED: Final = 1e300
 """A stand-in for infinity, since kernels are compiled on the assumption that no value is infinite."""
 
 TermEntries: TypeAlias = npt.NDArray[Any]
-"""Records of `text_format.ENTRY`."""
+"""A structured array (`text_format.ENTRY`) with one record per term, which says where its postings are stored."""
 
 
 class Bm25Options(NamedTuple):
@@ -197,10 +197,10 @@ def select_best(sums: Floats64, rows: Ints64, options: Bm25Options, k: int) -> t
 
 
 class _Pass(NamedTuple):
-    """The float32 constants for adding one term's BM25 scores to the sums of a window of rows.
+    """The float32 constants with which a BM25 search scores one term.
 
-    `bound` is the most that the term adds to a score. `base` and `slope` are the coefficients of `bm25.Saturation`. A
-    sum above `threshold` makes its row a candidate.
+    With frequency c in a row of length l, the term adds `bound` * c / (c + `base` + `slope` * l) to the row's score. A
+    row whose total exceeds `threshold` becomes a candidate.
     """
 
     bound: np.float32
@@ -226,9 +226,10 @@ def _add_dense(counts: Uints8, lengths: Floats32, pass_: _Pass, sums: Floats32, 
 
 @part
 def _add_packed(rows: Ints32, counts: Ints32, lengths: Floats32, pass_: _Pass, sums: Floats32, flags: Uints8) -> bool:
-    """Add decoded postings' BM25 scores to a window's `sums`, and set `flags` where a sum exceeds the threshold.
+    """Add one term's BM25 scores to `sums` for the given `rows`, in which it occurs `counts` times.
 
-    Returns whether any flag was set. `rows` must lie in one window. `lengths` has the token counts of all rows.
+    Sets `flags` where a sum exceeds `pass_.threshold`, and returns whether it set any. Both arrays are indexed by row %
+    `WINDOW`, so `rows` must lie in one such range. `lengths` has the token counts of all rows.
     """
     any_flag = False
     for at in range(len(rows)):
@@ -242,7 +243,10 @@ def _add_packed(rows: Ints32, counts: Ints32, lengths: Floats32, pass_: _Pass, s
 
 @part
 def _collect_flagged(flags: Uints8, window: int, candidates: Ints64) -> int:
-    """Fill `candidates` with the window's flagged rows, clear the flags, and return the number of those rows."""
+    """Write the row number `window + i` to `candidates` for each set `flags[i]`, and return their count.
+
+    The flags are cleared.
+    """
     eights, size = flags.view(np.uint64), 0
     for group in range(len(eights)):
         if eights[group]:
@@ -268,10 +272,10 @@ def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
 
 @part
 def _defer_lightest(dense_numbers: Ints64, bounds: Floats64, is_deferred: Uints8, allowance: float) -> float:
-    """Mark more dense posting lists in `is_deferred`, so that they are read only at candidate rows.
+    """Choose more low-scoring frequent terms to score only for candidate rows, and mark them in `is_deferred`.
 
-    Lists are taken in the order of ascending score bound, while the newly marked bounds sum to less than `allowance`.
-    Returns that sum.
+    A term is frequent if its `dense_numbers` entry is not -1. `bounds` has the most that each term can add to a score.
+    Terms are taken from the smallest bound up, while their bounds sum to less than `allowance`. Returns that sum.
     """
     total = 0.0
     while True:
@@ -326,9 +330,10 @@ def _open_lists(words: Uints32, dense: Uints8, entries: TermEntries, weights: Fl
 def _accumulate(
     lists: _Lists, lengths: Floats32, options: Bm25Options, window: int, threshold: float, sums: Floats32, flags: Uints8
 ) -> bool:
-    """Add up the BM25 scores of a window of rows in `sums`, and set `flags` where a sum exceeds `threshold`.
+    """Add the query terms' BM25 scores to `sums`, for the `WINDOW` rows from row `window` on.
 
-    The dense lists marked in `lists.is_deferred` are left out. Returns whether any flag was set.
+    Sets `flags` where a sum exceeds `threshold`, and returns whether it set any. The per-row frequencies of the terms
+    marked in `lists.is_deferred` are left out.
     """
     stop = window + WINDOW
     base = np.float32(max(options.base, float(TINY)))  # `TINY` avoids 0 / 0.
@@ -349,9 +354,10 @@ def _accumulate(
 
 @part
 def _select_candidates(listed: Ints64, window: int, any_flag: bool, flags: Uints8, flagged: Ints64) -> Ints64:
-    """Return a window's candidate rows: its part of `listed`, or its flagged rows if `listed` is empty.
+    """Return the rows to consider as hits among the `WINDOW` rows from row `window` on.
 
-    Flagged rows are written to the buffer `flagged`.
+    They are taken from the ascending row numbers `listed`. If that is empty, they are the rows whose `flags` are set,
+    and are written to the buffer `flagged`.
     """
     if len(listed):
         return listed[np.searchsorted(listed, window) : np.searchsorted(listed, window + WINDOW)]
@@ -464,10 +470,10 @@ def mark_phrase_numpy(
 
 @part
 def _locate_in_packed(rows: Ints32, counts: Ints32, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
-    """Find where each of the `common` rows starts in a term's list of token positions, and how many it has there.
+    """Find the slice of a term's token positions that belongs to each of the rows in `common`.
 
-    `rows` and `counts` are the term's decoded postings. The call adds the term's occurrences in all earlier rows to
-    `firsts`, and its occurrences in the row itself to `sizes`.
+    The positions are stored row after row. The start of each slice is added to `firsts`, and its length to `sizes`. The
+    term occurs `counts[i]` times in the row `rows[i]`.
     """
     cursor, total = 0, 0
     for at in range(len(common)):
@@ -481,10 +487,10 @@ def _locate_in_packed(rows: Ints32, counts: Ints32, common: Ints32, firsts: Uint
 
 @part
 def _locate_in_dense(counts: Uints8, common: Ints32, firsts: Uints32, sizes: Uints32) -> None:
-    """Find where each of the `common` rows starts in a term's list of token positions, and how many it has there.
+    """Find the slice of a term's token positions that belongs to each of the rows in `common`.
 
-    `counts` has the term's frequency in every row. The call adds the term's occurrences in all earlier rows to
-    `firsts`, and its occurrences in the row itself to `sizes`.
+    The positions are stored row after row. The start of each slice is added to `firsts`, and its length to `sizes`. The
+    term occurs `counts[r]` times in the row r.
     """
     begin, total = 0, 0
     for at in range(len(common)):

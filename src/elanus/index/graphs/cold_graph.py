@@ -47,7 +47,10 @@ def build_cold_codes(resolved: ResolvedIndex, vectors: Any) -> TwoBitCodes | Non
 
 
 def append_codes(file: Sequence[memoryview], codes: TwoBitCodes) -> Sequence[memoryview]:
-    """Add the codes to an index file. Their calibration data comes last, so that it is fetched with the trailer."""
+    """Return the index `file` with two-bit quantized vectors, `codes`, appended as new sections.
+
+    Their quantizer and error margin come last, so that they are fetched together with the metadata at the file's end.
+    """
     packed, calibration = codes.serialize()
     file = append_array(file, COLD_CODES, packed, read_trailer(file[-1]))
     return append_array(file, _CALIBRATION, calibration, read_trailer(file[-1]))
@@ -60,9 +63,10 @@ def stored_code_bytes(index_type: str, file: Sequence[memoryview]) -> int:
 
 
 def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:
-    """Return a copy of an interim index, renamed to show that it stands in for a graph whose file is not verified yet.
+    """Return a copy of the temporary index `interim` whose type name is `UNVERIFIED_INDEX`.
 
-    Search profiles report that name. Any other index, and None, is returned unchanged.
+    In search profiles, that name shows that the real index was not used because its file is not verified yet. Anything
+    other than an `InterimIndex` is returned unchanged.
     """
     if not isinstance(interim, InterimIndex):
         return interim
@@ -72,10 +76,10 @@ def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:
 
 
 class ColdGraph:
-    """An HNSW file whose two-bit codes can be searched before the whole file is fetched and its checksums verified.
+    """An HNSW index file that can answer searches while it is still being fetched and its checksums verified.
 
-    Implements `contract.ColdForm`. `load` opens the graph from the file's `data`, and is called only after
-    verification.
+    Until then, searches scan the two-bit quantized vectors in the file. `load` opens the graph from the file's `data`,
+    and is called only after verification. Implements `contract.ColdForm`.
     """
 
     def __init__(self, data: memoryview, blocks: FileBlocks, load: Callable[[memoryview], VectorIndex]) -> None:
@@ -92,7 +96,10 @@ class ColdGraph:
 
     @property
     def graph(self) -> VectorIndex | None:
-        """The opened graph, or None until the whole file is verified or `open_for_walks` has been called."""
+        """The HNSW index, or None if it cannot be used yet.
+
+        It becomes usable once the whole file's checksums are verified, or once `open_for_walks` has been called.
+        """
         if self._graph is None and self._blocks.is_verified(0, len(self._data)):
             self._graph = self._load(self._data)
             self.codes.forget_decoded()

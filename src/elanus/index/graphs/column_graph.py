@@ -51,19 +51,21 @@ from elanus.index.scan_only import overflows
 from elanus.index.vectors import Vectors
 
 COLUMN_GRAPH_VERSION: Final = 3
-"""The file format version (`IndexFile.version`) of a graph that scores its hits from the segment's vector column."""
+"""The format version of an HNSW index file that has no raw vectors, since searches read them from the segment."""
 COLUMN_GRAPH_TYPES: Final = (Hnsw.name, HnswSq.name)
 NON_NULL_SHARE_MIN: Final = 0.25
-"""The smallest share of non-null rows at which a graph scores its hits from the segment's vector column.
+"""The smallest share of non-null rows at which an HNSW index file omits the raw vectors and uses the segment's.
 
-Below this share, a `nullable` index with its own copy of the vectors is the smaller file.
+Such a file has space for every row, null or not. With more nulls, a file that holds only the non-null rows is smaller,
+even with its own copy of their vectors (`nullable`).
 """
 
 
 def gets_column_graph(resolved: ResolvedIndex, vectors: Any, non_null: Bools | None) -> bool:
-    """Return whether an index can be built as a column graph, whose scores come from the segment's vector column.
+    """Return whether the index can be built as an HNSW file without raw vectors, which then uses the segment's.
 
-    The graph kernel must be able to run in this process. For a suitable index, the call starts loading the kernel.
+    That requires Elanus's compiled graph code to be able to run in this process. If the index is otherwise suitable,
+    the call starts loading that code.
     """
     is_graph = resolved.index_type in COLUMN_GRAPH_TYPES and resolved.params.get("sq_type", "SQ8") == "SQ8"
     if not is_graph or resolved.metric not in FLOAT_METRICS or not isinstance(vectors, np.ndarray):
@@ -111,9 +113,10 @@ def build_column_graph(
 
 
 def _encode_two_bits(linked: LinkedGraph) -> tuple[WalkCodes | None, Trailer]:
-    """Encode a graph's vectors as two-bit codes, and return the codes and a trailer that includes their calibration.
+    """Quantize a graph's vectors to two bits per dimension, and return the result and the updated file metadata.
 
-    The codes are None if their recall is too low.
+    The metadata records how many candidates a search on these vectors must rescore. The first value is None if their
+    recall would be too low.
     """
     graph = linked.graph
     trailer = linked.trailer

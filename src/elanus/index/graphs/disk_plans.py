@@ -47,10 +47,10 @@ class _GraphEstimatePlanner(KernelPlanner):
 
 
 class GraphEstimator:
-    """Finds candidates by the scores that a graph's codes estimate. Implements `Estimator`.
+    """An `Estimator` that finds candidates by searching a graph on its quantized vectors only.
 
-    `count_candidates(k)` returns how many of the best rows by estimate are needed to include the true best k.
-    Candidates are rescored from the vectors in `stored`.
+    `count_candidates(k)` returns how many candidates are needed to include the true top k. `stored` has the full
+    vectors with which the candidates are rescored afterwards.
     """
 
     def __init__(

@@ -62,7 +62,7 @@ from elanus.model.types import Metric
 PART_FLOATS_MIN: Final = 4
 """The fewest dimensions per PQ subvector of a high-dimensional vector. Smaller subvectors do not improve recall."""
 PARTS_MIN: Final = 32
-"""The number of PQ subvectors that is useful even for a low-dimensional vector, up to one per dimension."""
+"""The fewest PQ subvectors that a vector is split into, provided that its dimension and the memory budget allow it."""
 CACHE_BYTES_MAX: Final = 32 * MIB
 """The largest size of an index's cache of the nodes near its entry point, in bytes."""
 SEARCH_LIST_MIN: Final = 16
@@ -76,7 +76,7 @@ LIST_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 BEAM_DEFAULT: Final = 4
 """The default number of nodes that one step of a search reads from disk."""
 QUERY_BLOCK: Final = 16
-"""The most queries that are searched as one batch, which shares the interpreter's work in each step."""
+"""The most queries that are searched as one batch. Batching spreads the Python overhead of each step over them."""
 MET_BYTES_MAX: Final = 4 * MIB
 """The most bytes that the visited sets of one batch of queries may take."""
 
@@ -174,10 +174,10 @@ class DiskAnnIndex:
         return k
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return `params` with the calibrated `search_list` that finds the `rank` nearest rows.
+        """Return `params` with the `search_list` size that is needed to find the `rank` nearest rows.
 
-        The caller's own `search_list` is meant for a top k. If it exceeds the calibrated size for k, the result exceeds
-        the calibrated size for `rank` by the same factor.
+        The size comes from measurements at build time. A caller's generous `search_list` carries over: if it is twice
+        what k rows need, the result is twice what `rank` rows need.
         """
         needed = self._needed(rank)
         scaled = _requested_list_size(params) * max(1.0, needed / self._needed(k))
@@ -295,7 +295,7 @@ class DiskAnn(Declaration):
         return write_arrays(sections, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Open an index that reads nodes from the mapping, for when there is no local file."""
+        """Open an index that reads its nodes from the buffer `data`. This is used when there is no local file."""
         return DiskAnnIndex(data)
 
     def load_with(self, data: memoryview, file: ReadFile, in_memory: bool) -> VectorIndex:
@@ -304,7 +304,10 @@ class DiskAnn(Declaration):
 
 
 def part_count(dimension: int, share: float) -> int:
-    """Return the number of one-byte PQ codes per vector: as many as are useful and fit in `share` of its bytes."""
+    """Return the number of PQ subvectors per vector, each of which takes one byte.
+
+    It is as many as help recall, within a budget of `share` times the size of a float32 vector.
+    """
     useful = max(dimension // PART_FLOATS_MIN, min(dimension, PARTS_MIN))
     return max(1, min(useful, int(share * dimension * WORD_BYTES)))
 

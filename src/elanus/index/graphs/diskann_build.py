@@ -43,9 +43,12 @@ TRAINED_ROWS_MAX: Final = 64 * CODE_VALUES
 TRAINING_ROUNDS: Final = 12
 """The number of k-means iterations that train a PQ codebook."""
 FAST_KMEANS_FLOATS: Final = 128_000
-"""The size of a codebook's training sample, in floats, at which faiss's k-means gets ten times faster per float."""
+"""The training sample size, in floats per PQ codebook, from which faiss's k-means runs ten times faster per float."""
 SAMPLE_COPIES_MAX: Final = 8
-"""The most copies of a small training sample that are made to reach the size at which faiss's k-means is fast."""
+"""The most times that a small PQ training sample is repeated to enlarge it.
+
+Repeating pays because faiss's k-means is much faster from a certain sample size on (`FAST_KMEANS_FLOATS`).
+"""
 
 
 class DistinctVectors(NamedTuple):

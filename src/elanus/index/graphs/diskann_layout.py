@@ -33,12 +33,15 @@ The file's first nodes are used, since rows with a smaller norm lie near the ent
 EQUAL_SQUARE_RATIO: Final = 1.02
 """The largest ratio of squared norms at which rows count as having the same norm. It covers bfloat16's rounding."""
 SHORT_QUERY_SHARE: Final = 0.95
-"""The share of the rows' common norm below which an L2 query is scaled up to that norm, for better PQ distances."""
-OFFSET_SHARE_MAX: Final = 0.95
-"""The largest ratio of the norm of the mean row to the norm of a row at which rows count as normalized.
+"""The threshold below which an L2 query counts as short, as a share of the norm that all rows have.
 
-Among normalized rows, an L2 query with a small norm is scaled up to their norm, which makes its PQ distances more
-accurate. Rows with a larger ratio, such as coordinates, have similar norms only because they lie far from the origin.
+A short query is scaled up to that norm, which makes its PQ distances more accurate.
+"""
+OFFSET_SHARE_MAX: Final = 0.95
+"""The limit on |mean vector| / |row| up to which rows of equal norm count as normalized.
+
+Above it, the rows have similar norms only because they all lie far from the origin, as coordinates may. The distinction
+matters because short L2 queries are scaled up to the norm of normalized rows, for more accurate PQ distances.
 """
 
 Advance: TypeAlias = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]
@@ -48,7 +51,10 @@ class NodeGroups(Protocol):
     """A source of node groups, which are runs of disk sectors that hold whole DISKANN node records."""
 
     def first(self, count: int) -> np.ndarray:
-        """Return at least the first `count` groups, with shape (groups, words), for caching in memory."""
+        """Return the first `count` or more disk blocks of node records, for caching in memory.
+
+        The result has one row of 4-byte words per block.
+        """
         ...
 
     def read(self, groups: Sequence[int], into: Sequence[memoryview]) -> None:
@@ -70,7 +76,7 @@ class MappedGroups:
 
 
 class FileGroups:
-    """Node groups of `group_bytes` each, read on demand from a file in which they start at `offset`."""
+    """A reader of DISKANN node records from a file, in blocks of `group_bytes`. The first block is at `offset`."""
 
     def __init__(self, file: ReadFile, offset: int, group_bytes: int) -> None:
         self._file = file

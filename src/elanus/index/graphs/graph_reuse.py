@@ -31,14 +31,18 @@ from elanus.index.vectors import BLOCK_FLOATS, as_float32, prepare
 from elanus.model.types import Metric
 
 REMOVED_SHARE_MAX: Final = 0.5
-"""The share of rows removed since a graph's last full build at which it is built in full again."""
-EFFORT_RATIO_MAX: Final = 1.3
-"""The largest ratio of a reused graph's calibrated `ef` to a full build's. Above it, the graph is built in full.
+"""The share of removed rows at which a graph is built from scratch, instead of reusing the older graph's links.
 
-Two full builds differ by up to 25 %.
+Removals add up from one build from scratch to the next.
+"""
+EFFORT_RATIO_MAX: Final = 1.3
+"""The limit on how much worse a graph that reuses old links may be than one built from scratch, as a ratio of `ef`.
+
+If it needs a still larger `ef` for the same recall, it is built from scratch. Even two builds from scratch differ by up
+to 25 %.
 """
 EFFORT_MIN: Final = 24
-"""The value to which a smaller `ef` is raised when two graphs' calibrations are compared.
+"""The floor on `ef` when two graphs are compared by the `ef` that they need: smaller values count as this one.
 
 Below it, one or two hard sample queries can double `ef`.
 """
@@ -48,7 +52,7 @@ EASY_SLACK_FACTOR_MAX: Final = 2.0
 The slack is the margin beyond the k-th best distance within which a graph search goes on.
 """
 EFFORT_GROWTH: Final = 0.25
-"""The approximate exponent with which the `ef` for a given recall grows with the row count."""
+"""The exponent p in the rule of thumb: the `ef` needed for a given recall is proportional to row_count ** p."""
 
 
 class ReusedGraph(NamedTuple):
@@ -104,11 +108,12 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
 
 
 def has_lost_recall(trailer: Trailer) -> bool:
-    """Return whether a graph that reuses older links needs a much larger `ef` than a full build would.
+    """Return whether a graph that reuses old links needs a much larger `ef` than one built from scratch would.
 
-    The calibration has an `ef` for each of several values of k. One that is very large is ignored if searches that stop
-    by distance need only a small margin (slack) at that k. A few hard sample queries have then caused the large `ef`,
-    so it says nothing about the links.
+    `trailer`, the new graph's metadata, has the measured and the expected `ef` for several values of k.
+
+    A very large `ef` is ignored if searches with an adaptive `ef` do well at that k. It was then caused by a few hard
+    sample queries, and says nothing about the links.
     """
     expected = {point.rank: max(point.value, EFFORT_MIN) for point in trailer.full_build_efforts}
     easy_ranks = {point.rank for point in trailer.slacks if point.factor <= EASY_SLACK_FACTOR_MAX}
@@ -118,7 +123,7 @@ def has_lost_recall(trailer: Trailer) -> bool:
 
 
 def _shape(trailer: Trailer) -> tuple[object, ...]:
-    """Return what two graphs must have in common to share links."""
+    """Return the index type, metric, dimension, M and efConstruction, which must match to reuse a graph's links."""
     params = trailer.params
     return trailer.index_type, trailer.metric, trailer.dimension, params.get("M"), params.get("efConstruction")
 

@@ -108,7 +108,10 @@ EF_CONSTRUCTION: Final = IntegerParameter("efConstruction", 1, INT32_MAX, 360)
 EF: Final = IntegerParameter("ef", 1, INT32_MAX)
 
 EF_MIN_DEFAULT: Final = 48
-"""The smallest `ef` that is chosen for a search whose candidate list has a fixed size, if the caller sets no `ef`."""
+"""The lower limit on the `ef` that is chosen automatically if the caller sets none.
+
+It applies only to searches whose candidate list has a fixed size.
+"""
 EF_CACHE_MAX: Final = 256
 """The most entries in each of an index's caches of calibrated `ef` values, slacks and faiss parameters."""
 EF_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
@@ -125,15 +128,21 @@ EF_PER_RANK_FALLBACK: Final = 3.0
 BYTES: Final = "BYTE"
 """The name of the uniform SQ8 quantizer, which stores one byte per dimension."""
 TRAVERSAL_CODES: Final = "walked"
-"""The trailer parameter that names the quantizer of a graph that is traversed on codes and reranked by raw vectors."""
+"""The key, in an index file's metadata, of the name of the quantizer that graph searches use.
+
+It is present if searches traverse quantized vectors, and then rerank their candidates by the raw vectors.
+"""
 NORM_MAX: Final = "norm_max"
-"""The trailer parameter of an IP graph that holds the largest norm of its vectors. Older files lack it."""
+"""The key, in an inner product index file's metadata, of the largest norm of its vectors. Older files lack it."""
 NULL_COUNT: Final = "null_count"
-"""The trailer parameter that holds the number of null rows, to which no link leads."""
+"""The key, in an index file's metadata, of the number of null rows. No link of the graph leads to such a row."""
 WALKS_COLUMN: Final = "walks_column"
-"""The trailer parameter that is present if the SQ8 codes are so inaccurate that searches must traverse raw vectors."""
+"""The key of a flag in an index file's metadata: search on the raw vectors, since SQ8 is too inaccurate for them."""
 SQ8_CANDIDATES_PER_HIT: Final = 1.5
-"""The candidates to rescore per requested hit, if SQ8 codes rank them. A build checks that this is enough."""
+"""The number of candidates that a search on SQ8 vectors rescores exactly, as a multiple of k.
+
+An index build checks that this is enough.
+"""
 COPIES: Final = "copies"
 """The name of the file section with the bitmap of rows that repeat an earlier vector. The graph kernel skips them."""
 TRAVERSAL_CODES_FACTOR: Final = 0.7
@@ -226,7 +235,10 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return can_estimate and (vectors.residency is Residency.DISK or not is_verified)
 
     def build_estimator(self, vectors: Vectors) -> Estimator:
-        """Return an estimator that searches the graph by its two-bit codes, or by its SQ8 codes if it has none."""
+        """Return an object that finds candidates by searching the graph on quantized vectors only.
+
+        It uses the two-bit quantized vectors if the index has them, and otherwise the SQ8 ones.
+        """
         graph = self.kernel_graph
         assert graph is not None
         read = partial(read_array, self._data, self._trailer)
@@ -327,9 +339,9 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return Slack(effort * slack.value, math.ceil(effort * slack.typical_ef))
 
     def _walk_effort(self, params: SearchParams) -> float:
-        """Return the factor that scales a search's calibrated slack and initial `ef`, or 0 if its `ef` is fixed.
+        """Return how thorough a graph search should be, relative to the default of 1, or 0 if its `ef` is fixed.
 
-        The slack is the margin beyond the k-th best distance within which the search goes on.
+        This factor multiplies the initial `ef`, and how far beyond the k-th best distance the search looks.
         """
         if self.kernel_graph is None:
             return 0.0
@@ -338,9 +350,10 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return effort
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return `params` with the calibrated values that find the `rank` nearest rows.
+        """Return `params` with the `ef` and related values that a search needs to find the `rank` nearest rows.
 
-        A filtered search has a `rank` above k. Its `ef` is at least `EF_MIN_DEFAULT`, unless the caller sets `ef`.
+        The values come from measurements at build time. `rank` exceeds k if a filter will reject some rows. `ef` is
+        then at least `EF_MIN_DEFAULT`, unless the caller has set it.
         """
         calibrated = self._calibrate_params(k, rank, params)
         if rank > k and not self._requested_ef(params):
@@ -358,10 +371,10 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return {**params, CANDIDATES: min(count, self._ef(k, params))}
 
     def _calibrate_params(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return `params` with the calibrated `ef` and candidate count that find the `rank` nearest rows.
+        """Return `params` with the `ef` and the number of candidates that are needed to find the `rank` nearest rows.
 
-        The caller's own `ef` is meant for a top k. If it exceeds the calibrated `ef` for k, the result exceeds the
-        calibrated `ef` for `rank` by the same factor.
+        The values come from measurements at build time. A caller's generous `ef` carries over: if it is twice what k
+        rows need, the result is twice what `rank` rows need.
         """
         needed = self._needed_ef(rank)
         requested = self._requested_ef(params)
@@ -521,7 +534,10 @@ class HnswType(Declaration):
         *,
         uses_kernel: bool,
     ) -> LinkedGraph:
-        """Link, encode and calibrate a graph, with this thread's faiss thread count."""
+        """Build an HNSW graph over `values`, quantize them if the index type does, and measure the `ef` it needs.
+
+        The work uses as many threads as faiss is set to use for the calling thread.
+        """
         metric = trailer.metric
         params = trailer.params
         graph = create_empty_graph(values, faiss_metric(metric), params, build_quantizer)
@@ -547,7 +563,10 @@ class HnswType(Declaration):
     def _calibrate(
         self, graph: FaissGraph, values: Floats, trailer: Trailer, sample: Sample, copies: np.ndarray | None
     ) -> Trailer:
-        """Return the trailer with the graph's calibration."""
+        """Measure the search settings, such as `ef`, that the graph needs for the target recall on sample queries.
+
+        Returns a copy of `trailer`, the index file's metadata, with the results.
+        """
         ranking_metric = _plain(trailer.metric)
         is_coded = self.is_coded(trailer.params)
         uses_traversal_codes = TRAVERSAL_CODES in trailer.params
@@ -598,9 +617,10 @@ class Hnsw(HnswType):
         return with_native_quantizer(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Return whether the graph stores scalar codes, as it does for vector types narrower than float32.
+        """Return whether the graph stores its vectors through a faiss scalar quantizer instead of as float32.
 
-        Such types count as quantized, since they can only approximate a normalized vector.
+        It does for float16, bfloat16 and int8 fields. Those count as quantized, since they can only approximate a
+        normalized vector.
         """
         return "code" in params
 
@@ -612,7 +632,10 @@ class Hnsw(HnswType):
 
 
 def leave_scores_to_column(trailer: Trailer) -> Trailer:
-    """Convert the trailer of a graph with raw vectors into the trailer of a file that stores only SQ8 codes."""
+    """Return index file metadata (`trailer`) adjusted for a file that stores SQ8 vectors, but no raw vectors.
+
+    Searches of such a file read the raw vectors from the segment's column.
+    """
     # The calibration includes reranking, so it needs no candidates beyond `_rerank_count`.
     efforts = tuple(msgspec.structs.replace(point, candidates=point.rank) for point in trailer.efforts)
     params = {name: value for name, value in trailer.params.items() if name != TRAVERSAL_CODES}
@@ -656,9 +679,9 @@ def _plain(metric: Metric) -> Metric:
 
 
 def _is_kernel_ready_for(values: Floats) -> bool:
-    """Return whether the kernel can build a graph over `values` now.
+    """Return whether a graph over `values` can be built with Elanus's own compiled code instead of faiss.
 
-    For a large build it waits until the kernel is compiled, which saves time overall.
+    For a large build, the call waits for that code to be compiled, which saves time overall.
     """
     if len(values) < KERNEL_ROWS_MIN:
         return False

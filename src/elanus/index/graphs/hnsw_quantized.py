@@ -97,7 +97,9 @@ class HnswPrq(HnswPq):
     search_parameters = (EF, REFINE_K)
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
-        """Train and fill an additive quantizer that stores norms, so that a distance is a sum over subvectors.
+        """Return a faiss index that holds `values`, compressed by product residual quantization.
+
+        It also stores their norms, so that a distance is a sum over subvectors.
 
         Encoding is greedy: a beam search for better codes takes minutes and gains about one percent.
         """

@@ -33,24 +33,24 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 UNLINKED_SHARE_MAX: Final = 0.4
-"""The largest share of a read's rows that may lack links for the read to search the interim graph.
+"""The largest share of rows that may be missing from a growing segment's in-memory graph for a search to use it.
 
-With a larger share, a scan of all rows' two-bit codes is about as cheap as a graph search.
+If more are missing, scanning the two-bit quantized vectors of all rows is about as cheap.
 """
 MOVED_SHARE_MIN: Final = 0.5
-"""The share of a growing column's linked rows that must survive its flush for their links to be reused.
+"""The threshold for reusing a growing segment's in-memory graph after the segment is flushed.
 
-More than this share must be in the flushed column.
+More than this share of the graph's rows must still be in the flushed segment.
 """
 INSERTED_SHARE_MAX: Final = 0.25
-"""The largest share of a flushed column's rows that may be missing from a growing column's graph that it reuses.
+"""The largest share of a flushed segment's rows that may need inserting if it reuses a growing segment's graph.
 
-The segment's load waits while the missing rows are inserted.
+The segment's load waits while these rows are inserted.
 """
 GOAL: Final = SlackGoal(recall=0.975, spare_rows=54)
-"""The recall goal of an interim graph's calibration. It is stricter than a stored graph's, since rows keep arriving.
+"""The target recall for tuning searches of the in-memory graph of a segment that has no index yet.
 
-With this goal, a top 10 of real embeddings has a recall of 0.99.
+It is stricter than a stored index's, since rows keep arriving. On real embeddings, it gives a recall@10 of 0.99.
 """
 SLACK_MARGIN: Final = 1.2
 """The safety factor on the calibrated slack: the margin beyond the k-th best distance within which a search goes on.
@@ -60,25 +60,29 @@ It allows for the rows that are linked before the next calibration.
 CALIBRATION_GROWTH: Final = 1.25
 """The factor by which the number of linked rows may grow before the graph is calibrated again."""
 CODE_STEP_GROWTH_MAX: Final = 2
-"""The largest factor by which the SQ8 quantization step may grow after a calibration before the graph is dropped."""
-CALIBRATION_QUERIES: Final = 48
-"""The number of sample queries of each kind (see `calibrate.sample_column`) that calibrate an interim graph.
+"""The largest factor by which outliers may coarsen an in-memory graph's SQ8 quantization before it is discarded.
 
-A stored graph uses more, since its searches start with a shorter candidate list.
+The current quantization step is compared with the step at the time when the graph's searches were last tuned.
+"""
+CALIBRATION_QUERIES: Final = 48
+"""The number of stored vectors that are sampled to tune searches of a growing segment's in-memory graph.
+
+Each is used as a query, both unchanged and in altered forms (`calibrate.sample_column`). A stored index samples more,
+since its searches start with a shorter candidate list.
 """
 TYPICAL_EF_MAX: Final = 256
-"""The most candidates (`ef`) that a typical top-10 search may need for an interim graph to be kept.
+"""The largest `ef` that a typical top-10 search may need for a growing segment's in-memory graph to be kept.
 
-If searches need more, linking the rows costs more than it saves, and the column is scanned instead.
+If searches need more, building the graph costs more than it saves, and the segment is scanned instead.
 """
 
 
 @dataclass(frozen=True, kw_only=True)
 class Calibration:
-    """The calibrated slack of an interim graph, for several values of k.
+    """The tuned search settings of a growing segment's in-memory graph.
 
-    The slack is the margin beyond the k-th best distance within which a search goes on. It was measured on `row_count`
-    linked rows, whose SQ8 codes had the quantization step `code_step`.
+    `slacks` says, for several values of k, how far a search must look beyond its k-th best distance. At the time of the
+    measurement, the graph had `row_count` rows and the SQ8 quantization step `code_step`.
     """
 
     slacks: tuple[SlackPoint, ...]
@@ -99,9 +103,9 @@ class InterimGraph:
         return self.codes.size_bytes + self.links.size_bytes
 
     def is_worth_walking(self, row_count: int) -> bool:
-        """Return whether a read of the column's first `row_count` rows should search this graph instead of scanning.
+        """Return whether a search of the column's first `row_count` rows should use this graph instead of a scan.
 
-        The read must see all linked rows, and at most `UNLINKED_SHARE_MAX` of its rows may be unlinked.
+        The graph must contain no later row, and may lack at most the share `UNLINKED_SHARE_MAX` of those rows.
         """
         return 0 <= row_count - len(self.links) <= UNLINKED_SHARE_MAX * row_count
 
@@ -128,10 +132,12 @@ def estimate_graph_bytes(row_count: int, dimension: int) -> int:
 def link_rows(
     before: InterimGraph | None, vectors: Vectors, non_null: Bools | None, metric: Metric, stop: int
 ) -> InterimGraph | None:
-    """Encode all rows of a growing column, link the rows before `stop`, and return the new version of its graph.
+    """Return a growing segment's in-memory HNSW graph, extended to all rows before `stop`.
 
-    `before` is the previous version, if any. Returns None if no graph can be built, or if searching it would be no
-    faster than a scan. The call waits for the graph kernel to be compiled, and uses one core.
+    `before` is the graph so far, if any. All `vectors` are quantized, including those from `stop` on. Returns None if
+    no graph can be built, or if searching it would be no faster than a scan.
+
+    The call waits until the native graph code is compiled, and uses one core.
     """
     codes = None if before is None else before.codes.extended(vectors)
     codes = codes or GrowingCodes.of(vectors, metric)
@@ -153,11 +159,12 @@ def link_rows(
 
 
 def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: Bools | None) -> InterimGraph | None:
-    """Return a graph for a flushed column, with the links of one of `candidates`, the graphs of growing columns.
+    """Return an in-memory graph for a flushed segment's `vectors`, by reusing the graph of a growing segment.
 
-    Returns None if no candidate has mostly the same rows, or if the codes would be too coarse. All candidates must have
-    the same metric. Rows are matched by their vectors, since a flush sorts the rows and drops some, and may have run in
-    another process.
+    `candidates` are the graphs to choose from, and must all have the same metric. Returns None if none has mostly the
+    same rows, or if SQ8 quantization would be too inaccurate.
+
+    Rows are matched by their vectors, since a flush sorts the rows and drops some, and may have run in another process.
 
     Raises CacheMissError if the column's file is not resident, and CorruptedError if it is damaged.
     """
@@ -178,10 +185,10 @@ def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: B
 
 
 def _calibrate(codes: GrowingCodes, links: InterimLinks, vectors: Vectors, new_start: int) -> Calibration | None:
-    """Measure how far beyond the k-th best distance searches of this graph must go (their slack) to reach `GOAL`.
+    """Measure how far searches of a graph must look beyond their k-th best distance to reach the recall in `GOAL`.
 
-    Returns None if no slack is enough, or if a typical search needs more than `TYPICAL_EF_MAX` candidates. The rows
-    from `new_start` on were linked after the last calibration.
+    Returns None if that recall is out of reach, or if a typical search needs more than `TYPICAL_EF_MAX` candidates. The
+    rows from `new_start` on were added since the last measurement, and supply half of the sample queries.
     """
     graph = CodeScan(codes, vectors).kernel_graph.with_links(*links.describe_walk(len(vectors)))
     non_null = RowMask.of(links.identities.non_null)
@@ -194,9 +201,10 @@ def _calibrate(codes: GrowingCodes, links: InterimLinks, vectors: Vectors, new_s
 
 
 class InterimGraphIndex(CodeScan):
-    """An interim graph as the index of `vectors`. The kernel searches the graph, or scans its codes if that is cheaper.
+    """A temporary index over an in-memory HNSW graph, used until the field's real index is built.
 
-    The user's search parameters are meant for the field's own index. They may raise `ef` here, but never lower it.
+    A search traverses the graph, or scans its quantized vectors if that is cheaper. The user's search parameters are
+    meant for the real index, so they may raise `ef` here, but never lower it.
     """
 
     def __init__(self, graph: InterimGraph, vectors: Vectors, walk_cost_factor: float = 1.0) -> None:
@@ -207,10 +215,10 @@ class InterimGraphIndex(CodeScan):
         self._slacks = graph.calibration.slacks
 
     def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
-        """Return the initial candidate list size of a top-k search that must find the `rank` nearest rows (None: k).
+        """Return the initial `ef` of a top-k search that must find the `rank` nearest rows (None: k).
 
-        The list starts at the size that it typically reached during calibration. For unnormalized rows, a wider
-        distance margin (slack) alone gains little recall.
+        It is at least the size that the candidate list typically grew to on sample queries. Starting small and letting
+        the list grow further instead gains little recall on unnormalized vectors.
         """
         rank = rank or k
         requested = [value for name in ("ef", "search_list") if isinstance(value := params.get(name), int)]

@@ -90,11 +90,14 @@ class RowIdentities(NamedTuple):
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class InterimLinks:
-    """The links among a column's first `len(levels)` rows, in the layout of `structs.Graph`.
+    """The links of an in-memory HNSW graph over a column's first `len(levels)` rows, laid out as in `structs.Graph`.
 
-    `slots` holds the links, which connect only the first row with each vector. Searches read `walked_slots`, which also
-    chains each such row to the later rows with its vector; an insertion would break those chains. `skipped` is the
-    bitmap of those later rows and of the nulls, or None if there are none.
+    If several rows have the same vector, only the first is inserted into the graph. The others are duplicates.
+
+    - `slots`: the links without duplicates. Insertions use these.
+    - `walked_slots`: the same links, plus a chain from each row to its duplicates. Searches use these. An insertion
+      would break the chains.
+    - `skipped`: the bitmap of duplicates and null rows, or None if there are none.
     """
 
     identities: RowIdentities
@@ -107,7 +110,7 @@ class InterimLinks:
     origin: Floats
     """The mean row (dim,), which is subtracted from rows when they are linked by inner product. Zero if not needed."""
     terms: Floats
-    """For each row (n,), the summand of its distances that depends on that row alone (`structs.Graph.terms`)."""
+    """A precomputed part of each row's distances to other rows, such as its squared norm for L2, with shape (n,)."""
     grid: tuple[float, float]
     """The SQ8 quantizer's midpoint and step size with which `terms` were computed."""
 
@@ -120,7 +123,11 @@ class InterimLinks:
         return ROW_BYTES * len(self) + chained_bytes
 
     def describe_walk(self, row_count: int) -> tuple[dict[str, float], object]:
-        """Return the `structs.Graph` fields for a search of `row_count` rows, and the object that owns their memory."""
+        """Return the `structs.Graph` fields that let the compiled code search these links, and an object to keep alive.
+
+        The fields contain addresses of memory that the object owns. `row_count` is the number of rows to search,
+        including those that have no links yet.
+        """
         fields = self._describe() | {"links": address_of(self.walked_slots), "row_count": row_count}
         fields["unlinked_count"] = row_count - len(self)
         if self.skipped is None:
@@ -170,10 +177,10 @@ def extend_links(
 def move_links(
     before: InterimLinks, new_rows: Rows, codes: GrowingCodes, vectors: Vectors, identities: RowIdentities
 ) -> InterimLinks:
-    """Return links among all `vectors`, starting from the links `before` of another column with mostly the same rows.
+    """Return HNSW links for `vectors`, by adapting the links `before` of another column with mostly the same rows.
 
-    `new_rows` maps each old row to its new number or to -1 (`RowIdentities.match`), and has at least one match. Links
-    to removed rows are replaced, and new rows are inserted. The graph kernel must be ready.
+    `new_rows` maps each old row to its new number, or to -1 if it is removed. At least one row must remain. Links to
+    removed rows are replaced, and new rows are inserted. The compiled graph code (`KERNEL`) must be loaded.
     """
     originals = identities.find_originals()
     is_linked = identities.non_null & (originals == np.arange(len(originals)))
@@ -222,9 +229,10 @@ def _lay_out(
     origin: Floats,
     before: InterimLinks | None = None,
 ) -> InterimLinks:
-    """Allocate empty links for rows with the given numbers of `levels`, and compute `InterimLinks.terms`.
+    """Return an `InterimLinks` in which no row has a link yet. `levels` has each row's number of HNSW levels.
 
-    The values for the first rows are copied from `before` if its SQ8 quantizer had the same midpoint and step size.
+    The precomputed parts of distances (`terms`) are filled in. They are copied from `before` for the rows that it has,
+    unless the quantizer has changed since.
     """
     levels[entry] = LEVELS_MAX
     offsets = np.concatenate(([0], np.cumsum((levels + 1) * DEGREE, dtype=np.int64)))
@@ -280,7 +288,11 @@ def _run_kernel(
 
 
 def _chain(links: InterimLinks, originals: Rows, is_linked: Bools) -> InterimLinks:
-    """Return the links with each repeated vector chained to its first row, and repeats and nulls marked as skipped."""
+    """Return `links` made ready for searches of a column that has duplicate vectors or null rows.
+
+    Rows with the same vector are connected in a chain, so that a search that finds the first finds all. Duplicates and
+    nulls are marked in `skipped`, so that the traversal does not visit them.
+    """
     if is_linked.all():
         return links
     walked_slots = links.slots

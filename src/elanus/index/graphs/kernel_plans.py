@@ -35,9 +35,9 @@ from elanus.index.vectors import Vectors
 from elanus.index.ways import KernelWays, Way
 
 KERNEL_WIDENING_MAX: Final = 32
-"""The largest factor by which a graph search's candidate list may exceed its expected size before it gives up.
+"""The largest factor by which a graph search's candidate list may exceed its expected size before the search gives up.
 
-A search that stops by distance (with a slack) may still grow to `SLACK_EF_MAX` entries.
+A search that extends its list to rows nearly as close as the k-th best may still reach `SLACK_EF_MAX` entries.
 """
 NUMPY_SETUP_US: Final = 50.0
 """The setup cost of a brute-force search in NumPy, in microseconds, which `estimate_scan_us` leaves out.
@@ -45,14 +45,15 @@ NUMPY_SETUP_US: Final = 50.0
 A scan in the graph kernel has no such cost.
 """
 USUAL_RANK_FACTOR: Final = 1.5
-"""The factor that gives `Widths.usual_rank` from the expected rank of the k-th row that passes a filter.
+"""The threshold at which a filter counts as rejecting unexpectedly many of the rows near a query.
 
-If that row ranks beyond `Widths.usual_rank` in a graph search's candidate list, the list grows twice as fast.
+If k passing rows are expected among a graph search's first 100 candidates, the threshold (`Widths.usual_rank`) is 150
+candidates. Beyond it, the candidate list grows twice as fast.
 """
 FIRST_WIDTH_SHARE: Final = 0.75
-"""The share of the extra candidates that a filtered graph search has from the start.
+"""The share of its expected growth that a filtered graph search's candidate list gets at the start.
 
-The extra candidates are those that the search is expected to need beyond an unfiltered search's `ef`.
+If a filter is expected to raise `ef` from 20 to 120, the search starts with 20 + 0.75 * 100 = 95 entries.
 """
 
 
@@ -86,10 +87,10 @@ class _WalkSize(NamedTuple):
 
 
 class KernelPlanner(IndexPlanner):
-    """Chooses the cheapest of a graph search, a scan of the graph's quantized codes, and brute force.
+    """A planner that chooses the cheapest way to search: graph traversal, a scan of quantized vectors, or brute force.
 
-    The kernel must be compiled, and must be allowed to read any of the `vectors`. `ways` has the names under which
-    EXPLAIN reports the graph search and the scan of the codes; None selects the names of a stored graph.
+    The compiled search code must be loaded, and must be allowed to read any of the `vectors`. `ways` has the names that
+    EXPLAIN shows for the first two methods. By default they are the names for a stored index.
     """
 
     vectors: Vectors
@@ -145,7 +146,10 @@ class KernelPlanner(IndexPlanner):
         return self._prepare_walk(graph, request, None, size, graph.rows_us(self._row_count))
 
     def _describe_graph(self) -> KernelGraph:
-        """Return the index's kernel graph, set up to return exact scores, and cache it."""
+        """Return the index's graph in the form that the compiled search code takes, set up for exact scores.
+
+        The result is cached in `_graph`.
+        """
         index = self.index
         graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(self.vectors)
         self._graph = graph.on_vectors() if index.walks_column else graph
@@ -228,9 +232,10 @@ class KernelPlanner(IndexPlanner):
         walked: SearchParams | None,
         request: VectorSearch,
     ) -> BestRows:
-        """Run a prepared graph search or scan, and then run a scan for each query whose graph search gave up.
+        """Run the prepared `search` for the request's queries. Queries that get fewer than k hits are redone by a scan.
 
-        `walked` has the parameters that a profile reports for a graph search, and is None for a scan.
+        `walked` has the parameters to show in the search profile if `search` traverses the graph. It is None if
+        `search` is itself a scan.
         """
         if not KERNEL.entries:  # Only for a planner that a program has made itself, without `choose_planner`.
             return IndexPlanner(self.vectors).scan(mask, request)

@@ -35,9 +35,10 @@ from elanus.index.native.graph import SLACK_EF_MAX, KernelGraph, Slack, Widths
 from elanus.index.scan.faiss_kernels import thread_limit
 
 SLACK_MIN: Final = 0.06
-"""The smallest slack of a top-10 graph search: the share by which it looks beyond the 10th best distance.
+"""The smallest slack of a top-10 graph search: it explores rows up to 6 % farther away than its 10th best hit.
 
-It is enough to find the neighbours of queries from another modality, which no calibration sample resembles.
+That is enough even for queries from another modality, such as text against images, which the sample queries of a build
+do not resemble.
 """
 SLACK_RANK_POWER: Final = -0.25
 """The exponent p in: smallest slack of a top-k search = `SLACK_MIN` * (k / 10) ** p.
@@ -52,32 +53,38 @@ SPARE_ROWS: Final = 10
 HARD_SHARE: Final = 0.1
 """The share of the sample queries, those with the lowest recall, that count as the hardest."""
 HARD_FACTOR_MAX: Final = 4
-"""The largest factor by which the hardest sample queries may raise the slack above what the other queries need.
+"""The largest factor by which a few hard sample queries may raise a graph's slack above what the others need.
 
-The slack is the margin beyond the k-th best distance within which a graph search goes on.
+The slack is how far a search looks beyond its k-th best distance. An index build tunes it on sample queries.
 """
 HARD_GAIN_MIN: Final = 0.015
-"""The smallest gain in recall for which a calibration raises the slack (distance margin) for its hardest queries."""
-SLACK_MARGIN: Final = 1.1
-"""The safety factor on a calibrated slack (distance margin) above the minimum, since real queries may be harder."""
-FIXED_RECALL_LOSS_MAX: Final = 0.01
-"""The most recall that a graph search may lose by stopping by distance (slack) instead of at a fixed `ef`.
+"""The gain in recall below which it is not worth making all graph searches look further for a few hard queries.
 
-It must still reach the calibration's recall goal.
+It applies when an index build tunes the searches' stopping rule on sample queries.
+"""
+SLACK_MARGIN: Final = 1.1
+"""The safety factor on how far a graph search looks beyond its k-th best distance, as tuned on sample queries.
+
+Real queries may be harder than the samples. The factor is left out if the minimum (`least_slack`) is enough.
+"""
+FIXED_RECALL_LOSS_MAX: Final = 0.01
+"""The most recall that a graph search with an adaptive `ef` may lose, compared to a search with a fixed `ef`.
+
+The adaptive search must still reach the target recall.
 """
 FIXED_EF_MAX: Final = 256
-"""The largest calibrated fixed `ef` whose recall a graph search that stops by distance (slack) must nearly match.
+"""The largest `ef`, as tuned on sample queries, that is trusted as a measure of what a graph needs.
 
-A larger `ef` is ignored, since a few hard sample queries have caused it.
+A larger one is caused by a few hard queries. Searches with an adaptive `ef` then need not match its recall.
 """
 STANDARD_ERRORS: Final = 3
-"""The number of standard errors that are subtracted from the sample's recall when two stopping rules are compared.
+"""The number of standard errors subtracted from measured recalls before an adaptive and a fixed `ef` are compared.
 
-The rules are a distance margin (slack) and a fixed `ef`. If each query finds all of its neighbours or none, as among
-groups of near-duplicates, the sample overrates a search with few candidates.
+Among groups of near-duplicates, each sample query finds all of its neighbours or none. The plain mean would then
+overrate a search with few candidates.
 """
 MEASURED_QUERY_STEP: Final = 8
-"""The stride between the sample queries that are searched to measure the typical final size of the candidate list."""
+"""The sampling interval for measuring how long a search's candidate list gets: every 8th sample query is used."""
 TYPICAL_QUANTILE: Final = 0.75
 """The quantile of the sample queries' final candidate list sizes that counts as typical.
 
@@ -117,10 +124,10 @@ def least_slack(rank: int) -> float:
 
 
 def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:
-    """Interpolate the slack (distance margin) of a search for the `rank` nearest rows from a calibration's `points`.
+    """Return how far a graph search for the `rank` nearest rows should look beyond its last hit's distance.
 
-    The result also has the typical final size of the candidate list. Without points, it has `least_slack` and the size
-    0, which means unknown.
+    The value is interpolated between `points`, which were measured for a few values of k. So is the typical final size
+    of the candidate list. Without points, the result is `least_slack` and the size 0, which means unknown.
     """
     if not points:
         return Slack(least_slack(rank), 0)
@@ -132,10 +139,12 @@ def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:
 def calibrate_slack(
     graph: KernelGraph, sample: Sample, row_count: int, fixed_efs: Mapping[int, int], goal: SlackGoal = STORED_GOAL
 ) -> tuple[SlackPoint, ...]:
-    """Measure, for each k of the sample, how far beyond the k-th best distance searches must go to reach the `goal`.
+    """Measure how far graph searches must look beyond their k-th best distance to reach the recall in `goal`.
 
-    That margin is the slack. Returns () if no slack is enough for some k. `fixed_efs` maps k to the `ef` of a search
-    without slack, whose recall the search with slack should nearly match as well. The graph kernel must be ready.
+    Returns one result for each k of the `sample` queries, or () if the recall is out of reach for some k.
+
+    `fixed_efs` maps k to the `ef` of an ordinary HNSW search, whose recall should be nearly matched as well. The
+    compiled search code (`KERNEL`) must be loaded.
     """
     ef_max = min(SLACK_EF_MAX, int(SCAN_EFFORT_SHARE * row_count))
     points = []
@@ -164,9 +173,10 @@ def find_truth(graph: KernelGraph, sample: Sample, rank: int, count: int, widths
 def _lowest_factor(
     graph: KernelGraph, sample: Sample, rank: int, ef_max: int, fixed_ef: int | None, goal: SlackGoal
 ) -> float | None:
-    """Return the factor on the minimum slack with which searches for the `rank` nearest rows reach the recall `goal`.
+    """Return how much slack searches for the `rank` nearest rows need to reach the `goal`, or None if none is enough.
 
-    The slack is the margin beyond the k-th best distance within which a search goes on. None means that no factor does.
+    The slack is how far a graph search looks beyond its last hit's distance. The result is a multiple of the minimum,
+    `least_slack(rank)`.
     """
 
     @cache

@@ -16,7 +16,7 @@ from elanus.model.types import Metric
 RANKS: Final = (10, 50)
 """The numbers of nearest rows for which the ranking by SQ8 codes is checked."""
 SLACK: Final = 1.5
-"""The number of candidates per true neighbour that the check of SQ8 codes takes from their ranking.
+"""The candidates per hit in the accuracy test of SQ8: the true top 10 should be among the top 15 by SQ8 distance.
 
 It is unrelated to the slack of a graph search (`graphs.slack`).
 """

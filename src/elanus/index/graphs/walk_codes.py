@@ -31,9 +31,9 @@ WALK_BASIS: Final = "walk_basis"
 WALK_CODES: Final = "walk_codes"
 """The name of the file section with the two-bit codes that graph searches traverse while the vectors are on disk."""
 COLD_CODES: Final = "two_bit_codes"
-"""The name of the section with the two-bit codes that searches scan until a graph's file is verified (`cold_graph`).
+"""The name of the index file section with two-bit quantized vectors, which searches scan while the file loads.
 
-It follows all sections that the graph itself reads.
+It follows all sections that the graph itself reads. See `cold_graph`.
 """
 
 DIMENSION_MIN: Final = 64
@@ -42,9 +42,15 @@ ROTATION_SEED: Final = 2024
 CANDIDATE_FACTORS: Final = (1.5, 2, 3, 4, 6, 8)
 """The numbers of candidates per requested hit that a calibration tries."""
 SCAN_COUNT_STEP: Final = 300
-"""A calibration rounds the k of its scans up to a multiple of this number, so that one scan serves many trials."""
+"""The multiple to which k is rounded up in the scans that measure the recall of two-bit quantized vectors.
+
+One cached scan then answers the measurements for many values of k.
+"""
 RECALL_LOSS_MAX: Final = 0.01
-"""The most recall that two-bit codes may lose against SQ8 codes or raw vectors, as long as they reach `RECALL`."""
+"""The most recall that a search on two-bit quantized vectors may lose, compared to SQ8 or raw vectors.
+
+No loss is allowed that would take the recall below the target, `RECALL`.
+"""
 
 
 class WalkCodes(NamedTuple):
@@ -80,9 +86,10 @@ def _find_centre(sample: Floats) -> Floats:
 def calibrate_codes(
     graph: KernelGraph, codes: WalkCodes, sample: Sample, slacks: Sequence[SlackPoint]
 ) -> tuple[Effort, ...]:
-    """Measure, for each k of the sample, how many candidates a top-k search on the two-bit `codes` must rescore.
+    """Measure how many candidates a search on the two-bit quantized vectors `codes` must rescore for a good recall.
 
-    Returns () if some k needs too many. `graph` must return exact scores, and its recall is the one to match.
+    The recall to match is that of `graph`, which must return exact scores. Returns one result for each k of the
+    `sample` queries, or () if some k needs too many candidates.
     """
     coded = graph.on_two_bits(*codes)
 
@@ -115,13 +122,13 @@ def calibrate_codes(
 
 
 def _count_candidates(sample: Sample, rank: int, is_found: Bools, search_codes: Callable[[int], Bools]) -> int | None:
-    """Return the fewest candidates with which two-bit codes nearly match the recall of SQ8 codes or raw vectors.
+    """Return how many candidates a search on two-bit vectors needs to nearly match the recall of SQ8 or raw vectors.
 
-    If no count suits all sample queries, the hardest are ignored. Such queries lie among near-duplicates, and their
-    searches ask for more candidates by themselves (`rescoring`). Returns None if no count suits the others either.
+    `is_found` (q, rank) says which true neighbours of each sample query the SQ8 or raw search finds.
+    `search_codes(count)` says the same for the best `count` candidates of the two-bit search.
 
-    `is_found` (q, rank) marks the true nearest rows that SQ8 codes or raw vectors find. `search_codes(count)` marks
-    those among the best `count` by two-bit codes.
+    If no count is enough, the hardest queries are left out. They lie among near-duplicates, where a real search fetches
+    more candidates by itself (`rescoring`). Returns None if no count is enough even then.
     """
 
     def count_without(ignored_share: float) -> int | None:
@@ -136,7 +143,7 @@ def _count_candidates(sample: Sample, rank: int, is_found: Bools, search_codes: 
 
 
 def find_walked_ranges(trailer: Trailer, file_bytes: int) -> list[tuple[int, int]]:
-    """Return the (start, stop) byte offsets of the parts of a graph's file that a search from disk reads."""
+    """Return the (start, stop) byte ranges of an HNSW index file that searches need while the vectors stay on disk."""
     sections = trailer.sections
     end = sections[COLD_CODES].offset if COLD_CODES in sections else file_bytes
     if WALK_CODES not in sections:

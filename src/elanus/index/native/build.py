@@ -42,11 +42,15 @@ from elanus.index.native.walk import begin, descend, expand, lay_out, link_count
 SELECTIONS_MAX: Final = 4
 """The most rounds of the neighbour selection heuristic that choose one row's links."""
 CHOSEN_SHARE_MIN: Final = 0.125
-"""The share of a row's link slots that neighbour selection must fill. If it fills no more, it runs another round."""
-SQUARE_RATIO_MAX: Final = 16.0
-"""The largest ratio of a row's squared norm to the query's at which their inner product indicates nearness.
+"""The threshold at which HNSW's neighbour selection has chosen too few links for a row, as a share of the maximum.
 
-In an inner product graph, a chosen neighbour with a larger ratio does not rule out other candidates for links.
+If it has chosen this share or less, it runs again on the candidates that it rejected.
+"""
+SQUARE_RATIO_MAX: Final = 16.0
+"""The ratio of squared norms above which an inner product graph's build treats a neighbour as an outlier.
+
+A build normally skips a candidate link if an already chosen neighbour is close to the candidate. A neighbour with a far
+larger norm than the candidate's is ignored in this test, since their inner product says nothing about nearness.
 """
 CANDIDATES_PER_LOST_LINK: Final = 8
 """The number of candidates that are compared to replace each link to a removed row."""
@@ -72,14 +76,15 @@ def _square_term(graph: Graph, address: int) -> float:
 
 @entry
 def fill_terms(described: Array, origin: Array) -> int:
-    """Fill `Graph.terms` with term(a) for each row a: the summand of its distances that depends on that row alone.
+    """Precompute, for each row, the part of its distances to other rows that depends on that row alone.
 
-    `described` holds the `Graph` struct. On SQ8 codes, the distance of rows a and b is then
-    term(a) + term(b) - 2 * (a · b), where a and b are signed codes. COSINE uses the squared L2 distance, which ranks
+    `described` holds a `Graph` struct, whose `terms` array gets the results. The distance of rows a and b is then:
+
+    - On SQ8 vectors, as signed codes: terms[a] + terms[b] - 2 * (a · b).
+    - On float32 vectors, for IP: terms[a] + terms[b] - a · b.
+
+    For IP, the float32 vector `origin` is subtracted from both rows. COSINE uses the squared L2 distance, which ranks
     unit vectors in the same order with less error. A zero vector is given the distance of an orthogonal vector.
-
-    IP uses the inner product of (a - `origin`) and (b - `origin`), where `origin` is a float32 vector. It does so on
-    float32 rows too, where the distance is term(a) + term(b) - a · b.
     """
     graph, centre = as_graph(data_of(described)), float32s(data_of(origin))
     dimension = graph.dimension
@@ -98,9 +103,10 @@ def fill_terms(described: Array, origin: Array) -> int:
 
 
 def _dwarfs(graph: Graph, walk: Walk, row: int) -> bool:
-    """Return whether a row's norm exceeds the query's so far that their inner product says nothing about nearness.
+    """Return whether `row` has a far larger norm than the query.
 
-    Only float32 rows of an IP graph are tested, since data with such outliers does not fit into SQ8 codes.
+    Their inner product then says nothing about nearness. The result is always False unless the metric is IP and the
+    rows are float32. Data with such outliers is not quantized to SQ8.
     """
     if graph.metric != IP or graph.encoding == BYTES:
         return False
@@ -141,11 +147,13 @@ def _prune(graph: Graph, walk: Walk, links: int) -> None:
 
 
 def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
-    """Choose up to `slots` links for the query's row from the candidate list, and write them to the address `links`.
+    """Choose up to `slots` neighbours for a row from the candidate list, and write them to the address `links`.
 
-    A candidate is skipped if it is nearer to a row chosen before it than to the query (Malkov and Yashunin's algorithm
-    4). A hub, such as a vector at the centre, rules out nearly all candidates, so the heuristic runs again on the
-    remaining ones while few are chosen. The call changes the query of `walk` and the flag bits in its candidate list.
+    This is HNSW's heuristic (Malkov and Yashunin, algorithm 4): skip a candidate that is nearer to an already chosen
+    neighbour than to the row. One central vector can rule out nearly all candidates. So if few are chosen, the
+    heuristic runs again on the rest.
+
+    The row must be the current query of `walk`. The call changes that query, and the flag bits in the candidate list.
     """
     pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
     for at in range(walk.size):
@@ -236,7 +244,10 @@ def _insert(graph: Graph, walk: Walk, insertion: Insertion, row: int) -> None:
 
 
 def _locate(graph: Graph, walk: Walk, row: int, path: int) -> None:
-    """Write the nearest inserted row to `row` on each of the levels 1 to `PATH_LEVELS` to the address `path`."""
+    """Find the nearest neighbour of `row` on each of the HNSW levels 1 to `PATH_LEVELS`.
+
+    Their row numbers are written to the int32 array at the address `path`.
+    """
     set_row_as_query(graph, walk, row)
     begin(graph, walk, 0)
     for level in range(graph.top_level, 0, -1):

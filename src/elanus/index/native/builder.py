@@ -31,16 +31,18 @@ CHUNK_ROWS: Final = 32
 STEP_ROWS_PER_THREAD: Final = 2048
 """The most rows that each thread inserts in one step of a build. Such a step takes about a second."""
 ROUND_GROWTH: Final = 0.5
-"""The rows that one round of a build inserts, as a share of the rows that are linked already."""
+"""The growth of a graph in each round of insertions: with 0.5, a graph of 1000 rows gets 500 more."""
 FAR_SHARE: Final = 1 / 16
-"""The share of the rows that get extra links among each other in an inner product graph whose rows are not centred.
+"""The share of rows that get extra links in an inner product graph whose mean vector is far from zero.
 
-These *far* rows lie farthest from the origin in the direction of the mean row, where many queries' hits are.
+They are the *far* rows: those with the largest inner product with the mean vector. Many queries have their hits among
+them, so they are also linked to each other.
 """
 FAR_LINK_SHARE: Final = 3 / 4
-"""The largest share of a far row's link slots that is filled from a separate graph over the far rows.
+"""The largest share of a row's links that may be replaced by extra links in an inner product graph.
 
-*Far* rows lie farthest from the origin in the direction of the mean row (see `FAR_SHARE`).
+Only the rows with the largest inner product with the mean vector get extra links, which lead to other such rows (see
+`FAR_SHARE`).
 """
 MERGED_ROWS: Final = 4096
 """The most rows whose links from two graphs are merged in one batch."""
@@ -116,7 +118,7 @@ def build_vamana(index: FaissGraph, points: Floats, entry: int, degree: int, thr
 
 
 def pack_bitmap(is_set: Bools) -> np.ndarray:
-    """Return flags (n,) as the kernel's bitmap, int64 (n // 64 + 1,)."""
+    """Pack n booleans into a bitmap, int64 (n // 64 + 1,), lowest bit first."""
     return np.packbits(np.pad(is_set, (0, 64 - len(is_set) % 64)), bitorder="little").view(np.int64)
 
 
@@ -133,11 +135,14 @@ class Links(NamedTuple):
 
 
 def _without_rows_to_insert(base: BaseGraph, far: Rows) -> BaseGraph | None:
-    """Return the reused older graph `base` without the rows that must be inserted again, or None if no row is left.
+    """Return the older graph `base` with the rows whose links should not be reused marked as removed.
 
-    A row is inserted again if it has lost most of its neighbours: lost links are replaced only from two hops away,
-    which could isolate the row. The `far` rows (see `FAR_SHARE`) are inserted again too, since they would lose more of
-    their ordinary links with each `_merge_links`.
+    The build inserts these rows again. Returns None if that applies to all rows. There are two kinds:
+
+    - Rows that have lost most of their neighbours. Lost links are replaced only from two hops away, which could isolate
+      such a row.
+    - The rows in `far`, which get extra links in every build (`_merge_links`). They would lose more of their ordinary
+      links each time.
     """
     faiss = library()
     old_hnsw = base.graph.hnsw
@@ -169,7 +174,10 @@ def _link(
     origin: Floats | None,
     base: BaseGraph | None = None,
 ) -> Links:
-    """Assign levels in an empty faiss index, insert the rows that repeat no earlier vector, and return the links."""
+    """Compute the HNSW links of `values` for the empty faiss `index`, and return them.
+
+    The rows' levels are stored in `index`. Rows marked in `is_copy` repeat an earlier vector, and get no links.
+    """
     levels, order = _lay_out_levels(index.hnsw, is_copy, base)
     offsets = library().vector_to_array(index.hnsw.offsets).astype(np.int64)
     slots = _aligned(np.int32, int(offsets[-1]))
@@ -183,9 +191,10 @@ def _link(
 
 
 def _merge_links(links: Links, rows: Rows, among: Links) -> None:
-    """Add the links of `among`, a separate graph over only the given `rows`, to those rows' `links` on level 0.
+    """Merge the level-0 links of a small graph, `among`, into the main graph's `links`, in place.
 
-    Each row gets its first links from `among`, followed by as many of its previous links as fit.
+    The small graph covers only the given `rows`. Each of them gets its first links from `among`, followed by as many of
+    its previous links as fit.
     """
     for start in range(0, len(rows), MERGED_ROWS):
         batch = np.arange(start, min(start + MERGED_ROWS, len(rows)))
@@ -320,10 +329,11 @@ def _share_inserted(before: int, taken: np.ndarray, round_rows: int, row_count: 
 
 
 def _lay_out_levels(links: Any, is_copy: Bools, base: BaseGraph | None) -> tuple[np.ndarray, Rows]:
-    """Store each row's number of HNSW levels in faiss's structure `links`, and choose the entry point.
+    """Assign each row its number of HNSW levels, and return (these numbers, the rows to insert).
 
-    The number is random, except that a row of the older graph `base` keeps its own. Returns these numbers, and the rows
-    to insert: those with the most levels first, otherwise shuffled.
+    The numbers are random, except that a row of the older graph `base` keeps its own. They are also stored in faiss's
+    HNSW structure `links`, along with the entry point. The rows to insert are shuffled, and then sorted by descending
+    number of levels.
     """
     faiss = library()
     rng = np.random.default_rng(LEVEL_SEED)

@@ -142,10 +142,10 @@ def _round_query(walk: Walk, vector: int, dimension: int, unit: float) -> int:
 
 
 def _quantize_rotated(graph: Graph, walk: Walk) -> None:
-    """Rotate and quantize `walk.query`, for comparison with rows of two-bit codes.
+    """Rotate and quantize `walk.query`, so that it can be compared with two-bit quantized rows.
 
-    Errors grow with the norm of the encoded vector. So the query's component along the centre (the mean row) is left
-    out, and is scored exactly: each row stores its inner product with the centre.
+    The query's component along the mean vector is removed first, since quantization errors grow with the norm. That
+    component is scored exactly, from each row's stored inner product with the mean vector.
     """
     is_distance, padded = graph.metric == L2, 4 * code_bytes_of(graph)
     product = float_score(graph.basis, FLOAT32, walk.query, graph.dimension, 0)
@@ -210,7 +210,10 @@ def _float_distance(graph: Graph, walk: Walk, row: int) -> float:
 
 @inline
 def distance_to(graph: Graph, walk: Walk, row: int) -> float:
-    """Return the distance from `row` to the row that `set_row_as_query` has made the query during a build."""
+    """Return the distance between two stored rows during a graph build.
+
+    One is `row`. The other must have been selected by calling `set_row_as_query`.
+    """
     if graph.encoding != BYTES:
         return _float_distance(graph, walk, row)
     address = graph.rows + row * graph.row_bytes
@@ -277,11 +280,11 @@ def _square_of(graph: Graph, walk: Walk, row: int) -> float:
 
 
 def gap_of(graph: Graph, walk: Walk, key: int) -> float:
-    """Return by how much the distance in `key`, a packed (distance, row) pair, exceeds that of a perfect match.
+    """Return how far a row is from the query, as a non-negative number in which 0 means a perfect match.
 
-    For L2, the result is the squared distance itself.
+    `key` packs the row's number and its distance. For L2, the result is that squared distance itself.
 
-    An inner product has no best value, so the perfect match is a row of the same norm that points in the query's
+    An inner product has no best value, so the row is compared with a vector of the same norm that points in the query's
     direction. Normalized rows thus get the same result as under COSINE, and no row's norm affects another row's result.
     """
     distance = distance_of(key)

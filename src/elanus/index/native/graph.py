@@ -27,10 +27,10 @@ from elanus.model.types import Metric
 
 KERNEL: Final = Program("graph", "elanus.index.native.entries", "elanus.index.native.simd")
 KERNEL_ROWS_MIN: Final = 1024
-"""The fewest rows of a graph that the kernel builds and searches.
+"""The fewest rows for which Elanus builds and searches a graph with its own compiled code instead of faiss.
 
-That covers every segment that is large enough for an index (`registry.INDEX_ROWS_MIN`). Smaller graphs, such as the
-simulator's, are left to faiss, and so never depend on the state of the kernel cache.
+Every segment that is large enough for an index has this many (`registry.INDEX_ROWS_MIN`). Smaller graphs occur in
+simulation tests, for example. With faiss, they never depend on whether the compiled code is cached.
 """
 
 SCRATCH_BYTES_MIN: Final = 1 << 16
@@ -44,11 +44,14 @@ SLACK_EF_MAX: Final = 8192
 Up to this size, the search's scratch memory is cached, and inserting into the list is cheap.
 """
 WALK_EFFORT: Final = "walk_effort"
-"""The name of an internal search parameter that scales a graph search's calibrated slack and initial `ef`.
+"""The name of an internal search parameter: a factor that makes a graph search more or less thorough.
 
-The slack is the margin beyond the k-th best distance within which the search goes on. If this parameter is present, an
-`ef` in the same parameters comes from the calibration and is meant only for faiss. If it is absent, an `ef` is the
-user's, and the search has no slack.
+It multiplies the initial `ef` and the slack, which is how far beyond the k-th best distance the search looks.
+
+Its presence also tells where an `ef` in the same parameters comes from:
+
+- Present: `ef` was chosen automatically, and is meant only for faiss.
+- Absent: the user set `ef`, and the search uses no slack.
 """
 
 CALL_US: Final = 8.0
@@ -101,18 +104,19 @@ class Widths(NamedTuple):
 
     @classmethod
     def with_slack(cls, ef: int, slack: float, ef_max: int) -> Widths:
-        """Return the rules for a candidate list that grows from `ef` to at most `ef_max`, but not for a filter.
+        """Return the size limits of a graph search's candidate list that starts at `ef` entries and may reach `ef_max`.
 
-        The list grows to take in the rows that are at most the share `slack` farther away than the k-th best.
+        The list grows to hold the rows that are nearly as close as the k-th best: with a `slack` of 0.06, those up to 6
+        % farther away. It does not grow to make up for rows that a filter rejects.
         """
         return cls(ef, 0.0, 0, ef, max(ef, ef_max), slack)
 
 
 class Slack(NamedTuple):
-    """The margin beyond the k-th best distance within which a graph search goes on, and its effect on `ef`.
+    """How far a graph search looks beyond its k-th best hit before it stops.
 
-    `value` is the margin, as a share of that distance (0: none). `typical_ef` is the size that the candidate list
-    typically reaches with this margin (0: unknown).
+    With a `value` of 0.06, it also follows the links of rows that are up to 6 % farther away than that hit. 0 turns
+    this off. `typical_ef` is the size that the candidate list typically reaches as a result (0: unknown).
     """
 
     value: float = 0.0
@@ -130,7 +134,10 @@ class KernelSearch:
         self._request = Request.packed(**fields)
 
     def run(self, queries: np.ndarray) -> tuple[BestRows, int]:
-        """Return the best rows, and the number of queries that got fewer than k. The kernel must be ready."""
+        """Search for `queries` (q, dim), and return their top k and the number of queries that got fewer than k hits.
+
+        The compiled search code (`KERNEL`) must be loaded.
+        """
         queries = np.ascontiguousarray(queries, np.float32)
         query_count, dimension = queries.shape
         if dimension != self._dimension:
@@ -168,9 +175,10 @@ def new_scratch(size_bytes: int) -> np.ndarray:
 
 
 class KernelGraph:
-    """A loaded graph as the kernel sees it: the `fields` of a `structs.Graph`.
+    """A description of an HNSW graph and its vectors, for passing to the compiled search code.
 
-    Some fields are raw addresses. `alive` is the object that owns the memory behind them, and is kept referenced.
+    `fields` has the values of a `structs.Graph`, some of which are raw addresses. `alive` is the object that owns that
+    memory. The instance keeps a reference to it, so that the memory is not freed.
     """
 
     def __init__(self, fields: Mapping[str, float], alive: object) -> None:
@@ -338,7 +346,10 @@ class KernelSearchable:
     scores_exactly: bool
 
     def needs_estimates(self, vectors: Vectors) -> bool:
-        """Return whether to estimate scores from codes, because the vectors are on disk or the file is unverified."""
+        """Return whether searches should pick candidates by the quantized vectors, and read few of the full `vectors`.
+
+        They should if the full vectors are on disk, or if the index file's checksums are not all verified yet.
+        """
         return False
 
     def verify_all(self) -> None:
@@ -352,9 +363,10 @@ class KernelSearchable:
         raise NotImplementedError
 
     def slack_for(self, k: int, rank: int | None, params: SearchParams) -> Slack:
-        """Return the margin beyond the k-th best distance within which a top-k graph search goes on.
+        """Return how far a top-k graph search should look beyond its k-th best hit before it stops.
 
-        The search must find the `rank` nearest rows. If `rank` is None, `params` decide the margin.
+        `rank` is the number of nearest rows that the search must find, which exceeds k if a filter rejects some. If
+        `rank` is None, `params` decide.
         """
         return Slack()
 

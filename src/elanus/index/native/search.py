@@ -44,48 +44,51 @@ from elanus.index.native.walk import (
 )
 
 DEVIATIONS: Final = 3.0
-"""The margin beyond the k-th best estimated distance within which a graph search rescores rows.
+"""The quantization error that a graph search allows for, in standard deviations.
 
-Its unit is the standard deviation of the quantization error.
+A row is rescored exactly if its approximate distance is within this error of the k-th best approximate distance.
 """
 ROUNDING: Final = 1.02
 """The safety factor on a scan's error bound, which allows for the rounding of floats."""
 GROWTH_MIN: Final = 1.1
 """The smallest factor by which a graph search enlarges its candidate list in one step."""
 GROWTH_MAX: Final = 4.0
-"""The largest factor by which a graph search enlarges its candidate list while fewer than k rows pass the filter.
+"""The largest factor by which a filtered graph search enlarges its candidate list in one step.
 
-The limit applies to one step.
+It applies while the list has fewer than k rows that pass the filter.
 """
 SLACK_GROWTH_MAX: Final = 1.5
-"""The largest factor by which a graph search enlarges its candidate list in one step because of its slack.
+"""The largest factor by which a graph search enlarges its candidate list in one step to take in near misses.
 
-The slack is the margin beyond the k-th best distance within which the search goes on. Steps are small because fewer
-rows remain within that margin once the search finds better ones.
+A near miss is a row that is only slightly farther away than the k-th best. Steps are small because such rows become
+fewer once the search finds better ones.
 """
 SLACK_WIDTH: Final = 32
-"""The candidate list size at which a graph search's slack (its margin beyond the k-th best distance) is unscaled.
+"""The reference size of the candidate list in the formula that makes long graph searches stop sooner.
 
-Other sizes multiply the slack by sqrt(SLACK_WIDTH / size), down to a floor that `SLACK_DIMENSION` sets. The reason is
-that in high dimensions, a query that is unlike all rows has nearly the same distance to each. A constant slack would
-then take in most rows, long after the best are found.
+A search goes on while it sees rows within a margin (the slack) of its k-th best distance. That margin is multiplied by
+sqrt(SLACK_WIDTH / list size), down to a floor that `SLACK_DIMENSION` sets.
+
+In high dimensions, a query that is unlike all rows is about equally far from each. A constant margin would then take in
+most rows, long after the best are found.
 """
 SLACK_DIMENSION: Final = 128
-"""The largest vector dimension at which a long candidate list does not reduce a graph search's slack.
+"""The vector dimension above which a graph search tightens its stopping rule as its candidate list grows.
 
-The slack is the margin beyond the k-th best distance within which the search goes on. At a higher dimension, it shrinks
-as the list grows, but at most by the factor sqrt(SLACK_DIMENSION / dimension).
+A search goes on while it sees rows within a margin (the slack) of its k-th best distance. Above this dimension, the
+margin may shrink to sqrt(SLACK_DIMENSION / dimension) of its value, but no further.
 """
 SLACK_RANK_MIN: Final = 10
-"""The smallest rank of the hit whose distance, plus a margin (the slack), bounds how far a graph search goes.
+"""The smallest k that a graph search uses when it decides whether to stop.
 
-A search for fewer hits uses this rank too, since its best hit may be a copy of the query.
+A search goes on while it sees rows that are nearly as close as its k-th best hit. A top-1 search compares with its 10th
+best hit instead, since its best hit may be a copy of the query.
 """
 RIVALS_MIN: Final = 4
-"""The base of the limit on rows that miss the candidate list, but are within quantization error of the k-th best.
+"""The constant in the test of whether quantized vectors are too inaccurate for a query.
 
-With more than RIVALS_MIN + k / 2 such rows, the codes cannot rank the query's neighbours, and the graph search is
-repeated on the exact vectors.
+A graph search counts the rows that did not fit into its candidate list, yet are within quantization error of the k-th
+best. If there are more than RIVALS_MIN + k / 2, it repeats the search on the exact vectors.
 """
 _ROW_BITS: Final = 0xFFFFFFFF
 
@@ -133,9 +136,9 @@ def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: in
 
 
 def _rank_of_kth(graph: Graph, walk: Walk, k: int, keep: int) -> int:
-    """Return the rank, from 1, in the candidate list of the k-th row that passes the filter at the address `keep`.
+    """Return how many entries of the candidate list, from the best on, it takes to get k rows that pass the filter.
 
-    If fewer than k rows pass, return their number, negated.
+    `keep` is the address of the filter mask. If only m < k rows in the list pass, return -m.
     """
     pool, passes, passing, rank = int64s(walk.pool), uint8s(keep), 0, 0
     while rank < walk.size and passing < k:
@@ -148,9 +151,10 @@ def _rank_of_kth(graph: Graph, walk: Walk, k: int, keep: int) -> int:
 
 
 def _width_for_filter(walk: Walk, request: Request, rank: int) -> int:
-    """Return the size that a filtered search's candidate list needs if its k-th passing row has `rank` in the list.
+    """Return the size that a filtered graph search's candidate list needs for an accurate top k.
 
-    If fewer than k rows pass, `rank` is their number, negated, and the size is extrapolated.
+    `rank` is the position in the list of the k-th row that passes the filter. If only m < k rows pass, `rank` is -m,
+    and the size is extrapolated from m.
     """
     if rank > 0:
         return int(request.ef + request.ef_per_rank * (max(0, rank - request.k) + max(0, rank - request.usual_rank)))
@@ -158,10 +162,10 @@ def _width_for_filter(walk: Walk, request: Request, rank: int) -> int:
 
 
 def _width_for_slack(graph: Graph, walk: Walk, slack: float, rank: int) -> int:
-    """Return the candidate list's next size, as it grows to hold all rows nearly as close as its row at `rank`.
+    """Return the size to which a graph search should enlarge its candidate list, or 0 if the search is done.
 
-    Such a row is at most the share `slack` farther away. Returns 0 if the links of all such rows have been followed, so
-    that the search is done.
+    The list should hold all rows that are nearly as close as its entry number `rank`: with a `slack` of 0.06, those up
+    to 6 % farther away. The search is done once it has followed the links of all such rows.
     """
     key = int64s(walk.pool)[min(max(rank, SLACK_RANK_MIN), walk.size) - 1]
     limit = key_of(distance_of(key) + slack * (2 + slack) * gap_of(graph, walk, key), 0) | _ROW_BITS
@@ -252,9 +256,10 @@ def _candidates(graph: Graph, walk: Walk, k: int, keep: int) -> int:
 
 
 def _find(graph: Graph, walk: Walk, request: Request, query: int) -> int:
-    """Search the graph for the float32 vector at the address `query`, and leave the rows to rescore in `walk.spill`.
+    """Search the graph for one query, write the candidates for exact scoring to `walk.spill`, and return their number.
 
-    Returns their number, which is negated if the codes are too coarse for the query, or 0 if the search gives up.
+    `query` is the address of a float32 vector. The result is 0 if the search gives up. It is negated if the quantized
+    vectors are too inaccurate to rank this query's neighbours.
     """
     set_query(graph, walk, query)
     return _candidates(graph, walk, request.k, request.keep) if _walk(graph, walk, request, request.keep) else 0
@@ -284,9 +289,11 @@ def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Arra
 
 
 def _scan_limit(graph: Graph, walk: Walk, key: int, error: float) -> int:
-    """Return the worst estimated distance at which a row may still truly be as near as the row in `key`.
+    """Return the cutoff of a scan over quantized vectors: the k-th best distance so far, plus the possible error.
 
-    `key` and the result are packed (distance, row) pairs. `error` bounds the error of comparing two estimates.
+    A row whose approximate distance is beyond the cutoff cannot be a hit. `key` is the k-th best (distance, row) pair,
+    packed into an int64, and the result has the same form. `error` bounds the error of comparing two approximate
+    distances.
     """
     distance = distance_of(key)
     if graph.metric == L2:

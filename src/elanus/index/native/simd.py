@@ -22,7 +22,7 @@ VOID: Final = ir.VoidType()
 POOL_LANES: Final = 8
 """The number of int64 entries of a candidate list that `insert_key` moves at a time."""
 FLOAT_LANES: Final = (32, 8, 1)
-"""The vector widths, in dimensions, of the loops that compute a float score. Each loop takes what the last one left."""
+"""The SIMD widths of the loops that compute a float distance: 32 dimensions at a time, then 8, then 1 for the rest."""
 _PAIR_PRODUCTS: Final = {32: "llvm.x86.avx512.pmaddw.d.512", 16: "llvm.x86.avx2.pmadd.wd", 8: "llvm.x86.sse2.pmadd.wd"}
 _BYTE_PRODUCTS: Final = {64: "llvm.x86.avx512.pmaddubs.w.512", 32: "llvm.x86.avx2.pmadd.ub.sw"}
 _SDOT: Final = "llvm.aarch64.neon.sdot.v4i32.v16i8"
@@ -130,7 +130,7 @@ def _all(kind: Any, count: int, value: float) -> Any:
 
 
 def define(module: Any, target: Target) -> None:
-    """Add all primitives to an LLVM module."""
+    """Add the SIMD implementations of the functions in the module `primitives` to an LLVM module."""
     _byte_dot(module, target)
     _two_bit_dot(module, target)
     _byte_square(module, target)
@@ -203,7 +203,11 @@ def _signed(code: _Function, row: Any, first: Any, count: int) -> Any:
 
 
 def _byte_dot(module: Any, target: Target) -> None:
-    """Emit `primitives.byte_dot`. x86 multiplies unsigned codes and subtracts the bias; Arm multiplies signed codes."""
+    """Generate the LLVM code of `primitives.byte_dot`, the inner product of two 8-bit quantized vectors.
+
+    On x86 it multiplies the row's unsigned bytes, and then corrects for their offset of 128. On Arm it multiplies
+    signed bytes.
+    """
     code = _Function(module, "byte_dot", I64, *[I64] * 6)
     row, narrow, wide, dimension, bias, ahead = code.args
     is_unsigned = target.name in _WORD_LANES
@@ -239,9 +243,9 @@ def _byte_dot(module: Any, target: Target) -> None:
 
 
 def _two_bit_dot(module: Any, target: Target) -> None:
-    """Emit `primitives.two_bit_dot`.
+    """Generate the LLVM code of `primitives.two_bit_dot`, the inner product of a two-bit row and an 8-bit query.
 
-    Products of two-bit codes cannot saturate, so the products of one byte's four dimensions are added as int16.
+    The four products that come from one byte of the row are summed as int16, since they are too small to overflow it.
     """
     code = _Function(module, "two_bit_dot", I64, *[I64] * 4)
     row, narrow, wide, code_bytes = code.args

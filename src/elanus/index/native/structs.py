@@ -15,15 +15,22 @@ L2, IP, COSINE = range(3)
 LINE_BYTES: Final = 64
 """The size of a CPU cache line, in bytes."""
 PATH_LEVELS: Final = 3
-"""The number of upper HNSW levels on which a build finds each new row's nearest row, to sort the insertions by them."""
+"""The number of upper HNSW levels that a build uses to group similar rows, so that it can insert them together.
+
+It finds each new row's nearest row on each of these levels, and sorts the new rows by the result.
+"""
 PADDED_DIMENSIONS: Final = 64
 """Two-bit codes pad a vector's dimension to a multiple of this number."""
 ROTATION_ROUNDS: Final = 3
 """The rounds of sign flips and Walsh-Hadamard transforms that rotate a vector for two-bit codes."""
 FACTOR, CENTRE_PRODUCT, SQUARE = range(3)
-"""The indexes of the three float32 values that follow a row's two-bit codes.
+"""The positions of the three float32 values that are stored with each two-bit quantized vector.
 
-With r = row - centre, where the centre is the mean row, they hold the codes' scale, centre · r, and r · r.
+With r = the vector minus the mean of all vectors, the values are:
+
+- `FACTOR`: the scale of the two-bit codes.
+- `CENTRE_PRODUCT`: mean · r.
+- `SQUARE`: r · r.
 """
 ROW_TERM_BYTES: Final = 12
 """The size of the three float32 that follow each row's two-bit codes, in bytes."""
@@ -43,9 +50,9 @@ class Graph(Struct):
     top_level: int
     row_count: int
     unlinked_count: int
-    """The number of a growing column's last rows that have no links or `offsets` yet.
+    """The number of rows at the end of the column that have not been inserted into the graph yet.
 
-    A graph search scores each of these rows that passes the filter.
+    They have no links and no `offsets`. A graph search scores each of them that passes the filter.
     """
     dimension: int
     metric: int
@@ -64,7 +71,10 @@ class Graph(Struct):
     step: float
     """The SQ8 quantization step: the code c stands for `middle` + (c - 128) * `step`. The *signed code* is c - 128."""
     basis: int
-    """For `TWO_BITS`, the address of padded float32 vectors: the mean row, then the signs of each rotation round.
+    """The address of the mean vector and the random signs with which vectors are centred and rotated for `TWO_BITS`.
+
+    The mean comes first, followed by one vector of signs for each round of the rotation. All are padded float32
+    vectors.
 
     If a row has b bytes of codes, byte i holds the rotated dimensions i, b + i, 2b + i and 3b + i, lowest bits first.
     """
@@ -97,7 +107,10 @@ class Request(Struct):
 
     graph: int
     exact_graph: int
-    """The address of a `Graph` over the exact vectors, or 0. It serves queries for which the codes are too coarse."""
+    """The address of a second `Graph` with the same links but unquantized vectors, or 0.
+
+    A query is repeated on that graph if the quantized vectors are too inaccurate to rank its neighbours.
+    """
     k: int
     keep: int
     """The address of the filter, bool (n,), or 0."""
@@ -109,9 +122,10 @@ class Request(Struct):
     If the k-th passing row has rank r in the list, the list needs `ef + ef_per_rank * (r - k)` entries.
     """
     usual_rank: int
-    """The rank in the candidate list of the k-th row to pass the filter, beyond which the list grows twice as fast.
+    """The position in the candidate list by which a filtered search expects to have k rows that pass the filter.
 
-    The passing rows may then all be at the list's far end, where recall is low.
+    If the k-th such row comes later, the list grows twice as fast. The passing rows may then all be at the list's far
+    end, where recall is low.
     """
     first_ef: int
     ef_max: int
@@ -120,7 +134,10 @@ class Request(Struct):
 
     scanned: int
     listed: int
-    """For a scan, the address of the passing rows, int64 (`scanned`,), or 0 to test all rows by `keep`."""
+    """The address of the row numbers that a scan reads, int64 (`scanned`,).
+
+    If it is 0, the scan goes through all rows and applies the filter mask `keep`.
+    """
     norm_max: float
     """For a scan by IP or COSINE, an upper bound on the norms of the encoded vectors."""
 
@@ -129,22 +146,28 @@ class Insertion(Struct):
     """Rows to insert, which the threads of a build take `chunk` at a time."""
 
     taken: int
-    """The number of rows that threads have taken. It is the first field, so it has the struct's own address."""
+    """The shared counter with which build threads claim rows: the number of rows claimed so far.
+
+    It must be the first field, since threads increment it at the struct's own address.
+    """
     chunk: int
     graph: int
     rows: int
     """The address of the row numbers to process, int64 (`count`,)."""
     count: int
     ef: int
-    """The candidate list size of an insertion (efConstruction), or 0 to prune a Vamana graph's links instead."""
+    """HNSW's efConstruction: the candidate list size of the search that finds a new row's neighbours.
+
+    The value 0 means: insert nothing, and prune the existing links of the rows (for a Vamana graph).
+    """
     levels: int
     """The address of int32 (n,): the number of each row's levels."""
     locks: int
     """The address of the spin locks: one byte for each row of the graph."""
     paths: int
-    """The address of int32 (`count`, PATH_LEVELS) that receives each row's nearest rows on the upper levels.
+    """The address of an output array for each row's nearest row on each upper HNSW level, or 0.
 
-    If the address is set, no row is inserted. It is 0 for an insertion.
+    The array is int32 (`count`, PATH_LEVELS). If it is given, the build threads only fill it, and insert no row.
     """
     base: int
     """The address of an older `Graph` whose links are copied instead of inserting rows, or 0.
@@ -152,7 +175,10 @@ class Insertion(Struct):
     If it is set, `rows` and `levels` refer to the older graph.
     """
     new_rows: int
-    """With `base`, the address of int64: the new number of each of the older graph's rows, or -1 if it is removed."""
+    """The address of an int64 array that maps the row numbers of the older graph `base` to those of the new graph.
+
+    A removed row maps to -1. The field is used only if `base` is set.
+    """
 
 
 class Walk(Struct):
@@ -170,23 +196,29 @@ class Walk(Struct):
     """The address of the query as float32, normalized for COSINE."""
     floats: int
     narrow: int
-    """The address of the query's signed codes as int8."""
+    """The address of the quantized query, as one int8 per dimension."""
     wide: int
-    """The address of the query's signed codes as int16."""
+    """The address of the quantized query, with each signed 8-bit value widened to int16."""
     bias: int
     scale: float
     constant: float
-    """The summand of each distance that depends on the query alone.
+    """The part of a query-to-row distance that is the same for all rows.
 
-    A row's distance is `constant` + `scale` * (row codes · query codes) + a summand that depends on the row alone. The
-    codes are signed.
+    On 8-bit quantized vectors, distance = `constant` + `scale` * (row · query) + a part that depends only on the row.
+    Here, row and query are signed codes.
     """
     unit: float
-    """The value of one step of the query's codes, for IP and COSINE."""
+    """The query's quantization step for IP and COSINE: the code c stands for the value c * `unit`."""
     rotated: int
-    """For `TWO_BITS`, the address of two padded float32 vectors, in which the query is rotated."""
+    """The address of the buffer in which the query is rotated, so that it can be compared with two-bit codes.
+
+    The buffer has room for two padded float32 vectors.
+    """
     weight: float
-    """For `TWO_BITS`, the factor with which a row's stored inner product with the mean row enters its distance."""
+    """A per-query coefficient of the distance estimate for two-bit quantized rows.
+
+    Each row stores its inner product with the mean vector. The estimate includes `weight` times that product.
+    """
 
     pool: int
     """The address of the candidate list: the best packed (distance, row) pairs so far, int64 (`size`,), ascending."""

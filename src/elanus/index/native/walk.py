@@ -21,12 +21,15 @@ BEAM: Final = 2
 SCAN_BATCH: Final = 256
 """The most rows that a scan scores as one batch."""
 SPILL_MIN: Final = 4096
-"""The base capacity, in rows, of the overflow area of a graph search's candidate list (`Walk.spill`).
+"""The constant part of the size, in rows, of the buffer for rows that drop out of a graph search's candidate list.
 
-It is enough for the rows that a descent through the levels scores.
+It is enough for all rows that a search scores on the upper HNSW levels.
 """
 SPILL_PER_KEY: Final = 32
-"""The extra capacity, in rows, of a candidate list's overflow area (`Walk.spill`) for each entry of the list."""
+"""The number of dropped rows that a graph search can remember (`Walk.spill`) per entry of its candidate list.
+
+This space is in addition to `SPILL_MIN`.
+"""
 _HEADER_BYTES: Final = Walk.dtype().itemsize
 
 

@@ -138,9 +138,9 @@ SCORED_ROW_NS: Final = 40.0
 UNIT_ROUNDOFF: Final = 2.0**-24
 """The largest relative rounding error of one float32 operation."""
 TIED_FACTOR: Final = 4
-"""The candidates per query, as a multiple of k, above which one thread of a split scan tightens its score bound.
+"""The threshold, as a multiple of k, at which one thread of a parallel scan has too many candidates per query.
 
-The candidates are counted per block of rows. The tighter bound comes from a sample of the rows of all threads.
+If one block of rows yields more, the thread computes a stricter score cutoff from a sample of all threads' rows.
 """
 WORST: Final = np.float32(-np.inf)
 """The ranking value of a row that must not be a hit. Scans rank rows by values in which larger is better."""
@@ -160,7 +160,7 @@ class _Task:
     rows: Rows | None
     keep: Bools | None
     part: RowPart
-    """The part of the column to search. It does not apply to `rows`, which are always searched whole."""
+    """The slice of the column to search, such as one thread's share. It is not used if `rows` lists the rows."""
     all_rows: Rows | None = None
     """The full list of passing rows, if `rows` is one thread's part of it."""
 
@@ -266,7 +266,7 @@ def best_of(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
 
 
 def _sort_scored(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
-    """Sort one query's scored rows into a (1, k) result. Rows from postings may be int32."""
+    """Return the best k of one query's `rows` by their `scores`, sorted, with shape (1, k). `rows` may be int32."""
     scores = scores.astype(np.float32, copy=False)
     order = _order(-scores if metric.larger_is_better else scores, rows)[:k]
     if len(order) == k:
@@ -429,7 +429,10 @@ def _rows_near(task: _Task, position: int) -> Rows:
 
 
 def _scale(task: _Task, query: Floats, bound: float) -> float:
-    """Return the factor that turns a relative rounding error into an absolute one, for scores near `bound`."""
+    """Return the magnitude to which the rounding error of the query's scores is proportional.
+
+    It is 1 for COSINE, |`bound`| for L2 distances near `bound`, and |query| times the largest row norm for IP.
+    """
     if task.metric is Metric.COSINE:
         return 1.0
     if task.metric is Metric.L2:
@@ -487,11 +490,13 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
 
 
 def _sample_bound(task: _Task, transposed: Floats, tolerance: Floats) -> Floats:
-    """Return a lower bound (q,) on each query's k-th best ranking value (see `_key_blocks`), from a sample of rows.
+    """Return a cutoff (q,) that each query's top k rows are sure to reach, computed from a sample of the rows.
 
-    The scan is split among threads, and the sample covers the rows of all of them. The bound that one thread derives
-    from its own rows excludes nothing if those rows are copies of one vector, or if fewer than k of them pass.
-    `transposed` (dim, q) holds the queries.
+    The cutoff applies to the values of `_key_blocks`, in which larger is better. `transposed` (dim, q) holds the
+    queries.
+
+    The sample covers the rows of all threads of a parallel scan. A cutoff from one thread's own rows would exclude
+    nothing if they were copies of one vector, or if fewer than k of them passed the filter.
     """
     rows = task.all_rows
     if rows is None:
@@ -529,9 +534,9 @@ def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Itera
 
 
 def _tolerance(task: _Task, queries: Floats, largest_square: float) -> Floats:
-    """Return, per query, how far apart two rows' ranking values (see `_key_blocks`) can be if rounding swapped them.
+    """Return, per query, a bound on the float32 rounding error in the difference between two rows' scores.
 
-    The result is inf if no bound is known.
+    It applies to the scores that `_key_blocks` computes by a matrix product. It is inf if no bound is known.
     """
     lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
     largest = np.sqrt(largest_square)

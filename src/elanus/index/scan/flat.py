@@ -18,5 +18,5 @@ class Flat(Declaration):
     metrics = FLOAT_METRICS
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve to an index without a file."""
+        """Return the settings of a FLAT index: only the metric. It needs no index file."""
         return ResolvedIndex(self.name, Metric(params["metric_type"]), {}, needs_file=False)

@@ -48,7 +48,10 @@ If a later row falls outside it, all rows are encoded again.
 RESCORED_SHARE_MAX: Final = 0.03
 """The largest share of the rows that a scan of SQ8 codes may have to rescore. Beyond it the codes are too coarse."""
 RESCORED_ROWS_MIN: Final = 250
-"""The number of rescored rows per query up to which SQ8 codes count as accurate enough, however small the column."""
+"""The number of rows that a query on SQ8 vectors may always rescore without SQ8 being judged too inaccurate.
+
+For a small column, it overrides the relative limit `RESCORED_SHARE_MAX`.
+"""
 PROBE_COUNT: Final = 5
 """The number of stored rows that serve as queries to test whether SQ8 codes are too coarse."""
 PROBED_RANK: Final = 10
@@ -106,9 +109,9 @@ class GrowingCodes:
         return cls(metric=metric, middle=middle, reach=reach, buffer=empty).extended(vectors)
 
     def judge(self, vectors: Vectors) -> GrowingCodes:
-        """Test the codes on `vectors`, and return them unless a search would have to rescore too many rows.
+        """Return `self` if SQ8 is accurate enough for `vectors`, or else an empty copy with `is_too_coarse` set.
 
-        In that case, return empty codes with `is_too_coarse` set.
+        SQ8 is too inaccurate if a search would have to rescore too many rows.
         """
         rescored_max = max(RESCORED_ROWS_MIN, RESCORED_SHARE_MAX * len(vectors))
         if _estimate_rescored(vectors, self.metric, self.step) <= rescored_max:
@@ -117,7 +120,7 @@ class GrowingCodes:
 
     @property
     def step(self) -> float:
-        """The difference between the values of neighbouring codes."""
+        """The quantization step: the difference between the values that the codes c and c + 1 stand for."""
         return max(2 * self.reach / _STEPS, _STEP_MIN)
 
     @property
@@ -183,9 +186,9 @@ def prepare_blocks(vectors: Vectors, metric: Metric, start: int) -> Iterator[Flo
 
 
 class CodeScan(KernelSearchable, PlanningIndex):
-    """An interim index that scans a growing column's SQ8 codes.
+    """A temporary index for a growing segment, which scans the SQ8-quantized vectors.
 
-    It presents the codes as a graph without links, so that Elanus's compiled graph search code can run the scan.
+    It presents them as a graph without links, so that Elanus's compiled graph search code can run the scan.
     """
 
     index_type = "INTERIM"
@@ -216,5 +219,8 @@ class CodeScan(KernelSearchable, PlanningIndex):
         return params
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Return infinity, so that a planner without the graph kernel scans the vectors instead."""
+        """Return infinity, so that the generic planner chooses brute force over this index's `search`.
+
+        The quantized vectors can be scanned only by the compiled code, which has its own planner and cost estimates.
+        """
         return math.inf

@@ -31,19 +31,20 @@ EXACT_US_MIN: Final = 400.0
 That index consists of two-bit codes. The cost corresponds to about 5000 rows of 384 dimensions.
 """
 TAIL_US_MIN: Final = 250.0
-"""The smallest cost per query, in microseconds, of scanning a column's new rows for which they are encoded.
+"""The scan time at which a growing segment's new rows are worth quantizing, in microseconds per query.
 
-New rows are those that the interim index's two-bit codes do not cover yet.
+Until the segment's temporary index has quantized them, every query scans these rows by brute force.
 """
 TAIL_SHARE_MIN: Final = 0.05
-"""The smallest ratio of new rows to encoded rows at which an interim index encodes the new rows.
+"""The number of new rows that must pile up before a temporary index adds them, as a share of the rows that it has.
 
-Adding rows copies all existing codes, so it should not happen often.
+Adding rows copies all existing quantized vectors, so it should not happen often.
 """
 UNLIKE_SHARE_MIN: Final = 0.5
-"""The smallest ratio of new rows to encoded rows at which an interim index that cannot be extended is rebuilt.
+"""The number of new rows that triggers a rebuild of a temporary index, as a share of the rows that it has.
 
-An interim index cannot be extended if the new rows differ too much from those that set its quantization ranges.
+It applies only if the new rows cannot simply be added, because they differ too much from those on which the quantizer
+was trained.
 """
 SAMPLED_FACTOR: Final = 2
 """The factor by which a column must grow before its interim index is rebuilt with new quantization ranges.
@@ -53,10 +54,10 @@ Rebuilding keeps the ranges in line with the distribution of the data.
 
 
 def build_head(vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> TwoBitCodes | None:
-    """Return two-bit codes of all `vectors` for an interim index, or None if they would not speed up searches.
+    """Quantize `vectors` to two bits per dimension, or return None if that would not speed up searches.
 
-    `before` holds the current codes, if any, which are extended to the new rows where possible. If extending them
-    fails, they are returned with `takes_more` false, and cover only the rows that they had.
+    `before` is the result for the column's earlier rows, if any. It is extended by the new rows where possible. If that
+    fails, the result covers only the earlier rows, and has `takes_more` set to False.
     """
     if not can_be_coarse(vectors, metric):
         return None
@@ -70,7 +71,7 @@ def build_head(vectors: Vectors, metric: Metric, before: TwoBitCodes | None = No
 
 
 def _follows_data(head: TwoBitCodes, row_count: int) -> bool:
-    """Return whether the codes `head` may keep their quantization ranges once the column has `row_count` rows."""
+    """Return whether the quantized vectors `head` may be extended to `row_count` rows with the same quantizer."""
     return head.takes_more and row_count < SAMPLED_FACTOR * head.sampled_count
 
 
@@ -131,9 +132,9 @@ class InterimIndex(PlanningIndex):
         return PostFilter(self, vectors, has_parameters=False)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Search the encoded rows and scan the later ones.
+        """Return each query's top k, using quantized vectors for the rows that have them and brute force for the rest.
 
-        A mask, which the planner never passes, forces brute force.
+        With a `mask`, all rows are searched by brute force. The planner never passes one.
         """
         if mask is not None:
             return search_exact(self._vectors, queries, k, self.metric, mask)

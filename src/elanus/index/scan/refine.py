@@ -45,7 +45,10 @@ PQ_NITER: Final = 12
 
 
 def refine_type(*others: str) -> ChoiceParameter:
-    """Declare the build parameter `refine_type`, which accepts `others` besides the values that every type accepts."""
+    """Return the declaration of the index build parameter `refine_type`.
+
+    It accepts SQ6, SQ8, FP16, BF16, FP32 and FLAT, plus the values in `others`.
+    """
     choices = (*others, "SQ6", "SQ8", "FP16", "BF16", "FP32", "FLAT")
     listed = ", ".join(choice.lower() for choice in choices)
     return ChoiceParameter("refine_type", choices, None, f"invalid refine type : {{}}, optional types are [{listed}]")

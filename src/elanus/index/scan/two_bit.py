@@ -53,14 +53,17 @@ DECODED_BYTE_US: Final = 0.0002
 CANDIDATES_MIN: Final = 100
 """The number of candidates that a query may always rescore, even if that exceeds `CANDIDATES_SHARE_MAX` of the rows."""
 CANDIDATES_ROOT: Final = 0.6
-"""The number of candidates that a query's first scan of two-bit codes fetches, as a multiple of sqrt(k * rows).
+"""The factor c in: a scan of two-bit quantized vectors first fetches c * sqrt(k * rows) candidates.
 
-The first scan fetches more if a query needed more during calibration. A query for which the candidates are too few pays
-for a second scan of all codes. That happens to one query in several hundred (15k to 150k x 384, k from 1 to 100).
+It fetches more if a sample query needed more when the vectors were quantized. If the candidates turn out too few, the
+query pays for a second scan. That happens to one query in several hundred (15k to 150k x 384, k from 1 to 100).
 Fetching 1000 candidates takes 25% longer than fetching 250 (60k x 384).
 """
 CANDIDATES_STEP: Final = 4
-"""The factor by which a query's candidate count grows when its last candidate may still be in the top k."""
+"""The factor by which a scan of two-bit vectors raises its number of candidates when it has to try again.
+
+It tries again if even its worst candidate could be in the top k, since better rows may then be missing.
+"""
 CANDIDATES_SHARE_MAX: Final = 1 / 8
 """The largest share of the rows that a query rescores. Beyond it, rescoring costs what the quantized scan saved."""
 TRIAL_QUERIES: Final = 16
@@ -70,15 +73,15 @@ TRIAL_K: Final = 50
 TYPICAL_K: Final = 10
 """The k that cost estimates assume when they decide whether two-bit codes pay."""
 OUT_OF_DISTRIBUTION_RECALL: Final = 0.9
-"""The share of the true neighbours of out-of-distribution calibration queries that must become candidates.
+"""The recall that a search on two-bit quantized vectors must reach for test queries that are unlike the stored rows.
 
-Calibration widens the error margin of two-bit scores until it includes this share.
+The allowance for quantization error is raised until this share of their true neighbours become candidates.
 """
 SLACK_FACTOR: Final = 1.5
-"""The safety factor on the error margin of two-bit scores.
+"""The safety factor on the measured error of scores that are computed from two-bit quantized vectors.
 
-The margin is this factor times the largest gap, seen in calibration, by which a true neighbour's two-bit score was
-worse than the k-th best two-bit score.
+The error is measured on sample queries: it is the most by which a true neighbour's approximate score was worse than the
+k-th best approximate score. A search rescores all rows within this multiple of that error.
 """
 LENGTH_MIN: Final = 1e-30
 """The smallest query norm by which calibration divides score errors, to avoid a division by zero."""
@@ -101,10 +104,12 @@ class TwoBitCodes:
     """Two-bit codes of some vectors, for a built-in metric. They hold no reference to the vectors."""
 
     def __init__(self, vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> None:
-        """Encode `vectors` and measure the codes' error, in about 2 µs per 384-dimensional row on one core.
+        """Quantize `vectors` to two bits per dimension, and measure the resulting error of scores.
 
-        `can_be_coarse` must be true of the vectors. If they are new rows of a column whose earlier rows have the codes
-        `before`, the quantization ranges of `before` are reused. Otherwise the ranges come from a sample of `vectors`.
+        That takes about 2 µs per 384-dimensional row on one core. `can_be_coarse(vectors, metric)` must be true.
+
+        The quantizer is trained on a sample of `vectors`. If `before`, the codes of the column's earlier rows, is
+        given, its quantizer is reused instead.
         """
         self.metric = metric
         self.row_count = len(vectors)
@@ -150,7 +155,7 @@ class TwoBitCodes:
         return merged
 
     def closed(self) -> TwoBitCodes:
-        """Return a copy of the codes that is marked as taking no further rows."""
+        """Return a copy with `takes_more` set to False, which tells callers not to append more vectors to it."""
         codes = copy.copy(self)
         codes.takes_more = False
         return codes
@@ -188,10 +193,11 @@ class TwoBitCodes:
         return vectors.fetch_us(query_count * k * max(self._candidates_for_one, 1))
 
     def serialize(self) -> tuple[Bytes, Floats]:
-        """Return the two arrays from which `StoredCodes` restores the codes: faiss's index, and the calibration.
+        """Return (the serialized faiss index, the quantizer's parameters), from which `StoredCodes` restores the codes.
 
-        The calibration is four numbers followed by the mean, thresholds and levels of all dimensions, flattened from
-        (8, dim).
+        The parameters are a flat float32 array. It starts with four statistics that searches use, such as the error
+        margin. Then come eight vectors (dim,): the mean, the three thresholds, and the four values that codes decode
+        to.
         """
         ranges = self._ranges
         numbers = (self._margin, self._candidates_for_one, self._first_by_root, ranges.typical_length)
@@ -255,7 +261,10 @@ class TwoBitCodes:
 
 
 class StoredCodes(TwoBitCodes):
-    """Two-bit codes in a partly cached file. The first search fetches them, and faiss copies them to the heap."""
+    """Two-bit quantized vectors that are stored in an index file, which may not be fully downloaded yet.
+
+    The first search fetches them, and faiss copies them into memory.
+    """
 
     def __init__(self, metric: Metric, row_count: int, codes: Bytes, calibration: Floats, blocks: FileBlocks) -> None:
         self.metric = metric
@@ -313,10 +322,11 @@ def can_be_coarse(vectors: Vectors, metric: Metric) -> bool:
 
 
 def _lags(keys: Floats, found: Rows, truth: Rows) -> Floats:
-    """Return (k,) by how much the approximate score of each true neighbour is worse than the k-th best such score.
+    """Return how far each of a query's k true neighbours falls behind the k-th best row in an approximate search.
 
-    `truth` holds one query's k true neighbours. `keys` are the approximate scores of the rows `found`, in ascending
-    order, where smaller is better. A neighbour that is not in `found` gets infinity.
+    `truth` has the true neighbours. `found` has the search's rows, and `keys` their approximate scores, ascending,
+    where smaller is better. The result (k,) has the differences of these scores, and infinity for a neighbour that was
+    not found.
     """
     lags = np.full(len(truth), np.inf, np.float32)
     true_keys = keys[np.isin(found, truth) & np.isfinite(keys)]
@@ -375,7 +385,10 @@ def _levels(sample: Floats, borders: Floats) -> Floats:
 
 
 def _codes(values: Floats, borders: Floats) -> Bytes:
-    """Pack four dimensions per byte, the first in the lowest bits, with shape (n, dim / 4)."""
+    """Quantize `values` (n, dim) to two bits each by the thresholds `borders`, and return bytes (n, dim / 4).
+
+    The first of a byte's four dimensions is in its lowest bits.
+    """
     words = _range_indices(values, borders).view("<u4")
     return np.asarray(words | words >> 6 | words >> 12 | words >> 18).astype(np.uint8)
 

@@ -60,7 +60,11 @@ class Auto(Declaration):
     metrics = FLOAT_METRICS | BINARY_METRICS | {Metric.BM25}
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Allow only a metric on a vector field; validate a scalar field against the type chosen for it."""
+        """Raise an error unless AUTOINDEX can be defined on `field` with these `params`.
+
+        For a vector field, the user may choose only the metric. A scalar field is checked by the index type that
+        AUTOINDEX picks for it.
+        """
         if not field.data_type.is_vector:
             auto_scalar(field).check_field(params, field)
             return
@@ -70,7 +74,7 @@ class Auto(Declaration):
             raise IndexTypeNotServedError(f"index type AUTOINDEX on {field.data_type.label} field is not served yet")
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Choose the concrete index type."""
+        """Return the index that AUTOINDEX builds for this field, such as HNSW for dense vectors."""
         if not field.data_type.is_vector:
             return auto_scalar(field).resolve(params, field)
         if params["metric_type"] == Metric.MHJACCARD:

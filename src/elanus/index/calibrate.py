@@ -45,39 +45,39 @@ from elanus.index.vectors import Vectors, normalize, prepare
 from elanus.model.types import Metric
 
 POINTS_VERSION: Final = 2
-"""The file format version (`contract.IndexType.file_version`) of all index types that store a recall calibration.
+"""The file format version of all index types that store a recall calibration (see `contract.IndexType.file_version`).
 
-Increasing the version causes all those indexes to be rebuilt. A better calibration method needs no new version: older
-files keep the calibration that they have.
+Increasing it causes all those indexes to be rebuilt. A better calibration method needs no new version: older files keep
+the calibration that they have.
 """
 RECALL: Final = 0.95
 """The recall guaranteed for filtered searches."""
 WIDTH_RECALL: Final = 0.99
-"""The share of the true neighbours that a quantized index's candidates must include, given a high `ef` or `nprobe`.
+"""The share of the true nearest neighbours that must be among the candidates that a quantized index rescores.
 
-A build chooses the number of candidates to rescore by this share. It exceeds `RECALL`, so that a lower `ef` or `nprobe`
-can still reach `RECALL`.
+A build uses it to choose the number of candidates, and measures it with a high `ef` or `nprobe`. It is above the
+overall target, `RECALL`, which leaves room for the neighbours that a lower `ef` or `nprobe` misses.
 """
 WIDTH_RECALL_MIN: Final = 0.98
-"""The lowest recall that a build accepts from a quantized index at the largest candidate count that it tries.
+"""The lowest acceptable recall of a quantized index when it returns the most candidates that calibration tries.
 
-Below this recall, the calibration records that no candidate count is enough.
+Below it, the build records that rescoring cannot reach the target recall with any number of candidates.
 """
 RANKS: Final = (10, 30, 100)
 """The values of k for which a build measures a calibration point."""
 WIDTH_FACTORS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 """The candidate counts that a build tries for a quantized index, as multiples of k."""
 WIDTHS_TRIED: Final = (3, 6, 12)
-"""The positions in `WIDTH_FACTORS` that set how many candidates each successive calibration search fetches.
+"""The candidate counts with which calibration searches a quantized index, as indexes into `WIDTH_FACTORS`.
 
-The next, larger search runs only if the candidates of the previous one miss too many true neighbours.
+They are tried in order, until the candidates include enough of the true nearest neighbours.
 """
 SCAN_EFFORT_SHARE: Final = 0.25
 """The largest `ef` that calibration tries, as a share of the row count. Beyond it, brute force is faster."""
 REACHED_SHARE: Final = 0.99
-"""The share of the true neighbours whose IVF lists must be scanned while calibration counts candidates to rescore.
+"""The share of the true nearest neighbours whose IVF lists a calibration search must scan.
 
-Calibration searches with the lowest `nprobe` that covers this share.
+That search measures how many candidates need rescoring. It uses the lowest `nprobe` that reaches this share.
 """
 SAMPLE_QUERIES: Final = 128
 """The number of queries of each kind (stored rows, perturbed rows and so on) in a full recall calibration."""
@@ -87,10 +87,10 @@ SPOT_CHECK_QUERIES: Final = 16
 The kinds of query are stored rows, perturbed rows and so on.
 """
 SPOT_CHECK_RATIO_MAX: Final = 1.5
-"""The largest factor by which a spot check may differ from another segment's calibration for that to be reused.
+"""The largest factor by which a quick recall calibration may differ from another segment's and still confirm it.
 
-A spot check is a calibration with few queries. It therefore overestimates `nprobe` and the candidate count by a factor
-of about 1.2.
+A confirmed calibration is reused. The quick one has few queries, so it overestimates `nprobe` and the candidate count
+by a factor of about 1.2.
 """
 SPREAD_ROWS: Final = 1024
 """The number of rows from which the data's mean and covariance are estimated."""
@@ -189,9 +189,9 @@ def build_sample(
 
 
 def without_own_row(found: Rows, own: Rows) -> Rows:
-    """Remove each query's own row, `own` (q,), from the search results `found` (q, n + 1), and return shape (q, n).
+    """Remove each query's hit on itself from the search results `found` (q, n + 1), and return shape (q, n).
 
-    A query that did not find its own row loses its last result instead.
+    `own[i]` is the stored row that query i equals. If that row is not among its results, the last one is removed.
     """
     rest: Rows = found[_is_other_row(found, own)].reshape(len(found), -1)
     return rest
@@ -239,9 +239,9 @@ def sample_dense(vectors: Floats, metric: Metric, query_count: int = SAMPLE_QUER
 def sample_column(
     column: Vectors, metric: Metric, query_count: int, mask: RowMask | None = None, new_start: int = 0
 ) -> Sample:
-    """Build calibration queries from a column's rows in `mask` (None: all), and find their true neighbours.
+    """Build queries for measuring recall from a column's rows in `mask` (None: all), and find their true neighbours.
 
-    With `new_start`, half of the queries derive from the rows before that row number, and half from the others.
+    If `new_start` is not 0, half of the queries come from the rows before that row number, and half from the rest.
     """
     candidates = np.arange(len(column)) if mask is None else mask.rows
     parts = [part for part in np.split(candidates, [candidates.searchsorted(new_start)]) if len(part)] or [candidates]
@@ -283,7 +283,10 @@ def offset_of(vectors: Floats, metric: Metric) -> Floats | None:
 
 
 def draw_rows(vectors: Floats, count: int) -> Floats:
-    """Return up to `count` randomly chosen vectors. Evenly spaced rows could all be copies of one vector."""
+    """Return a random sample of up to `count` of the `vectors`.
+
+    The sample is random because, in data that repeats, every n-th row could be the same vector.
+    """
     if len(vectors) <= count:
         return vectors
     return vectors[_draw_positions(len(vectors), count)]
@@ -423,9 +426,10 @@ def calibrate_probes(search: Search, sample: Sample, probes: Rows, coded_rows: i
 
 
 def reuse_or_calibrate(similar: tuple[Effort, ...], measure: Callable[[int], tuple[Effort, ...]]) -> tuple[Effort, ...]:
-    """Return `similar`, another segment's calibration points, if a small sample confirms them; else measure in full.
+    """Return the recall calibration of a new index, reusing another segment's (`similar`) if possible.
 
-    `measure(query_count)` calibrates the new index with that number of sample queries of each kind.
+    `measure(query_count)` calibrates the new index with that many sample queries of each kind. If a run with few
+    queries roughly agrees with `similar`, that is returned. Otherwise a full run follows.
     """
     if similar and len(spot := measure(SPOT_CHECK_QUERIES)) == len(similar):
         both = np.array([[(point.value, point.candidates) for point in points] for points in (spot, similar)])
@@ -435,7 +439,10 @@ def reuse_or_calibrate(similar: tuple[Effort, ...], measure: Callable[[int], tup
 
 
 def _search_sample(search: Search, sample: Sample, k: int, effort: int) -> Rows:
-    """Return k + 1 rows for each sample query, because one result may be the stored row that the query equals."""
+    """Search for each sample query with `effort` as the `ef` or `nprobe`, and return k + 1 rows for each.
+
+    The extra row is needed because a query may be a stored vector, whose hit on itself does not count.
+    """
     with threads_set(LONG_WORK.share(thread_limit())):
         return search(sample.queries, k + 1, effort).rows
 
@@ -459,15 +466,16 @@ def lowest_sufficient_effort(
 
 
 def _width(locate: Callable[[int, int], Rows], rank: int, efforts: Sequence[int], row_count: int) -> int:
-    """Return how many candidates a quantized index must return to include nearly all of the `rank` true neighbours.
+    """Return how many candidates a quantized index must return to include nearly all of the `rank` nearest rows.
 
-    The result exceeds `row_count` if no count is enough. `locate(k, value)` returns the neighbours' positions among k
-    candidates, found with `value` as the `ef` or `nprobe`. `efforts` lists the possible values in ascending order. A
-    graph returns up to `ef` candidates, so small counts are tested first with a low `ef`. That takes a fraction of the
-    time, and is usually conclusive.
+    The result exceeds `row_count` if no number is enough. `locate(k, value)` searches for k candidates with `value` as
+    the `ef` or `nprobe`, and returns the positions of the true neighbours among them. `efforts` lists the values to
+    choose from, in ascending order.
     """
     widths = [min(row_count, math.ceil(rank * factor)) for factor in WIDTH_FACTORS]
     last = len(widths) - 1
+    # A graph returns up to `ef` candidates, so small counts are tested first with a low `ef`. That takes a fraction of
+    # the time, and is usually conclusive.
     for step in WIDTHS_TRIED:
         widest = widths[step]
         effort = min(row_count, efforts[step * (len(efforts) - 1) // last])
@@ -485,7 +493,8 @@ def _width(locate: Callable[[int, int], Rows], rank: int, efforts: Sequence[int]
 def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
     """Return the `ef` or `nprobe` that a search for the `rank` nearest rows needs.
 
-    The value comes from a power law through the calibration `points`. Without points, it is `fallback * rank`.
+    `points` are the values that were measured for a few ranks, and a power law through them gives the result. Without
+    points, the result is `fallback * rank`.
     """
     if points:
         return interpolate([(point.rank, point.value) for point in points], rank)

@@ -99,7 +99,10 @@ class RowMask:
         return np.asarray(self.rows.take(np.searchsorted(self.rows, rows), mode="clip") == rows)
 
     def intersect(self, keep: Bools) -> RowMask:
-        """Return the mask of the rows that also pass `keep` (row_count,), without expanding a row list to bools."""
+        """Return a new mask of the rows that are in this mask and are also True in the bool array `keep`.
+
+        A mask that is stored as a list of rows is not converted to bools for this.
+        """
         if self.is_dense:
             return RowMask.of(self.keep & keep)
         return RowMask.of_rows(self.rows[keep[self.rows]], self.row_count)
@@ -162,7 +165,7 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
     params: dict[str, Setting]
     needs_file: bool
     similar_efforts: tuple[Effort, ...] = ()
-    """The calibration points from another segment of about the same size, which a build may reuse."""
+    """The recall calibration of another segment of about the same size, which a build may reuse to save time."""
     has_column: bool = False
     """Whether searches can read the float32 vectors from the segment's data, so that the index file may omit them."""
     base: BaseIndex | None = None
@@ -223,12 +226,13 @@ class VectorIndex(Protocol):
         ...
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return the search parameters that find the `rank` nearest rows, given the `params` of a top-k search.
+        """Adapt the `params` of a top-k search so that it finds the `rank` nearest rows instead.
 
-        A post-filtered search uses the result to fetch more than k rows. The new parameters must reach
-        `calibrate.RECALL`, or the recall that `params` give for the top k if that is higher. The caller then passes
-        them to `candidates` to learn how many rows to fetch. A count above the row count means that the index cannot
-        find the `rank` nearest rows.
+        A search that filters its hits afterwards needs this, since it must fetch more than k rows. The new parameters
+        must reach the recall `calibrate.RECALL`, or the recall that `params` give for the top k if that is higher.
+
+        Pass the result to `candidates` to learn how many rows to fetch. If that count exceeds the row count, the index
+        cannot find the `rank` nearest rows.
         """
         ...
 
@@ -356,9 +360,9 @@ class ColdForm(Protocol):
         ...
 
     def detach_codes(self) -> Any:
-        """Copy the quantized vectors out of the file, for an interim index that stays in use after the file is closed.
+        """Return a copy of the index's quantized vectors that stays usable after the index file is closed.
 
-        Raises CacheMissError if they have not been fetched yet.
+        An interim index keeps the copy. Raises CacheMissError if that part of the file has not been fetched yet.
         """
         ...
 

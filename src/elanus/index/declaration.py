@@ -44,7 +44,7 @@ class Declaration:
                 raise IndexParameterError(f"data type {data_type.label} can't build with this index {self.name}")
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve to this type, with defaults filled in."""
+        """Return the index to build for a definition's `params`: one of this type, with defaults filled in."""
         return ResolvedIndex(self.name, Metric(params["metric_type"]), self.built(params), needs_file=True)
 
     def check_search(self, params: SearchParams, k: int) -> None:

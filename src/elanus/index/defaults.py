@@ -14,18 +14,19 @@ from elanus.model.recall import TARGET_RECALL
 EXACT: Final = "exact"
 """The search parameter that requests exact results, bypassing any approximate index."""
 BACKGROUND: Final = "background"
-"""An internal search parameter that marks a measurement, for which no client waits."""
+"""The name of an internal search parameter that marks a search which only measures recall. No client waits for it."""
 EFFORT: Final = "effort"
-"""An internal search parameter: a factor that scales each segment's calibrated parameters, such as `ef`."""
+"""The name of an internal search parameter: a factor on each segment's calibrated `ef` or `nprobe`."""
 NO_EFFORT: Final = frozenset((EXACT, BACKGROUND, TARGET_RECALL, "radius", "range_filter"))
 """Search parameters that do not tune the index's recall; all others do."""
 
 
 def default_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
-    """Return `params` plus the settings with which an unfiltered top-k search reaches `calibrate.RECALL`.
+    """Return `params` plus the index settings, such as `ef` or `nprobe`, for a top-k search whose user has set none.
 
-    All keys of `params` must be in `NO_EFFORT`, so that none tunes recall. If the index's default `ef` or `nprobe`
-    costs more than the calibrated one, the default is kept, and only the number of candidates to rescore is added.
+    The settings come from the index's calibration, so that an unfiltered search reaches `calibrate.RECALL`. If the
+    index's built-in `ef` or `nprobe` searches more widely, it is kept, and only the number of candidates to rescore is
+    added. All keys of `params` must be in `NO_EFFORT`.
     """
     calibrated = index.params_for(k, k, params)
     if index.cost_us(k, calibrated) >= index.cost_us(k, params):

@@ -70,9 +70,10 @@ def apply_effort(index: VectorIndex | None, request: VectorSearch) -> VectorSear
 
 
 def scaled_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
-    """Return `params` with the index's calibrated top-k parameters, multiplied by `params[EFFORT]`.
+    """Return `params` with settings such as `ef` or `nprobe` scaled by the factor `params[EFFORT]`.
 
-    The key `EFFORT` itself is removed.
+    The values that are scaled are those that the index's recall calibration gives for a top-k search. The key `EFFORT`
+    is removed from the result.
     """
     factor = params[EFFORT]
     assert isinstance(factor, float)

@@ -33,7 +33,10 @@ Doubles = npt.NDArray[np.float64]
 SPHERES_MAX: Final = 16
 """The most bounding spheres of one segment."""
 CODE_BYTES_MAX: Final = 8 * KIB
-"""The most bytes for a segment's sphere centres. They are stored in the manifest, which is written at every flush."""
+"""The most bytes that the centres of one segment's bounding spheres may take.
+
+The centres are stored in the manifest, which is written at every flush.
+"""
 SAMPLE_ROWS: Final = 256
 """The number of vectors per sphere on which k-means is trained."""
 ROUNDS: Final = 10
@@ -147,7 +150,7 @@ class BoundingSpheres:
 
     @classmethod
     def of(cls, regions: Sequence[Region]) -> BoundingSpheres:
-        """Combine the regions of segments, none of which may be empty."""
+        """Combine the bounding spheres of several segments, one `Region` each. Every region must have a sphere."""
         return cls(
             np.concatenate([centres_of(region) for region in regions]),
             np.concatenate([region.radii for region in regions]),
@@ -187,7 +190,7 @@ class BoundingSpheres:
         return self._best(squares, metric), self._best(distances**2 * (1 - tolerance), metric)
 
     def _best(self, scores: Doubles, metric: Metric) -> Doubles:
-        """Reduce per-sphere scores to the best of each segment."""
+        """Return each segment's best score, shape (segments, q), from its bounding spheres' `scores` (spheres, q)."""
         reduce = np.maximum if metric.larger_is_better else np.minimum
         return np.asarray(reduce.reduceat(scores, self.starts, axis=0))
 

@@ -63,7 +63,7 @@ def _has_balls(region: Region) -> bool:
 
 
 def _order_centres(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
-    """Return a permutation of the centres in which neighbours are adjacent."""
+    """Return an order of the cluster `centres`, as positions, in which nearby centres tend to be adjacent."""
     ordered: list[Rows] = []
     pending = [np.arange(len(centres))]
     while pending:

@@ -33,11 +33,14 @@ BINARY_METRICS: Final = frozenset(
 BYTE_NS: Final = 0.06
 """The cost of comparing a query with one byte of a row, in nanoseconds. Measured on 100k rows of 768 bits."""
 ROW_NS: Final = 10.0
-"""The additional cost of comparing a query with one row, in nanoseconds. Measured on 100k rows of 768 bits."""
+"""The fixed cost of comparing a query with one row, in nanoseconds. Measured on 100k rows of 768 bits."""
 COUNT_ROWS: Final = 1 << 14
 """The number of rows whose set bits are counted at a time."""
 MOVED_BITS: Final = np.uint8(0b00010001)
-"""The mask of the bits in each byte that are replaced by another row's, to turn a row into a calibration query."""
+"""The bits of each byte that are copied from a second stored vector, to turn a stored vector into a test query.
+
+Builds measure recall with such queries.
+"""
 
 
 @dataclass(frozen=True)
@@ -64,7 +67,10 @@ class BinaryVectors:
         return np.concatenate([np.bitwise_count(block).sum(axis=1, dtype=np.float32) for block in blocks])
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
-        """Score the rows, omitting those that fail SUBSTRUCTURE or SUPERSTRUCTURE."""
+        """Score `rows` (None: all) against one binary query.
+
+        With the metrics SUBSTRUCTURE and SUPERSTRUCTURE, rows that do not match are left out of the result.
+        """
         query = np.ascontiguousarray(query, np.uint8)
         chosen = np.arange(len(self)) if rows is None else rows
         differing = hamming(query, self.values if rows is None else self.values[rows]).astype(np.float32)
@@ -85,7 +91,11 @@ class BinaryVectors:
 
 
 def _jaccard(counted: Floats, differing: Floats) -> Floats:
-    """Compute Jaccard distances from the sum of both sides' bit counts and the number of differing bits."""
+    """Return the Jaccard distances of pairs of binary vectors.
+
+    For each pair, `counted` is the total number of set bits in both vectors, and `differing` the number of bits in
+    which they differ.
+    """
     union = (counted + differing) / 2
     return np.divide(differing, union, out=np.zeros(len(union), np.float32), where=union > 0)
 
@@ -115,5 +125,5 @@ class BinFlat(Declaration):
     build_parameters = (BITS,)
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve to an index without a file."""
+        """Return the index's settings, which say that no file is built: searches scan the column."""
         return ResolvedIndex(self.name, Metric(params["metric_type"]), {}, needs_file=False)

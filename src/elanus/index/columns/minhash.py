@@ -41,7 +41,7 @@ BLOCK_BYTES: Final = 1 << 20
 NUMBER_NS: Final = 0.8
 """The cost of comparing one hash value, in nanoseconds per query. Measured on 100k rows of 128 values."""
 ROW_NS: Final = 2.0
-"""The additional cost of comparing one row, in nanoseconds per query. Measured on 100k rows of 128 values."""
+"""The fixed cost of comparing a query with one row, in nanoseconds. Measured on 100k rows of 128 hash values."""
 
 
 def number_bits(params: Mapping[str, str], field: FieldSchema) -> int:
@@ -66,22 +66,22 @@ def check_signatures(params: Mapping[str, str], field: FieldSchema) -> None:
 
 
 def search_params(params: Mapping[str, str], field: FieldSchema, requested: SearchParams) -> dict[str, int]:
-    """Return the hash bit width and the band count for a search, from the index definition `params`.
+    """Return the parameters of one MinHash search: the bit width of the hash values, and the number of LSH bands.
 
-    The band count is 0, which ranks all rows, unless the index is MINHASH_LSH and the search's own parameters,
-    `requested`, leave `mh_search_with_jaccard` off.
+    Both come from the index definition `params`. A band count of 0 makes the search rank all rows. The count is 0 if
+    the index is not MINHASH_LSH, or if the user's parameters (`requested`) turn on `mh_search_with_jaccard`.
     """
     by_bands = params.get("index_type") == LSH and not requested.get(RANKS_ALL.name)
     return {BITS.name: number_bits(params, field), BANDS.name: int(params.get(BANDS.name, 1)) if by_bands else 0}
 
 
 def numbers_of(vectors: Bytes, bits: int) -> Numbers:
-    """View the vectors as hash values, with shape (n, positions)."""
+    """View binary vectors as MinHash signatures: an array (n, hash values) of unsigned integers of `bits` bits."""
     return vectors.view(f"u{bits // 8}")
 
 
 def share_of(equal_counts: npt.NDArray[Any], position_count: int) -> Floats:
-    """Convert counts of matching hash values to MHJACCARD scores."""
+    """Return MinHash estimates of Jaccard similarity: `equal_counts` matching hash values out of `position_count`."""
     return np.asarray(equal_counts / np.float32(position_count), np.float32)
 
 

@@ -41,7 +41,10 @@ _KEPT_ENTRIES_MAX: Final = 4096
 A BM25 search makes the same lookup twice: for its statistics, and then for its scores.
 """
 _SIEVE_BITS: Final = 1 << 16
-"""The number of slots in the table that prefilters entries by the low 16 bits of their dimension."""
+"""The size of the lookup table with which a scan quickly skips the sparse dimensions that a query does not have.
+
+The table is indexed by the low 16 bits of a dimension.
+"""
 
 Dimensions = npt.NDArray[np.uint32]
 Sums = npt.NDArray[np.float64]
@@ -58,9 +61,10 @@ class FoundEntries(NamedTuple):
     weights: Floats
 
     def summed(self, products: Sums, row_count: int, rows: Rows | None) -> ScoredRows:
-        """Return the score of each matching row in `rows` (None: all): the sum of `products` over the row's entries.
+        """Add up `products` by row, and return the sums as the rows' scores.
 
-        `products` has one value per entry.
+        `products[i]` is what entry i adds to the score of its row. The result has only rows that have an entry and are
+        in `rows` (None: all).
         """
         touched = np.zeros(row_count, np.bool_)
         touched[self.rows] = True
@@ -126,7 +130,10 @@ class SparseVectors:
         return matches.summed(matches.weights.astype(np.float64) * weights[matches.positions], len(self), rows)
 
     def holders(self, dimensions: Dimensions) -> FoundEntries:
-        """Return the column's entries that have one of the ascending `dimensions`. The caller must not modify them."""
+        """Return the non-zero values that the column has in any of `dimensions`, each with its row.
+
+        `dimensions` must be ascending. The result may be cached, so the caller must not modify it.
+        """
         key = dimensions.tobytes()
         cached = self.__dict__.pop("_last_found", None)
         if cached is not None and cached[0] == key:  # A BM25 search asks for its statistics, and then for its scores.
@@ -174,7 +181,7 @@ class UnreadSparseVectors(SparseVectors):
 
 
 def hash_term(term: str) -> int:
-    """Return a term's dimension in the output of a BM25 function."""
+    """Hash a term to its dimension in the sparse vectors that BM25 search uses."""
     return zlib.crc32(term.encode()[:HASHED_BYTES_MAX]) % PADDING
 
 

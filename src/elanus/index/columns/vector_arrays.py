@@ -49,10 +49,11 @@ PRODUCT_NS: Final = 0.2
 
 @dataclass(frozen=True)
 class MultiVectors:
-    """A column of vector arrays.
+    """A column in which each row holds an array of vectors.
 
-    `values` is a large_binary array without nulls; each row holds whole vectors of `dimension` floats. With `may_lack`,
-    elements may be null (see `model.elements`), which only element-level search supports.
+    `values` is an Arrow large_binary array without nulls. Each row is the concatenated bytes of its vectors. If
+    `may_lack`, single vectors may be null (see `model.elements`). Such a column can be searched only vector by vector,
+    not by whole rows.
     """
 
     values: pa.Array
@@ -101,7 +102,7 @@ class MultiVectors:
 
     @property
     def flat(self) -> Stored:
-        """All vectors as index builds take them: binary vectors as bytes, all others as float32."""
+        """The vectors of all rows in one matrix, for building an index. Binary ones are bytes, and others float32."""
         return self._filled if self._is_binary else as_float32(self._filled)
 
     @cached_property
@@ -134,16 +135,19 @@ class MultiVectors:
         return np.asarray(np.searchsorted(self.bounds, elements, side="right") - 1, np.int64)
 
     def elements_in(self, mask: RowMask | None) -> RowMask | None:
-        """Expand a row mask to an element mask that also excludes null elements."""
+        """Convert a mask with one flag per row to a mask with one flag per vector in the rows' arrays.
+
+        Null vectors are never selected. None stands for a mask that selects everything.
+        """
         if mask is None:
             return None if self.non_null is None else RowMask.of(self.non_null)
         keep = repeat_in_chunks(mask.keep, np.diff(self.bounds))
         return RowMask.of(keep if self.non_null is None else keep & self.non_null)
 
     def pack_queries(self, elements: Rows) -> Floats:
-        """Return packed queries made of stored vectors.
+        """Build queries out of the column's own vectors, as a float32 matrix with one row per query.
 
-        `elements` (q, vectors per query) holds their element numbers.
+        Query i consists of the vectors numbered `elements[i]`. The numbering runs across all rows of the column.
         """
         return pack_vector_array_queries([self._filled[line].tobytes() for line in elements], self.vector_type)
 

@@ -52,7 +52,10 @@ from elanus.model.types import Metric
 
 NPROBE_DEFAULT: Final = 8
 NPROBE_MARGIN: Final = 1.3
-"""The safety factor on the calibrated nprobe and candidate count. With few lists, one list more or less matters."""
+"""The safety factor by which searches multiply the `nprobe` and the candidate count that calibration measured.
+
+The margin is needed because, at a small `nprobe`, one list more or less changes the recall noticeably.
+"""
 ROWS_READ_PER_RANK: Final = 8
 """The fewest rows that an IVF search scans, as a multiple of k.
 
@@ -148,7 +151,7 @@ class IvfType(Declaration):
         return params | {"nlist": max(1, min(int(params["nlist"]), row_count))}
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Train the centroids on a sample, assign all vectors to lists, and calibrate."""
+        """Build an IVF index and return its file. The build also measures the `nprobe` that searches need."""
         metric = resolved.metric or Metric.COSINE
         values = np.ascontiguousarray(vectors, np.float32)
         params = self.fit_parameters(resolved.params, len(values))
@@ -217,17 +220,17 @@ def _probes_needed(index: FaissIndex, sample: Sample) -> Rows:
 
 
 class Probes(NamedTuple):
-    """Chooses nprobe from an index file's calibration."""
+    """Chooses `nprobe` for an IVF index from the recall measurements (`efforts`) that its build stored."""
 
     efforts: Sequence[Effort]
     list_count: int
     row_count: int
 
     def needed(self, k: int, rank: int, params: SearchParams) -> int:
-        """Return the nprobe that finds the `rank` nearest rows, according to the index's recall calibration.
+        """Return the `nprobe` needed to find the `rank` nearest rows, according to the index's recall calibration.
 
-        `params` belong to a top-k search. If they set an nprobe above the calibrated one for k, the result is raised in
-        the same proportion.
+        `params` are the user's parameters for a top-k search. If their `nprobe` is, say, twice what k rows need, the
+        result is doubled too.
         """
         needed = self._of(rank)
         requested = params.get("nprobe", 1)
@@ -268,7 +271,10 @@ class IvfIndex(PlanningIndex):
         """The lists whose checksums are not yet verified, or None if the whole file is verified."""
 
     def _separate_rotation(self) -> None:
-        """Separate IVF_RABITQ's rotation from its lists, so that a query is rotated once for all segments."""
+        """Take the random rotation out of faiss's IVF_RABITQ index, so that searches can apply it themselves.
+
+        Segments with the same rotation then share one rotated copy of each query.
+        """
         faiss = library()
         self._rotation = rotation = faiss.downcast_VectorTransform(self._index.chain.at(0))
         self._rotation_checksum = crc32(faiss.vector_to_array(rotation.A).data.cast("B"))
@@ -316,7 +322,10 @@ class IvfIndex(PlanningIndex):
         return candidate_count(k, params, self._trailer.params)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Choose nprobe and the candidate count from the calibration."""
+        """Return `params` with the `nprobe` and the candidate count needed to find the `rank` nearest rows.
+
+        Both come from the recall calibration of the index's build.
+        """
         efforts = self._trailer.efforts
         nprobe = Probes(efforts, self._list_count, self.row_count).needed(k, rank, params)
         if self.scores_exactly:
@@ -325,9 +334,10 @@ class IvfIndex(PlanningIndex):
         return {**params, "nprobe": nprobe, CANDIDATES: needed}
 
     def complete_params(self, k: int, params: SearchParams) -> SearchParams:
-        """Return the user's search parameters, plus the calibrated nprobe and candidate count where they are missing.
+        """Return the user's search parameters, with `nprobe` and the number of candidates to rescore added if missing.
 
-        If calibration found no candidate count to be enough, the search gets the largest count that a build tries.
+        The added values come from the recall calibration of the index's build. If no number of candidates reached the
+        target recall there, the largest number that a build tries is used.
         """
         completed = {"nprobe": self._nprobe(default_params(self, k, {}))}
         if not (self.scores_exactly or sets_candidates(params, self._trailer.params)):

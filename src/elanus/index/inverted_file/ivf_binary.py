@@ -115,7 +115,7 @@ class BinIvfFlatIndex:
         return k
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Choose nprobe from the calibration."""
+        """Return `params` with an `nprobe` that finds the `rank` nearest rows, by the index's recall calibration."""
         probes = Probes(self._efforts, self._list_count, self.row_count)
         return {**params, "nprobe": probes.needed(k, rank, params)}
 
@@ -141,7 +141,7 @@ class BinIvfFlat(Declaration):
     search_parameters = (NPROBE,)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Train the centroids on a sample, assign all vectors to lists, and calibrate."""
+        """Build a binary IVF index and return its file. The build also measures the `nprobe` that searches need."""
         values = np.ascontiguousarray(vectors, np.uint8)
         row_count, width = values.shape
         list_count = max(1, min(int(resolved.params["nlist"]), row_count))
@@ -157,7 +157,7 @@ class BinIvfFlat(Declaration):
 
 
 def _cluster(values: Bytes, list_count: int) -> dict[str, npt.NDArray[Any]]:
-    """Cluster the vectors and return the file's arrays."""
+    """Cluster binary vectors into `list_count` IVF lists, and return the index file's arrays by name."""
     faiss = library()
     width = values.shape[1]
     coarse = faiss.IndexBinaryFlat(8 * width)

@@ -50,9 +50,9 @@ class PlainListsType(IvfType):
     """The base class of IVF types that store each list contiguously, so that a search fetches only its lists."""
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
-        """Open an index from a partly cached file. Each list is fetched and verified when it is first scanned.
+        """Open an IVF index of whose file only some blocks may be in the local cache.
 
-        The planner includes the absent lists in its cost estimates.
+        Each list is fetched and checksummed when a search first scans it. Cost estimates include the time to fetch it.
         """
         unverified = UnverifiedLists.find(data, blocks.verify)
         index = self.load(data)
@@ -71,7 +71,7 @@ class IvfFlat(PlainListsType):
     data_types = FLOAT_TYPES | LIST_TYPES
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve the definition so that the lists store vectors in the field's own precision, such as float16."""
+        """Return the settings of the index to build. Its lists keep the field's own precision, such as float16."""
         return with_native_quantizer(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
@@ -109,7 +109,10 @@ class IvfSq8(PlainListsType):
         return dimension
 
     def empty(self, lists: IvfSpec) -> Any:
-        """Create an untrained faiss index of SQ8 codes. It encodes vectors, not residuals, so scoring only decodes."""
+        """Create an untrained faiss IVF index that quantizes each dimension to 8 bits.
+
+        It encodes the vectors themselves instead of their residuals from the centroid, so scoring only has to decode.
+        """
         code = quantizer("SQ8")
         return library().IndexIVFScalarQuantizer(
             lists.quantizer, lists.dimension, lists.count, code, lists.metric, False
@@ -162,7 +165,7 @@ class IvfPq(PlainListsType):
 BIT_NS: Final = 0.03
 """The cost of scanning one bit of a RaBitQ code, in nanoseconds."""
 ROW_NS: Final = 4.0
-"""The additional cost of scanning one row's RaBitQ code, in nanoseconds."""
+"""The fixed cost of scanning one row of an IVF_RABITQ list, in nanoseconds."""
 BLOCK_ROWS: Final = 32
 """The number of rows in one of faiss's fast-scan blocks."""
 FACTOR_BYTES: Final = 16

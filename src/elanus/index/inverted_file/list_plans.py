@@ -25,7 +25,10 @@ from elanus.index.ways import Way
 _ALL_LISTS: Final = {"nprobe": 1 << 16}
 """The search parameters that scan every list of an IVF index."""
 LISTED_SCORES_MAX: Final = 256
-"""The most hits for which rescoring with `try_rescore` is faster than with `best_among`."""
+"""The most hits for which one query's candidates are rescored by the shortcut `try_rescore`.
+
+For more hits, the general function `best_among` is faster.
+"""
 
 
 def zero_nans(estimates: BestRows) -> BestRows:
@@ -35,7 +38,10 @@ def zero_nans(estimates: BestRows) -> BestRows:
 
 
 class ListIndex(VectorIndex, Protocol):
-    """The interface of an IVF index that its planner uses. `parameters` is faiss's search parameter object."""
+    """The methods of an IVF index that the search planner calls.
+
+    `prepare_parameters` creates faiss's search parameter object, which `scan_lists` then takes as `parameters`.
+    """
 
     def prepare_parameters(self, params: SearchParams, mask: RowMask | None = None) -> Any: ...
 
@@ -43,7 +49,10 @@ class ListIndex(VectorIndex, Protocol):
 
 
 class CodedVectors(Vectors):
-    """A dense column that is searched by its IVF index's quantized codes. It implements `plans.Estimator`."""
+    """A dense vector column whose searches use the quantized vectors in its IVF index, and so give approximate scores.
+
+    It implements `plans.Estimator`.
+    """
 
     index: ListIndex
     stored: Vectors
@@ -96,13 +105,13 @@ class CodedVectors(Vectors):
         return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.for_queries(search.queries, count)))
 
     def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> None:
-        """Return no further candidates: for IVF, the search parameters fix their number."""
+        """Return None: no more candidates are available, since an IVF search's parameters fix their number."""
 
 
 class ListPlanner(PostFilter):
-    """The planner of an IVF index, which caches faiss's parameter objects between searches.
+    """Plans the searches of an IVF index, and caches faiss's parameter objects between them.
 
-    Scanning lists evicts the CPU's cache, which makes every Python call before and after the scan expensive.
+    The caching pays because a scan of IVF lists evicts the CPU cache, which slows every Python call between two scans.
     """
 
     index: ListIndex

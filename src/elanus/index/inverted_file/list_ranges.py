@@ -24,16 +24,26 @@ It raises CorruptedError if the bytes are damaged, and CacheMissError if they ar
 """
 
 _HEADER: Final = struct.Struct("<4sQQ4sQ")
-"""The header of faiss's lists: `ilar`, the list count, the code size, `full` or `sprs`, and the size table's length."""
+"""The header that precedes the inverted lists in a faiss IVF file.
+
+Its fields are the tag `ilar`, the number of lists, the bytes per encoded vector, the format of the table of list sizes
+(`full` or `sprs`), and that table's length.
+"""
 _ID_BYTES: Final = 8
 _HEADERS_BYTES: Final = 4 * KIB
 """An upper bound on the bytes of the small headers that precede the inverted lists in a faiss IVF file."""
 _QUANTIZER_VECTORS: Final = 2
-"""The number of float32 vectors that hold SQ8's value range of each dimension, before the lists in a faiss file."""
+"""The number of float32 vectors in which faiss's IVF_SQ8 file stores the value range of each dimension.
+
+They precede the inverted lists, so they count when the lists' offset is estimated.
+"""
 
 
 class UnverifiedLists:
-    """Tracks which lists of a mapped IVF file are not yet verified. List i has the bytes `bounds[i]:bounds[i + 1]`."""
+    """Tracks which inverted lists of a memory-mapped IVF file have not had their checksums verified yet.
+
+    List i occupies the bytes `bounds[i]:bounds[i + 1]` of the file.
+    """
 
     def __init__(self, bounds: Rows, verify: Verify) -> None:
         self._bounds = bounds
@@ -44,7 +54,7 @@ class UnverifiedLists:
 
     @property
     def absent_bytes(self) -> int:
-        """The approximate number of the lists' bytes that are only in the object store."""
+        """Roughly how many bytes of the IVF lists have not been fetched from the object store yet."""
         if self.blocks is None:
             return 0
         return self.blocks.absent_bytes(self._bounds.item(0), self._bounds.item(-1))

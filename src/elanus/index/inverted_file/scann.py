@@ -24,11 +24,14 @@ BITS: Final = 4
 PART_NS: Final = 0.015
 """The cost of scanning one subvector's code, in nanoseconds."""
 ROW_NS: Final = 10.0
-"""The additional cost of scanning one row, in nanoseconds."""
+"""The fixed cost of scanning one row of a SCANN list, in nanoseconds."""
 
 
 class Scann(IvfType):
-    """The SCANN index type. `with_raw_data` is only stored and reported: a segment always has its raw vectors."""
+    """The SCANN index type: IVF with 4-bit product quantization, followed by exact rescoring.
+
+    The parameter `with_raw_data` is stored and reported but has no effect, since a segment always has its raw vectors.
+    """
 
     name = "SCANN"
     build_parameters = (NLIST, FlagParameter("with_raw_data", True))

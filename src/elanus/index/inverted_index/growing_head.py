@@ -23,21 +23,24 @@ from elanus.index.inverted_index.sparse_interim import PostingChunks, invert_col
 from elanus.model.types import Metric
 
 BASE_SIZE_MIN: Final = 1 << 18
-"""The smallest size of a growing sparse column at which a build puts its rows into an immutable index.
+"""The size from which a growing sparse column's existing rows get an immutable index, which is faster to search.
 
-The size is the number of rows plus the number of their non-zero values. A smaller column has only append-only postings.
+Size is the number of rows plus the number of non-zero values. A smaller column has only an append-only index.
 """
 CAPACITY_MIN: Final = 1 << 19
 """The smallest capacity of a growing column's append-only postings, counted as rows plus non-zero values."""
 CAPACITY_SHARE: Final = 0.25
-"""The capacity of a growing column's append-only postings, as a share of the size of its immutable index.
+"""How much new data a growing sparse column can take before its index is rebuilt, as a share of the indexed data.
 
-Both are counted as rows plus non-zero values.
+Data is counted as the number of rows plus the number of non-zero values.
 """
 INLINE_SIZE_MAX: Final = 20_000
-"""The most new data, counted as rows plus non-zero values, that a read appends to postings on the event loop."""
+"""The most new data that a search adds to a growing sparse column's index directly on the event loop.
+
+Data is counted as the number of rows plus the number of non-zero values.
+"""
 BUILD_ENTRY_BYTES: Final = 32
-"""The peak memory of building a growing column's immutable index, in bytes per row and per non-zero value."""
+"""The peak memory of indexing a growing sparse column, in bytes for each row and for each non-zero value."""
 
 
 def _measure(vectors: SparseVectors) -> int:
@@ -45,11 +48,11 @@ def _measure(vectors: SparseVectors) -> int:
 
 
 class GrowingHead(PostingChunks):
-    """An immutable version of the postings of a growing sparse column's first rows.
+    """An immutable snapshot of the inverted index of a growing sparse column. Later rows are not in it.
 
-    The oldest rows may be in an immutable index, `base`. The others are in the append-only postings `appended`. `size`
-    is the number of rows plus non-zero values that both cover, and can grow up to `size_max`. Extend only the newest
-    version, and on one thread at a time.
+    The oldest rows may be in an immutable index, `base`. The others are in an append-only index, `appended`. `size` is
+    the number of indexed rows plus their non-zero values, and can grow up to `size_max`. Extend only the newest
+    snapshot, and on one thread at a time.
     """
 
     def __init__(self, base: InvertedIndex[Any] | None, appended: GrowingPostings, size: int, size_max: int) -> None:
@@ -64,16 +67,19 @@ class GrowingHead(PostingChunks):
         return metric is self.metric and _measure(vectors) <= self._size_max
 
     def is_quick_to_extend(self, vectors: SparseVectors) -> bool:
-        """Return whether the column `vectors` has new rows, and few enough to append them on the event loop."""
+        """Return whether the column `vectors` has unindexed rows, and few enough to index them on the event loop."""
         return self._size < _measure(vectors) <= min(self._size + INLINE_SIZE_MAX, self._size_max)
 
     def extended(self, vectors: SparseVectors) -> GrowingHead:
-        """Return the next version of the postings, which covers the whole column `vectors`."""
+        """Return a new version of this index that also covers the rows that the column `vectors` has gained."""
         appended = self.appended.extended(SparseVectors(vectors.values.slice(self.row_count)))
         return GrowingHead(self.base, appended, _measure(vectors), self._size_max)
 
     def limited_to(self, row_count: int) -> GrowingHead | None:
-        """Return the postings for a read of the first `row_count` rows, or None if `base` alone has more rows."""
+        """Return a view of this index that covers only the first `row_count` rows.
+
+        Returns None if that would cut into `base`, the immutable index of the oldest rows.
+        """
         if row_count >= self.row_count:
             return self
         appended_count = self.appended.row_count - (self.row_count - row_count)

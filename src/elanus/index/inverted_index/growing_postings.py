@@ -44,14 +44,18 @@ POSTING_NS: Final = 4.0
 
 
 class QueryTerms(NamedTuple):
-    """A query's ascending dimensions, and their weights."""
+    """A sparse query vector: its non-zero `dimensions` in ascending order, and the weight of each."""
 
     dimensions: Dimensions
     weights: Floats
 
 
 class _Storage(NamedTuple):
-    """Posting `lists` that occupy their first `block_count` blocks, and for BM25 each row's token count (`lengths`)."""
+    """The arrays behind an append-only inverted index.
+
+    `lists` stores the posting lists in preallocated blocks, of which the first `block_count` are in use. For BM25,
+    `lengths` has each row's token count.
+    """
 
     lists: BlockLists
     block_count: int
@@ -59,9 +63,9 @@ class _Storage(NamedTuple):
 
 
 def _append(lists: BlockLists, block_count: int, entries: Entries, first_row: int) -> int:
-    """Append postings for the non-zero values `entries`, whose rows are numbered from `first_row` on.
+    """Add sparse vectors (`entries`) to the posting `lists`, as the rows numbered from `first_row` on.
 
-    Returns the new number of used blocks.
+    The lists are stored in fixed-size blocks, of which `block_count` are in use. Returns the new number in use.
     """
     sizes = entries.offsets[1:] - entries.offsets[:-1]
     rows = repeat_in_chunks(np.arange(first_row, first_row + len(sizes), dtype=np.uint32), sizes)
@@ -76,7 +80,10 @@ def _append(lists: BlockLists, block_count: int, entries: Entries, first_row: in
 
 
 class GrowingPostings(InvertedIndex[QueryTerms]):
-    """Append-only postings of consecutive rows. Searches are exact, even if their parameters allow approximation."""
+    """An in-memory inverted index of sparse vectors, to which rows can be appended.
+
+    Its searches are exact, even if their parameters allow approximation.
+    """
 
     _sorts_hits = True
 
@@ -87,9 +94,9 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
 
     @classmethod
     def allocate(cls, metric: Metric, capacity: int) -> GrowingPostings:
-        """Return empty postings for up to `capacity` rows and `capacity` non-zero values.
+        """Return an empty index with room for `capacity` rows and `capacity` non-zero values.
 
-        Memory is committed as it fills.
+        It takes physical memory only as it fills.
         """
         block_count = 1 + capacity // BLOCK + LIST_COUNT  # Block 0, the full ones, and one more for each list.
         newest, sizes = np.zeros((2, LIST_COUNT), np.int32)

@@ -85,9 +85,10 @@ class SignatureIndex(ExactIndex):
         return [rows[start:stop] for rows, start, stop in zip(self._rows, starts, stops, strict=True)]
 
     def _unlike(self, equal_counts: np.ndarray, k: int, alike: int, mask: RowMask | None) -> Rows:
-        """Return rows that share no hash value with the query, in ascending order, to pad a result to k hits.
+        """Return the first rows that share no hash value with the query, to fill up a result with fewer than k hits.
 
-        `alike` is the number of hits that do share one. `equal_counts` has each row's number of shared hash values.
+        `alike` is the number of hits so far. `equal_counts[row]` is the number of hash values that the row shares with
+        the query. The result is ascending.
         """
         first = np.arange(min(k + alike, self.row_count)) if mask is None else mask.rows[: k + alike]
         return np.asarray(first[equal_counts[first] == 0])
@@ -105,7 +106,10 @@ def _passing(rows: Rows, mask: RowMask | None) -> Rows:
 
 
 def _sharing(postings: Sequence[Rows], band_count: int) -> Rows:
-    """Return the rows that match the query in at least one whole band, in ascending order."""
+    """Return the rows whose MinHash signature equals the query's in at least one whole LSH band, in ascending order.
+
+    `postings[i]` has the rows that equal the query at position i of the signature.
+    """
     width = len(postings) // band_count
     matches = [np.empty(0, np.int64)]
     for start in range(0, len(postings), width):
@@ -137,7 +141,7 @@ class MinHashLsh(Declaration):
     )
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve the bit width, the only parameter that affects the file."""
+        """Return the settings of the index to build. Only the bit width of the hash values affects the file."""
         return ResolvedIndex(self.name, Metric.MHJACCARD, {BITS.name: number_bits(params, field)}, needs_file=True)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:

@@ -25,7 +25,10 @@ from elanus.model.types import Metric
 L = TypeVar("L")
 
 CANDIDATES_FACTOR: Final = 10
-"""The candidates per requested row if `drop_ratio_search` excludes some query terms from candidate selection."""
+"""The number of candidates that a search with `drop_ratio_search` collects, as a multiple of k.
+
+Such a search picks its candidates by the query's highest-weighted terms only, and then scores them on all terms.
+"""
 CALL_US: Final = 60.0
 """The fixed cost of one query, in microseconds."""
 PLAIN_FACTOR: Final = 8
@@ -36,12 +39,14 @@ _ALL_PASS.flags.writeable = False
 
 
 class SparseScoringParams(NamedTuple):
-    """A sparse search's scoring parameters, parsed once for all indexes searched.
+    """The scoring parameters of a sparse search, parsed once and then used for every index that it searches.
 
-    For BM25, `saturation` is derived from `mean_length` and from `shape`, which is the pair (k1, b). `dropped_share` is
-    `drop_ratio_search`: the share of the query's terms, those with the smallest weights, that select no candidates.
-    `ratio` is `dim_max_score_ratio`, which scales the terms' score bounds. Only scores with
-    `floor` < score <= `ceiling` are hits.
+    Only scores with `floor < score <= ceiling` are hits. `dropped_share` is the user's `drop_ratio_search`: the share
+    of the query's terms, lowest weights first, that are ignored while candidates are picked. `ratio` is the user's
+    `dim_max_score_ratio`, which scales the upper bound of each term's score.
+
+    For BM25, `shape` is (k1, b) and `mean_length` is the average document length. `saturation` has the coefficients
+    derived from them.
     """
 
     saturation: Saturation
@@ -67,10 +72,10 @@ class SparseScoringParams(NamedTuple):
 
 
 class VisibleCounts(NamedTuple):
-    """The cached BM25 statistics of the rows in `mask` (None: all), whose complement is `hidden`.
+    """Cached BM25 statistics of the rows that a search can see.
 
-    `frequencies` has the document frequency of each dimension that queries have needed so far. `token_count` is None
-    until the first query.
+    `mask` selects those rows (None: all), and `hidden` selects the others. `frequencies` maps each term that queries
+    have used so far to its document frequency. `token_count` is the visible rows' total, or None until the first query.
     """
 
     mask: RowMask | None
@@ -80,10 +85,10 @@ class VisibleCounts(NamedTuple):
 
 
 class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
-    """The base class of indexes with a posting list per dimension.
+    """The base class of inverted indexes of sparse vectors, which have a posting list for each dimension.
 
-    `L` is the type in which `lists` returns one query's posting lists. `visible` caches the BM25 statistics of the
-    visible rows, and only the module `term_statistics` uses it.
+    The type parameter `L` is how a subclass represents the posting lists of one query. The attribute `visible` is a
+    cache of BM25 statistics that only the module `term_statistics` uses.
     """
 
     _sorts_hits = False
@@ -198,7 +203,7 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
 
 
 def read_number(params: SearchParams, name: str, default: float) -> float:
-    """Return a validated numeric search parameter."""
+    """Return the float search parameter `name`, or `default` if it is not set. `params` must be validated already."""
     value = params.get(name, default)
     check(isinstance(value, float), f"{name} was not validated")
     return float(value)  # type: ignore[arg-type]
@@ -221,6 +226,9 @@ def view_passing(mask: RowMask | None) -> np.ndarray:
 
 
 def mark_heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
-    """Return a mask that leaves out the `dropped` weights of the smallest magnitude. Ties at the cutoff are kept."""
+    """Return a mask over `weights` that is False for the `dropped` smallest ones, by absolute value.
+
+    A weight that ties with one that is kept is kept too.
+    """
     sizes = np.abs(weights)
     return np.asarray(sizes >= np.partition(sizes, dropped)[dropped])

@@ -74,7 +74,7 @@ These bytes then take at most 1.5 times the size of the dimension's postings.
 """
 
 WINDOW_TERM_NS: Final = 4.0
-"""The cost of a search for each query term and each 1000 rows of the column, in nanoseconds."""
+"""The overhead of one query term in a search, in nanoseconds per 1000 indexed rows."""
 POSTING_NS: Final = 1.5
 """The cost of scoring one posting, in nanoseconds."""
 CODE_NS: Final = 0.12
@@ -94,19 +94,19 @@ class TermLists(NamedTuple):
     weights: np.ndarray
 
     def cost_ns(self, row_count: int) -> float:
-        """Estimate the nanoseconds to traverse these lists."""
+        """Estimate the nanoseconds to score these posting lists in an index of `row_count` rows."""
         sparse = self.dense < 0
         postings = float((self.stops - self.starts) @ sparse) * POSTING_NS
         codes = (len(sparse) - np.count_nonzero(sparse)) * row_count * CODE_NS
         return postings + codes + row_count * len(self.weights) * WINDOW_TERM_NS / 1000
 
     def only(self, chosen: np.ndarray) -> TermLists:
-        """Return the lists of the chosen terms."""
+        """Return only the posting lists of the query terms that the mask `chosen` selects."""
         return TermLists(*(column[chosen] for column in self))
 
 
 class PostingsIndex(InvertedIndex[TermLists]):
-    """A memory-mapped file of weighted postings."""
+    """A memory-mapped inverted index of sparse vectors: for each dimension, the rows that have it and their weights."""
 
     def __init__(self, data: memoryview) -> None:
         trailer = read_trailer(data)
@@ -246,7 +246,7 @@ class PostingsIndex(InvertedIndex[TermLists]):
 
 
 def as_scored(vectors: ScoredVectors, metric: Metric, params: SearchParams) -> ScoredVectors:
-    """Return the column wrapped for BM25 scoring if the metric requires it."""
+    """Return a sparse column wrapped so that it scores by BM25 if that is the `metric`, and otherwise unchanged."""
     if isinstance(vectors, SparseVectors) and metric is Metric.BM25:
         return Bm25Column(vectors, Saturation.of(params))
     return vectors
@@ -262,7 +262,10 @@ _NONE.flags.writeable = False  # like the sections, so that numba compiles only 
 
 
 def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str, np.ndarray]:
-    """Build the file sections for a column. `saturation` is set for BM25."""
+    """Build the named arrays of a sparse column's inverted index file.
+
+    `saturation` holds the BM25 coefficients, or is None if the metric is not BM25.
+    """
     entries = column.read_entries()
     rows = repeat_in_chunks(np.arange(len(column), dtype=np.int32), np.diff(entries.offsets))
     order = stable_order(entries.dimensions)
@@ -296,9 +299,9 @@ def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str,
 
 
 def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> tuple[np.ndarray, ...]:
-    """Build the file sections that give each frequent dimension a one-byte weight for every row.
+    """Build the arrays that store the frequent dimensions of sparse vectors densely, as one byte of weight per row.
 
-    No dimension gets them if any weight is negative.
+    If any weight is negative, no dimension is stored this way.
     """
     counts = np.diff(starts)
     is_dense = counts >= max(1.0, DENSE_SHARE * row_count)
@@ -346,11 +349,11 @@ class SparseInverted(Declaration):
     """The algorithm that the type's name implies, if any."""
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Resolve the algorithm and the BM25 parameters; nothing else affects the file."""
+        """Return the settings of the index to build. Only the algorithm and the BM25 parameters affect the file."""
         return self.resolve_for(Metric(params["metric_type"]), params)
 
     def resolve_for(self, metric: Metric, params: Mapping[str, str]) -> ResolvedIndex:
-        """Resolve the algorithm and, if `metric` is BM25, the parameters k1 and b."""
+        """Return the settings of the index to build: its algorithm and, if `metric` is BM25, k1 and b."""
         provided = self.built(params)
         built: dict[str, Setting] = {"inverted_index_algo": self.algorithm or provided["inverted_index_algo"]}
         if metric is Metric.BM25:
@@ -358,7 +361,7 @@ class SparseInverted(Declaration):
         return ResolvedIndex(self.name, metric, built, needs_file=True)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Sort all postings on one core, which takes about a second per ten million entries."""
+        """Build the index and return its file. It takes one core about a second per ten million non-zero values."""
         column = SparseVectors(vectors)
         params = dict(resolved.params)
         saturation = None
@@ -378,7 +381,7 @@ class SparseInverted(Declaration):
         return TextPostings(data) if is_compressed(data) else PostingsIndex(data)
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
-        """Open a file of compressed postings. Its checksummed `blocks` are verified as reads need them."""
+        """Open a BM25 index file with compressed posting lists. Each block is checksummed when it is first read."""
         return TextPostings(data, blocks)
 
 

@@ -30,9 +30,9 @@ from elanus.model.types import Metric
 SCAN_US_MIN: Final = 1000.0
 """The estimated time of one scan, in microseconds, at or above which a sparse column gets an interim index."""
 TAIL_SCAN_SHARE: Final = 0.2
-"""The time to scan a column's unindexed last rows at or above which its postings are extended to cover them.
+"""The fraction of `SCAN_US_MIN` that applies to a sparse column whose older rows are already indexed.
 
-It is a share of `SCAN_US_MIN`.
+The newer rows are indexed once a scan of them is estimated to take `TAIL_SCAN_SHARE * SCAN_US_MIN` microseconds.
 """
 
 
@@ -89,7 +89,10 @@ def is_worth_postings(vectors: SparseVectors, head: SparseHead | None, metric: M
 
 
 class SparsePart(NamedTuple):
-    """A run of a column's rows from `start` on, with its `postings`, or with None if the rows must be scanned."""
+    """A range of consecutive rows of a sparse vector column, beginning at row `start`.
+
+    `postings` is the inverted index of these rows, or None if they have none and must be scanned.
+    """
 
     start: int
     vectors: SparseVectors
@@ -107,7 +110,7 @@ def _slice_mask(mask: RowMask | None, part: SparsePart) -> RowMask | None:
 
 
 class SparseInterim(ExactIndex, PlanningIndex):
-    """Postings for a column's first rows, plus a scan of the rest."""
+    """The interim index of a sparse column: searches use inverted indexes for its older rows and scan the rest."""
 
     index_type = "INTERIM"
 
@@ -137,11 +140,12 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return parts
 
     def split(self, mask: RowMask | None) -> _MaskedParts:
-        """Return the column's parts, each with its slice of `mask` (None if all rows of the part pass).
+        """Split the column into ranges of rows that are searched separately, and return each with its slice of `mask`.
 
-        Each inverted index is one part. The last rows, which have no postings yet, are another if there are any. The
-        last result is cached: a BM25 search needs it for its statistics and for its scores, and so does the next
-        search.
+        There is one range for each inverted index, and one for the unindexed last rows, if any. A slice is None if all
+        rows of its range pass.
+
+        The last result is cached, since a BM25 search needs it twice and the next search may use the same mask.
         """
         last = self._last_split
         if last is None or last[0] is not mask:
@@ -161,7 +165,10 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return BestRows(*map(np.concatenate, zip(*hits, strict=True)))
 
     def _search_one(self, query: np.ndarray, k: int, parts: _MaskedParts, scoring: SparseScoringParams) -> BestRows:
-        """Search a column's `parts` in row order. A later row must beat the k-th best so far, as it loses a tie."""
+        """Return one query's top k over all `parts`, which are consecutive ranges of a column's rows.
+
+        Ties go to the lower row number. So once a part yields k hits, later parts need only return better scores.
+        """
         all_scores = []
         all_rows = []
         for part, mask in parts:
@@ -191,6 +198,6 @@ class SparseInterim(ExactIndex, PlanningIndex):
         return sum(chunk.cost_us(k, params) for chunk in self._chunks.chunks) + scored_cost_us(self.tail, np.empty(1))
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        """Estimate the microseconds of the queries. The mask is ignored, since splitting it would take time."""
+        """Estimate the microseconds to run all `queries`. `mask` is ignored, to keep the estimate itself cheap."""
         chunks_us = sum(chunk.queries_cost_us(queries, None) for chunk in self._chunks.chunks)
         return chunks_us + scored_cost_us(self.tail, queries)

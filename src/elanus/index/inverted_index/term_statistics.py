@@ -19,15 +19,15 @@ from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.model.reads import TermStatistics
 
 ROW_US: Final = 0.0005
-"""The cost of comparing one row's visibility with the cached mask, in microseconds."""
+"""The cost, in microseconds per row, of checking that cached BM25 statistics cover the rows that a search sees."""
 HIDDEN_ROW_US: Final = 0.005
-"""The cost of looking up a query's terms in one row that the search must not see, in microseconds."""
+"""The cost, in microseconds, of taking one invisible row, such as a deleted one, out of a query's BM25 statistics."""
 COUNTING_SHARE: Final = 0.3
-"""The cost of counting a growing column's postings, as a share of the cost of scoring them."""
+"""The cost of counting the documents in a growing column's posting lists, relative to the cost of scoring them."""
 CACHED_TERMS_MIN: Final = 256
 """The number of terms whose document frequencies even the smallest index may cache."""
 ROWS_PER_CACHED_TERM: Final = 16
-"""The number of rows that earn an index one more entry in its cache of document frequencies."""
+"""An index may cache the document frequency of one more term for every this many rows that it has."""
 _NO_TERMS: Final[Dimensions] = np.empty(0, np.uint32)
 
 
@@ -96,7 +96,7 @@ def _by_postings(index: InvertedIndex[Any], terms: Dimensions, mask: RowMask | N
 
 
 def _find_counts(index: InvertedIndex[Any], mask: RowMask | None) -> VisibleCounts:
-    """Return the index's cached statistics if they cover exactly the rows in `mask`, and otherwise empty ones."""
+    """Return the BM25 statistics that `index` has cached for exactly the rows in `mask`, or else a new, empty cache."""
     cached = index.visible
     if cached is not None and _are_same_rows(cached.mask, mask):
         return cached

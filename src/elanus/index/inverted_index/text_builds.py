@@ -40,9 +40,9 @@ from elanus.text.hashing import hash_terms
 from elanus.text.positions import Occurrences
 
 INPUT_RATIO_MAX: Final = 1.5
-"""The largest ratio of a compaction's input rows to a new segment's rows at which the inputs' postings are reused.
+"""The largest ratio (rows in a compaction's inputs) / (rows in a new segment) for reusing the inputs' text indexes.
 
-With a larger ratio, as after a split, analyzing the segment's texts again takes less memory.
+Above it, as when a segment is split, tokenizing the new segment's texts again takes less memory.
 """
 
 
@@ -59,10 +59,10 @@ def has_full_text(schema: CollectionSchema) -> bool:
 
 
 def gets_compressed_postings(entry: SegmentEntry, definition: IndexDefinition) -> bool:
-    """Return whether the index `definition` of the segment `entry` is stored as compressed postings.
+    """Return whether a segment (`entry`) stores an index (`definition`) in the format with compressed posting lists.
 
-    The index must be a built-in full-text index. The segment's format must be so new that every release that reads it
-    can also read compressed postings.
+    Only the built-in full-text indexes use that format. They use it only in segments of a newer format version, because
+    old releases can read the older segments but not compressed posting lists.
     """
     is_built_in = definition.index_type in (Auto.name, SparseInverted.name, SparseWand.name)
     is_full_text = definition.index_type == WORDS or (is_built_in and definition.metric_type == Metric.BM25)
@@ -72,7 +72,10 @@ def gets_compressed_postings(entry: SegmentEntry, definition: IndexDefinition) -
 def find_shared_match_index(
     entry: SegmentEntry, definition: IndexDefinition, schema: CollectionSchema
 ) -> IndexDefinition | None:
-    """Return the text match index that a new file of the BM25 index `definition` would also serve, or None."""
+    """Return the text match index that can share one file with the BM25 index `definition`, or None.
+
+    The answer applies to a file that is newly built for the segment `entry`.
+    """
     field_id = definition.field_id
     if not gets_compressed_postings(entry, definition) or entry.lacks_output(field_id) or field_id in entry.skipped:
         return None
@@ -84,7 +87,10 @@ def find_shared_match_index(
 def without_shared(
     builds: Sequence[tuple[SegmentEntry, IndexDefinition]], schema: CollectionSchema
 ) -> list[tuple[SegmentEntry, IndexDefinition]]:
-    """Return `builds` without the text match indexes that will share the file of another of the builds."""
+    """Return the index `builds` that are needed, leaving out those that another build makes redundant.
+
+    A text match index needs no build if the same segment's BM25 index is being built, and that file will serve both.
+    """
     provided = {
         (entry.segment_id, shared.index_id)
         for entry, definition in builds
@@ -98,10 +104,10 @@ def without_shared(
 def find_reusable_postings(
     entry: SegmentEntry, inputs: Sequence[SegmentEntry], match_index_id: int
 ) -> list[tuple[SegmentEntry, IndexFile]]:
-    """Return the files of a text match index that the segment `entry` can reuse from the `inputs` that it replaces.
+    """Return the text index files of a compaction's `inputs` from which its new segment, `entry`, can copy terms.
 
-    Only files of compressed postings count. `match_index_id` identifies the index, and with it the analyzer. The result
-    is empty if the inputs have far more rows than `entry`.
+    Only files with compressed posting lists qualify. They must serve the text match index `match_index_id`, which
+    ensures that the same analyzer built them. The result is empty if the inputs have far more rows than `entry`.
     """
     if sum(source.row_count for source in inputs) > INPUT_RATIO_MAX * entry.row_count:
         return []
@@ -130,11 +136,11 @@ def build_compressed_postings(
 def build_shared_postings(
     index_type: str, field: FieldSchema, stored: Column, texts: Column, inputs: Sequence[InputPostings] = ()
 ) -> Sequence[memoryview]:
-    """Build one postings file for both BM25 and text matching from the `texts`.
+    """Build one index file from `texts` that serves both BM25 searches and text match filters.
 
-    Returns no buffers if the texts' terms differ from the `stored` term vectors, as they do if the writer had another
-    version of the analyzer. A BM25 index must agree with the stored terms, since only those are checked after an
-    upgrade. Raises IndexBuildError if the build fails.
+    `stored` has the term frequency vectors that were computed when the rows were written. If tokenizing `texts` now
+    gives other terms, as with another analyzer version, the result is empty. A BM25 index must agree with the stored
+    terms, since only those are checked after an upgrade. Raises IndexBuildError if the build fails.
     """
     with as_build_error(index_type):
         occurrences = _invert(field, texts, inputs)
@@ -144,7 +150,11 @@ def build_shared_postings(
 
 
 def _invert(field: FieldSchema, column: Column, inputs: Sequence[InputPostings]) -> Occurrences:
-    """Return the occurrences of a column's terms. Only the texts that none of the `inputs` has are analyzed."""
+    """Return the rows and positions at which each term of a text column occurs.
+
+    `inputs` are the indexes of the segments that a compaction merged. A text that one of them has is not tokenized
+    again: its terms are copied from there.
+    """
     if not inputs:
         return invert_texts(field, column)
     texts = blank_nulls(column)
@@ -168,7 +178,7 @@ def _invert(field: FieldSchema, column: Column, inputs: Sequence[InputPostings])
 
 
 def _sum_token_hashes(occurrences: Occurrences) -> Uints32:
-    """Return each row's checksum: the sum of its tokens' hashes (their sparse vector dimensions), modulo 2**32."""
+    """Return a checksum of each row's text: the sum of the hashes of its tokens, modulo 2**32."""
     sums = np.zeros(occurrences.text_count, np.uint32)
     dimensions = hash_terms(occurrences.terms) % np.uint32(PADDING)
     np.add.at(sums, occurrences.texts, repeat_in_chunks(dimensions, np.diff(occurrences.starts).astype(np.int64)))

@@ -59,20 +59,23 @@ A row with a larger frequency goes into the term's bit-packed posting list.
 PACKED_AT_ONCE: Final = 1 << 15
 """The most values that the NumPy fallback packs or unpacks at a time."""
 PAGES: Final = "pages"
-"""The trailer parameter with the first term hash (dimension) on each page of the term dictionary."""
+"""The key, in an index file's metadata, of the list of the first term hash on each page of the term dictionary."""
 TOKEN_COUNT: Final = "token_count"
-"""The trailer parameter with the number of tokens in all rows."""
+"""The key, in an index file's metadata, of the total number of tokens in all rows."""
 ANALYZER: Final = "analyzer"
-"""The trailer parameter with the analyzer's version. Only a file with positions has it."""
+"""The key, in an index file's metadata, of the analyzer's version. Only a file with token positions has it."""
 
 
 class TermEntry(NamedTuple):
     """One entry of the term dictionary, which says where a term's postings and positions are stored.
 
-    `frequency` is the term's document frequency. A common term has an array with its frequency in every row, and
-    `dense` is the index of that array, or -1. The term's `packed_count` bit-packed postings start at `first_bit` of the
-    file's `words`, and its `position_count` positions at `position_bit`. The `*_bits` fields are the bits per row gap,
-    per frequency and per position. The term's text is `terms_bytes[term_start:term_stop]`.
+    `dimension` is the term's hash, and `frequency` its document frequency. The term's text is the range
+    `term_start:term_stop` of the file's array `terms_bytes`.
+
+    The file's bit stream has `packed_count` postings of the term from `first_bit` on, and `position_count` positions
+    from `position_bit` on. The `*_bits` fields are the bits per row gap, per frequency and per position.
+
+    A common term also has an array with its frequency in every row. `dense` is the number of that array, or -1.
     """
 
     dimension: int
@@ -96,7 +99,10 @@ ENTRY: Final = np.dtype(
 
 
 class _Lists(NamedTuple):
-    """Non-empty posting lists: list i has the ascending `rows`, and their `counts`, from bounds[i] to bounds[i + 1]."""
+    """Non-empty posting lists, concatenated.
+
+    List i is the slice `bounds[i]:bounds[i + 1]` of `rows` (ascending) and of `counts` (the term frequencies).
+    """
 
     dimensions: Dimensions
     bounds: Ints64
@@ -179,7 +185,10 @@ def decode_occurrences(data: memoryview, analyzer_version: str) -> Occurrences |
 
 
 def _decode_texts(entries: TermEntries, words: Uints32, dense: Uints8) -> Uints32:
-    """Return the rows of each entry's list, concatenated. A row is repeated for each occurrence of the term in it."""
+    """Decode the posting lists of the terms in `entries`, and return their row numbers in one array, term by term.
+
+    A row appears once for each occurrence of the term in it.
+    """
     sizes = entries["packed_count"].astype(np.int64)
     bounds = _accumulate(sizes)
     gaps = _unpack(words, bounds, entries["first_bit"], entries["gap_bits"])
@@ -234,7 +243,11 @@ def _prepend_collisions(lists: _Lists) -> _Lists:
 
 
 def _encode_lists(lists: _Lists, row_count: int) -> tuple[TermEntries, Uints32, Uints8]:
-    """Encode posting lists. Return their dictionary entries, in order, and the sections `words` and `dense`."""
+    """Compress posting lists, and return three arrays for the index file.
+
+    The first has each list's term dictionary entry, in the order of `lists`. The second has the bit-packed postings.
+    The third has one frequency byte per row for each frequent term.
+    """
     entries = np.zeros(len(lists.dimensions), ENTRY)
     sizes = np.diff(lists.bounds)
     entries["dimension"] = lists.dimensions

@@ -63,9 +63,9 @@ R = TypeVar("R")
 CACHED_TERMS_MAX: Final = 1 << 12
 """The most term dictionary lookups that an index caches. The cache is cleared when it has more."""
 LISTED_SHARE_MAX: Final = 1 / 32
-"""The largest share of the rows that may pass a filter for a BM25 search to score only those rows.
+"""The share of the rows up to which a BM25 search takes a filter's result as a list of rows instead of a mask.
 
-Dense posting lists (one byte per row) are then read only at the passing rows.
+For terms that are stored as one frequency byte per row, the search then reads only the bytes of the listed rows.
 """
 ROW_NS: Final = 0.1
 """The cost of a search per row of the column, in nanoseconds."""
@@ -87,10 +87,10 @@ _NO_ROWS: Final[Rows] = np.empty(0, np.int64)
 
 
 class _Term(NamedTuple):
-    """The result of looking up a term hash (dimension) in the term dictionary.
+    """The result of looking up a term's hash in the term dictionary.
 
-    It has the `number` of the first entry with that hash (-1: absent), the document frequency, and the cost of scoring
-    the term.
+    `number` is the position of the first entry with that hash, or -1. `frequency` is the term's document frequency, and
+    `cost_ns` the estimated time to score the term.
     """
 
     number: int
@@ -102,7 +102,11 @@ _ABSENT: Final = _Term(-1, 0, 0.0)
 
 
 class WeightedEntries(NamedTuple):
-    """The query terms that occur in a file: the numbers of their dictionary entries, their weights, and their cost."""
+    """The terms of one BM25 query that occur in an index file.
+
+    `numbers` are their positions in the term dictionary, and `weights` their weights in the query. `cost_ns` is the
+    estimated time to score them all.
+    """
 
     numbers: list[int]
     weights: Floats64
@@ -165,9 +169,9 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         return _Term(number, entry.frequency, PACKED_NS * entry.packed_count + dense_ns)
 
     def _locate_bits(self, first_bit: int, bit_count: int) -> ByteRange:
-        """Return the file's byte range that holds `bit_count` bits of `words` from `first_bit` on.
+        """Return the byte range of the file that holds `bit_count` bits of the bit-packed data, from `first_bit` on.
 
-        A reader may load one more word, whose bits it discards.
+        The decoder may load one uint32 beyond the range, but it discards those bits.
         """
         return self._file.locate("words", first_bit // 32, -(-(first_bit + bit_count) // 32))
 
@@ -184,7 +188,10 @@ class TextPostings(InvertedIndex[WeightedEntries]):
             self._is_list_verified[number] = True
 
     def _run(self, kernel: Kernel[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run a kernel, as compiled code if that is loaded. Only a file with many tokens starts loading it."""
+        """Call `kernel`: its compiled version if that is loaded, and otherwise its NumPy fallback.
+
+        The call starts loading the compiled version only if the index has many tokens.
+        """
         if self.token_count >= COMPILED_MIN:
             return kernel.soon(*args, **kwargs)
         return kernel.now(*args, **kwargs)

@@ -60,6 +60,9 @@ class MappedIndex:
         return np.zeros(self.row_count, np.bool_) if self.valid is None else ~self.valid
 
     def flags(self, mask: Callable[[], Mask]) -> Lookup:
-        """Return a lookup whose result is the row mask that `mask` returns. The result is never UNKNOWN."""
+        """Wrap the function `mask`, which computes the rows that match a predicate, in a `Lookup`.
+
+        The predicate must be TRUE or FALSE on every row, even on NULLs, as IS NULL is.
+        """
         count = self.row_count
         return Lookup(self.index_type, MASK_COST * count, count, mask, lambda: None)

@@ -15,17 +15,19 @@ from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 
 KeyOrdinals: TypeAlias = range | Rows
-"""Ordinals of distinct values: a contiguous range, or an ascending array."""
+"""Positions in an index's sorted distinct values, as a range or as an ascending array."""
 Path: TypeAlias = tuple[str | int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class IndexedValues:
-    """The values to index: value i belongs to row `owners[i]`, in ascending row order.
+    """The input of a scalar index build: the values to index, and the row of each.
 
-    `value_type` is the type of one value, and with `is_list` a row may have many. `path` is their JSON path, or None
-    for other fields. With `numeric_texts`, numeric strings are included as numbers. `valid` marks the non-NULL rows
-    (None: all). For JSON paths, `solid` marks the rows where EXISTS is true.
+    Value i belongs to row `owners[i]`, and `owners` is ascending. `value_type` is the type of one value. If `is_list`,
+    the values are array elements, so a row may have many. `valid` marks the non-NULL rows (None: all).
+
+    An index on a JSON path also sets `path`. `solid` then marks the rows for which EXISTS is true at that path. If
+    `numeric_texts`, strings such as "1.5" are included as numbers.
     """
 
     row_count: int

@@ -27,9 +27,9 @@ from elanus.model.types import DataType
 LABEL: Final = "DEFAULT_INDEX"
 """The index type by which EXPLAIN names a default index."""
 FIRST_ID: Final = 1 << 61
-"""The base of default index ids, to which the field id is added.
+"""The id of a default (automatically created) scalar index is this number plus the id of its field.
 
-The ids lie above all allocated ids, and below those of `text_index`.
+Such ids are above all ids that are allocated to users' indexes, and below the ids of text match indexes.
 """
 FIELDS_MAX: Final = 16
 """The most fields of a collection that get a default index."""
@@ -44,9 +44,15 @@ SAMPLE_ROWS_MAX: Final = 512
 ROWS_MIN: Final = 4096
 """The fewest rows at which a segment gets default indexes. A smaller one is scanned in about the time of a lookup."""
 STRING_BYTES_MAX: Final = 128
-"""The largest mean size of strings that get a default index, in bytes. An index would only repeat longer content."""
+"""The largest mean string length, in bytes, at which a field is indexed automatically.
+
+An index of longer strings would be little more than a second copy of them.
+"""
 ARRAY_BYTES_MAX: Final = 1024
-"""The largest mean size of arrays that get a default index, in bytes. An index would only repeat longer content."""
+"""The largest mean array size, in bytes, at which a field is indexed automatically.
+
+An index of larger arrays would be little more than a second copy of them.
+"""
 _OFFSET_BYTES: Final = 8
 _ELEMENT_TYPES: Final = (DataType.VARCHAR, DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64)
 
@@ -54,7 +60,10 @@ _ELEMENT_TYPES: Final = (DataType.VARCHAR, DataType.INT8, DataType.INT16, DataTy
 def define_default_indexes(
     schema: CollectionSchema, requested: Sequence[IndexDefinition], properties: Mapping[str, str]
 ) -> tuple[IndexDefinition, ...]:
-    """Return default index definitions for the fields that no `requested` index covers. JSON fields have priority."""
+    """Return the definitions of the scalar indexes that a collection gets without the user asking for them.
+
+    Fields that a `requested` index covers get none. The number of fields is limited, and JSON fields come first.
+    """
     if not is_enabled(properties, DEFAULT_INDEXES_PROPERTY):
         return ()
     fields = [field for field in schema.fields if _is_eligible(field)]
@@ -93,7 +102,7 @@ def list_requested_indexes(entry: SegmentEntry) -> list[IndexFile]:
 
 
 def is_worth_indexing(entry: SegmentEntry, field: FieldSchema) -> bool:
-    """Return whether this segment gets the field's default index."""
+    """Return whether a segment has enough rows, and values of a suitable size, for a default index on `field`."""
     size_bytes = entry.field_bytes.get(field.field_id)
     if size_bytes is None or entry.row_count < ROWS_MIN:
         return False

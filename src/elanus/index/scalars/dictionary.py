@@ -19,11 +19,11 @@ from elanus.model.columns import Rows, Values
 EXACT_MAX = 1 << 53
 """The magnitude below which an integer is exact as a double, and no other integer rounds to it."""
 _BISECTED_STRINGS_MAX: Final = 48
-"""The most strings for which a binary search for each is cheaper than calling Arrow."""
+"""The most strings of an IN list that are binary-searched one by one in Python. For more, one Arrow call is faster."""
 
 
 class Distinct(NamedTuple):
-    """The sorted distinct values, and the ordinal of each input value."""
+    """A dictionary-encoded array: `keys` are its sorted distinct values, and element i equals `keys[ordinals[i]]`."""
 
     keys: Values
     ordinals: Rows
@@ -104,9 +104,10 @@ def members(keys: Values, probes: ValueSet) -> KeyOrdinals:
 
 
 def count_preceding(keys: Values, probes: ValueSet) -> Rows:
-    """Return, for each member of `probes`, how many of the sorted `keys` are less than or equal to it.
+    """Return, for each filter constant in `probes`, how many of the sorted `keys` are less than or equal to it.
 
-    Members that the keys' type cannot represent are skipped. A set of booleans is treated as having both values.
+    Integers outside the range of the keys' type are skipped. If `probes` are booleans, the result has a count for both
+    False and True.
     """
     if isinstance(probes, StringSet):
         return search_sorted(keys, probes.values, "right")

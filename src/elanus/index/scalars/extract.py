@@ -17,7 +17,10 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
 JSON_TYPES: Final = {"BOOL": DataType.BOOL, "DOUBLE": DataType.DOUBLE, "VARCHAR": DataType.VARCHAR}
-"""The value types of a JSON path index by cast name. The prefix ARRAY_ denotes arrays of them."""
+"""Maps the `json_cast_type` of an index on a JSON path to the data type of the indexed values.
+
+The same names with the prefix ARRAY_, such as ARRAY_BOOL, stand for arrays of those types.
+"""
 LIST_PREFIX: Final = "ARRAY_"
 
 
@@ -52,7 +55,7 @@ def column_values(column: Column, field: FieldSchema) -> IndexedValues:
 
 
 def path_values(column: Column, cast: Cast) -> IndexedValues:
-    """Extract the values at a JSON path that have the cast's type."""
+    """Extract the values to index from a JSON column: those at `cast.path` that have the type `cast.value_type`."""
     if cast.is_list:
         return _list_values(column, cast)
     shred = json_shredding.shred_column(column, cast.path)
@@ -94,7 +97,10 @@ def of_type(found: json_shredding.Shred, value_type: DataType) -> Mask:
 
 
 def shredded(found: json_shredding.Shred, value_type: DataType) -> Values:
-    """Return the JSON values in `found` as an array of `value_type`, with placeholders for values of other types."""
+    """Return the JSON values in `found` as an array of `value_type`: booleans, doubles or strings.
+
+    Where a value has another type, the array holds a meaningless placeholder.
+    """
     match value_type:
         case DataType.BOOL:
             return found.integers.astype(np.uint8)
@@ -108,7 +114,10 @@ def _flat(values: Values) -> Values:
 
 
 def _select(indexed: IndexedValues, selected: Mask | None) -> IndexedValues:
-    """Drop the values outside `selected`, and NaN, which fails every comparison."""
+    """Return `indexed` with only the values that the mask `selected` marks (None: all).
+
+    NaN is dropped too, since it fails every comparison.
+    """
     values: Values = indexed.values
     if isinstance(values, np.ndarray) and values.dtype.kind == "f":
         is_number = ~np.isnan(values)

@@ -24,11 +24,11 @@ SOLID: Final = "solid"
 
 
 class DocumentPath(msgspec.Struct, frozen=True):
-    """Where an index of whole JSON documents stores the values of one path.
+    """The location of one JSON path's values in an index file that covers many paths.
 
-    The file has a section of sorted distinct values for each value type, and `spans` has the path's (start, stop) range
-    in each section. The last range is in the section that lists the rows where the path has a value of no indexed type,
-    such as an object.
+    The file has one array of distinct values per value type, which all paths share. `spans[i]` is this path's (start,
+    stop) range in array i. The last span refers to an array of rows instead: those whose value at the path has a type
+    that is not indexed, such as an object.
     """
 
     path: Path
@@ -38,13 +38,14 @@ class DocumentPath(msgspec.Struct, frozen=True):
 class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metadata at the end of a scalar index file.
 
-    `value_type` is the data type of one value, and with `is_list` a row may have many values. `path` is their JSON
-    path, if any; with `numeric_texts`, numeric strings are indexed as numbers. `gram_lengths` are the indexed n-gram
-    lengths in bytes. `level_count` is the height of an R-tree. `analyzer` is the version of the analyzer that produced
-    the terms.
+    `value_type` is the data type of one indexed value. If `is_list`, the values are array elements.
 
-    `is_documents` marks an index of the JSON paths below `path`, and `paths` lists those that it covers. `knows_all`
-    means that no document has a path outside that list.
+    For a JSON field, `path` is the indexed path. If `numeric_texts`, strings such as "1.5" are indexed as numbers. If
+    `is_documents`, the index covers several paths below `path`, and `paths` lists them. `knows_all` means that no
+    document has any other path there.
+
+    An n-gram index sets `gram_lengths`, in bytes. An R-tree sets `level_count`, its height. A text index sets
+    `analyzer`, the version of the analyzer that produced its terms.
     """
 
     index_type: str
@@ -63,7 +64,7 @@ class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def trailer_of(index_type: str, indexed: IndexedValues) -> ScalarTrailer:
-    """Return the trailer fields common to all scalar index types."""
+    """Return the metadata that every type of scalar index stores at the end of its file, such as the row count."""
     return ScalarTrailer(
         index_type, indexed.row_count, int(indexed.value_type), indexed.is_list, indexed.path, indexed.numeric_texts
     )
@@ -72,7 +73,10 @@ def trailer_of(index_type: str, indexed: IndexedValues) -> ScalarTrailer:
 def write_scalar_index(
     arrays: Mapping[str, npt.NDArray[Any]], trailer: ScalarTrailer, indexed: IndexedValues
 ) -> Sequence[memoryview]:
-    """Serialize the arrays, plus the non-NULL and EXISTS masks, as consecutive buffers."""
+    """Return a scalar index file as consecutive buffers.
+
+    The file holds `arrays`, the `trailer`, and the row masks of `indexed` that answer IS NULL and EXISTS filters.
+    """
     masks = {name: mask for name, mask in ((VALID, indexed.valid), (SOLID, indexed.solid)) if mask is not None}
     return write_arrays({**arrays, **{name: pack_bits(mask) for name, mask in masks.items()}}, trailer, MAGIC)
 
@@ -92,11 +96,11 @@ class MappedFile(SectionReader):
         super().__init__(data, self.trailer, verifier)
 
     def array(self, name: str) -> npt.NDArray[Any]:
-        """Return the section with this name."""
+        """Return the array that the file stores under `name`."""
         return self.read(name)
 
     def mask(self, name: str) -> Mask | None:
-        """Unpack a bitmap section, or return None if it does not exist."""
+        """Return the bitmap stored under `name` as one bool per row, or None if the file has no such bitmap."""
         return unpack_bits(self.array(name), self.trailer.row_count) if self.has(name) else None
 
     def texts(self, name: str) -> pa.Array:

@@ -42,9 +42,9 @@ def keyed_file(index_type: str, indexed: IndexedValues, *, has_bitmaps: bool = F
 
 
 def keyed_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int = -1) -> dict[str, npt.NDArray[Any]]:
-    """Return the file sections for the distinct values `found` and the rows of each.
+    """Return the named arrays of an inverted index file: the distinct values `found`, and the rows of each.
 
-    The rows are stored as bitmaps for at most `bitmap_keys_max` values, and otherwise as posting lists.
+    The rows are stored as bitmaps if there are at most `bitmap_keys_max` values, and otherwise as posting lists.
     """
     return {**value_arrays(KEYS, found.keys), **posting_arrays(indexed, found, bitmap_keys_max)}
 
@@ -64,9 +64,10 @@ class KeyedIndex(MappedIndex):
             self._keys = KeyPages(file, KEYS, "", range(len(file.view("starts")) - 1), is_partition=is_partition)
 
     def lookups(self, leaf: KeyPredicate | None = None) -> KeyLookups:
-        """Return an evaluator over the keys that `leaf` may match, or over all keys if it is None.
+        """Return an object that evaluates filter predicates on this index.
 
-        The evaluator is not cached, because the reference cycle would keep the file mapped.
+        If a predicate `leaf` is given, the object may hold only the indexed values that can match it. The object is not
+        cached, because that would create a reference cycle that keeps the file mapped.
         """
         keys, postings = self._keys.read(leaf) if isinstance(self._keys, KeyPages) else self._keys
         return KeyLookups(self.index_type, self.row_count, *self._key_type, keys, postings, self.known)

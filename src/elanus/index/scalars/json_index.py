@@ -52,7 +52,7 @@ from elanus.model.types import DataType
 PATHS_MAX: Final = 1024
 """The most JSON paths that one index covers. Filters on further paths scan the column.
 
-Documents with more paths use objects as maps, whose keys few documents share.
+A column with more paths typically uses objects as maps, so each of the further paths occurs in few documents.
 """
 
 
@@ -76,9 +76,14 @@ SECTIONS: Final = tuple(
 _TYPED_SECTIONS: Final = tuple(
     (number, section, KeyType(section.value_type, of_json=True)) for number, section in enumerate(SECTIONS)
 )[::-1]
-"""Each section with its number and key type. Strings come first, because most constants in filters are strings."""
+"""The sections of a JSON index file, one per value type, as (number, section, key type) in the order lookups try them.
+
+Strings come before numbers and booleans, because most constants in filters are strings.
+"""
 OTHERS: Final = "others"
-"""The name of the section that lists the rows where a path exists with a value of no indexed type, such as an object.
+"""The name of the array in a JSON index file that lists rows whose value at a path is not indexed, such as an object.
+
+EXISTS filters need these rows.
 """
 _NO_ROWS: Final[Rows] = np.zeros(0, np.int64)
 _EMPTY: Final[dict[DataType, Values]] = {
@@ -103,7 +108,10 @@ class _PathValues:
         self.others: list[Rows] = []
 
     def add(self, rows: Rows, found: json_shredding.Shred, values: list[Any]) -> None:
-        """Add this path's values from some documents, given both shredded (`found`) and as Python objects."""
+        """Add the values that the documents in `rows` have at this JSON path.
+
+        They are passed in two forms: `found` has them as typed arrays, and `values` as Python objects.
+        """
         is_array = found.kinds == json_shredding.LIST
         self.others.append(rows[found.solid & ~self._add(rows, found, is_list=False)])
         if is_array.any():
@@ -112,7 +120,10 @@ class _PathValues:
             self._add(owners, json_shredding.classify_values(list(chain.from_iterable(arrays))), is_list=True)
 
     def _add(self, owners: Rows, found: json_shredding.Shred, *, is_list: bool) -> Mask:
-        """Add the values that fit a section and return their mask. NaN is skipped, as it fails every comparison."""
+        """Collect the booleans, numbers and strings among the JSON values `found`, and return a mask of those taken.
+
+        Value i belongs to row `owners[i]`. NaN is skipped, since it fails every comparison.
+        """
         added = np.zeros(len(found), np.bool_)
         for parts, section in zip(self.parts, SECTIONS, strict=True):
             if section.is_list is is_list:
@@ -134,9 +145,10 @@ class _Members(NamedTuple):
 
 
 def _flatten_documents(column: Column, prefix: Path) -> tuple[dict[Path, _PathValues], bool]:
-    """Flatten the paths below `prefix`, and also return whether all of them were covered.
+    """Collect the values of a JSON column by path, for the paths below `prefix`.
 
-    Within each block of rows, the most frequent paths are taken first.
+    Also returns whether every path was collected, since at most `PATHS_MAX` are. The rows are read in blocks, and in
+    each block the most frequent paths are taken first.
     """
     by_path: defaultdict[Path, _PathValues] = defaultdict(_PathValues)
     knows_all = True
@@ -158,7 +170,10 @@ def _flatten_documents(column: Column, prefix: Path) -> tuple[dict[Path, _PathVa
 
 
 def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
-    """Descend one level: for each key of the JSON objects among `at.values`, yield its path, rows and values."""
+    """Yield the values one level below the JSON path `at.path`: one `_Members` for each object key that occurs there.
+
+    `is_object` marks which of `at.values` are objects.
+    """
     objects: list[dict[str, Any]] = list(compress(at.values, is_object.tobytes()))
     if not objects:
         return
@@ -184,7 +199,10 @@ def document_file(index_type: str, column: Column, prefix: Path) -> Sequence[mem
 
 
 def build_path_index(index_type: str, column: Column, paths: Sequence[Path]) -> Sequence[memoryview]:
-    """Build an index file that covers only these paths. Each is decoded exactly as a scan decodes it."""
+    """Build the file of an index on the given `paths` of a JSON column.
+
+    The values are decoded exactly as a filter without an index decodes them.
+    """
     by_path = {path: _PathValues() for path in paths}
     start = 0
     for block in json_shredding.split_into_blocks(column):
@@ -240,7 +258,10 @@ def _keyed(parts: Sequence[_Values], value_type: DataType) -> _Keyed:
 
 
 def _section_arrays(section: _Section, keys: Values, keyed: Sequence[_Keyed]) -> dict[str, npt.NDArray[Any]]:
-    """Return one section's arrays: the values of all paths, their posting offsets, and the postings."""
+    """Return the named arrays in which a JSON index file stores the values of one type (`section`) and their rows.
+
+    `keys` has the distinct values of all paths, path after path. `keyed` has the posting lists of each path.
+    """
     starts = np.cumsum(np.concatenate([np.zeros(1, np.int64), *(entry.counts for entry in keyed)]))
     rows = np.concatenate([_NO_ROWS, *(entry.rows for entry in keyed)]).astype(np.uint32)
     return {**value_arrays(section.name, keys), f"{section.name}_starts": starts, f"{section.name}_rows": rows}
@@ -292,9 +313,10 @@ class DocumentIndex(MappedIndex):
         return self._pages[key]
 
     def _lookups(self, operand: Operand, leaf: KeyPredicate) -> KeyLookups | None:
-        """Return an evaluator over the values at the operand's JSON path that have the type of the constants in `leaf`.
+        """Return an object that evaluates the predicate `leaf` on the indexed values at the JSON path of `operand`.
 
-        Returns None if the index cannot answer, as for a numeric comparison in which numeric strings count as numbers.
+        It covers only the values that have the same type as the predicate's constants. Returns None if the index cannot
+        answer, for example if the filter treats strings such as "1.5" as numbers.
         """
         spans = self._spans_at(operand)
         is_list = isinstance(leaf, Contains)
@@ -308,7 +330,7 @@ class DocumentIndex(MappedIndex):
         return None
 
     def _existing(self, spans: Spans) -> Lookup:
-        """Look up the rows that have a non-empty value at the path."""
+        """Look up the rows that have a non-empty value at one JSON path. `spans` locates the path in the index file."""
         pages = [
             self._pages_of(section, spans[number]) for number, section in enumerate(SECTIONS) if not section.is_list
         ]

@@ -27,15 +27,19 @@ from elanus.model.columns import Mask, Values
 PAGE_KEYS: Final = 512
 """The number of keys in a page, which is the unit in which keys are read from a partly cached file."""
 WHOLE_PAGES_MAX: Final = 4
-"""The most pages of keys that an index reads all at once, which saves later lookups from selecting pages."""
+"""The most pages of sorted values that an index may have for its first lookup to read them all.
+
+Later lookups then have no pages to choose or read.
+"""
 
 KeyPredicate: TypeAlias = Compare | Between | InSet | Like | Contains
 
 
 def build_fences(name: str, keys: Values) -> dict[str, npt.NDArray[Any]]:
-    """Return the sections with each page's first key (its fence) and, for strings, the pages' byte offsets.
+    """Return the named arrays that let a lookup read only some pages of an index's sorted values, `keys`.
 
-    Keys that fit one page get no sections.
+    They hold the first value of each page and, for strings, each page's byte offset. The result is empty if all values
+    fit on one page.
     """
     arrays = value_arrays(f"{name}_fences", take_values(keys, np.arange(0, len(keys), PAGE_KEYS)))
     if not isinstance(keys, np.ndarray):
@@ -45,10 +49,10 @@ def build_fences(name: str, keys: Values) -> dict[str, npt.NDArray[Any]]:
 
 
 class KeyPages:
-    """Reads an index's sorted distinct values (keys), and their posting lists, page by page.
+    """Reads a scalar index's sorted distinct values (keys) and their posting lists, only the pages that are needed.
 
-    The keys are the range `span` of the file section `name`. The posting lists are in the sections named `prefix` +
-    "starts" and `prefix` + "rows". `is_partition` means that every row has exactly one key.
+    The keys are the positions `span` of the file's array `name`. The posting lists are in the arrays `{prefix}starts`
+    and `{prefix}rows`. `is_partition` means that every row has exactly one key.
     """
 
     def __init__(self, file: MappedFile, name: str, prefix: str, span: range, *, is_partition: bool = False) -> None:
@@ -86,7 +90,7 @@ class KeyPages:
 
     @cached_property
     def _fences(self) -> Values:
-        """The first key of each page in the span, except the first page."""
+        """The smallest indexed value on each page except the first. Lookups choose pages by these values."""
         file = self._file
         name = self._name
         if not file.has(name):
@@ -94,7 +98,7 @@ class KeyPages:
         return file.values(f"{name}_fences")[self._first_page + 1 : self._first_page + len(self._was_read)]
 
     def read_rows(self) -> npt.NDArray[Any]:
-        """Return the rows of all keys, without reading the keys."""
+        """Return the row numbers in all posting lists, concatenated. The indexed values themselves are not read."""
         file = self._file
         ends = (self._span.start, self._span.stop)
         file.verify(file.locate(self._starts_name, end, end + 1) for end in ends)
@@ -114,7 +118,10 @@ class KeyPages:
         return whole
 
     def _read_runs(self, runs: list[range]) -> tuple[Values, Postings]:
-        """Verify the checksums of these ranges of keys, and return their concatenated keys and posting lists."""
+        """Return the indexed values at the positions in `runs`, concatenated, and their posting lists.
+
+        The values' checksums are verified now, and those of a posting list when it is read.
+        """
         file = self._file
         name = self._name
         ranges = [file.locate(self._starts_name, run.start, run.stop + 1) for run in runs]
@@ -132,9 +139,9 @@ class KeyPages:
         return keys, _UnverifiedPostings(file, self._rows_name, starts)
 
     def _bound_bytes(self, run: range) -> list[int]:
-        """Return the [start, stop] byte offsets of the pages that hold the string keys at the positions `run`.
+        """Return the byte offsets [start, stop] to read in order to get the indexed strings at the positions `run`.
 
-        Returns [] if the keys are not divided into pages.
+        The strings are stored in pages, and the offsets cover whole pages. Returns [] if the file has no pages.
         """
         if not self._has_fences:
             return []
@@ -143,7 +150,10 @@ class KeyPages:
 
 
 def _select_pages(fences: Values, leaf: KeyPredicate) -> Mask:
-    """Return the pages that may have a matching key. Fence i is the first key of page i + 1."""
+    """Return a mask of the pages of an index's sorted values that may hold a match for the predicate `leaf`.
+
+    `fences[i]` is the first value on page i + 1.
+    """
     is_selected = np.zeros(len(fences) + 1, np.bool_)
     first, last = 0, len(fences)
     match leaf:
@@ -163,9 +173,10 @@ def _select_pages(fences: Values, leaf: KeyPredicate) -> Mask:
 
 
 class _UnverifiedPostings(Postings):
-    """The posting lists of some ranges of keys, whose checksums are verified as they are read.
+    """Posting lists in an index file, whose checksums are verified only when a list is read.
 
-    `runs` has an array for each range of keys: the start offset of each posting list, and then the end of the last.
+    The lists come in `runs` of adjacent lists. Each run is an array of offsets: the start of each list, and then the
+    end of the last one.
     """
 
     def __init__(self, file: MappedFile, name: str, runs: list[npt.NDArray[Any]]) -> None:

@@ -29,21 +29,24 @@ from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 
 _TEXT_COST: Final = 24.0
-"""The cost of matching a pattern against one distinct string, in numeric comparisons."""
+"""The cost of testing one indexed string against a LIKE pattern. Comparing two numbers costs 1."""
 _MEMBER_COST: Final = 400.0
-"""The cost of finding one constant among an index's keys, in numeric comparisons."""
+"""The cost of finding one value of an IN list in a scalar index. Comparing two numbers costs 1."""
 _MEMBERS_FOUND_MAX: Final = 256
 """The most members of an IN list that are looked up during planning. A longer list's cost is approximated."""
 
 
 class KeyType(NamedTuple):
-    """The type of an index's keys. With `of_json`, rows may also have values of other types."""
+    """The data type of the values in a scalar index.
+
+    `of_json` means that they come from a JSON field, whose rows may also hold values of other types.
+    """
 
     value_type: DataType
     of_json: bool
 
     def accepts(self, leaf: Compare | Between | InSet | Like | Contains) -> bool:
-        """Return whether keys of this type can decide the predicate."""
+        """Return whether an index of values of this type can answer the filter predicate `leaf` exactly."""
         match leaf:
             case Compare(value=str()):
                 return not self.of_json or self.value_type is DataType.VARCHAR
@@ -58,7 +61,7 @@ class KeyType(NamedTuple):
         return not leaf.lists and all(map(self._fits_all, leaf.sets))
 
     def _fits(self, value: Any) -> bool:
-        """Return whether comparing the constant with the index's keys gives the same result as with the raw values."""
+        """Return whether the index can answer a comparison with the filter constant `value` exactly as a scan would."""
         kind = self.value_type
         if isinstance(value, list) or value != value:
             return False
@@ -82,10 +85,11 @@ class KeyType(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class KeyLookups:
-    """Evaluates predicates on an index's `keys`, the sorted distinct values of `value_type`.
+    """Finds the rows that match a filter predicate, using the contents of an inverted scalar index.
 
-    With `of_json`, rows may also have values of other types. `known` returns the rows on which a predicate is TRUE or
-    FALSE, rather than UNKNOWN as on NULL.
+    `keys` are the sorted distinct values, of type `value_type`, and `postings` has the rows of each. `of_json` means
+    that the values come from JSON, so rows may also hold values of other types. `known()` returns the mask of the rows
+    on which a predicate is TRUE or FALSE. On the other rows, such as NULLs, it is UNKNOWN.
     """
 
     index_type: str
@@ -113,7 +117,7 @@ class KeyLookups:
         return self.match(self._ordinals(leaf))
 
     def match(self, ordinals: KeyOrdinals) -> Lookup:
-        """Look up the rows that have one of these keys."""
+        """Look up the rows that hold any of the index's distinct values at the positions `ordinals`."""
         postings = self.postings
         count = postings.count(ordinals)
         mask = partial(postings.mask, ordinals)
@@ -126,7 +130,10 @@ class KeyLookups:
         return Lookup(self.index_type, cost, count, mask, self.known, rows=partial(postings.sorted_rows, ordinals))
 
     def _of_many(self, probes: NumberSet | StringSet) -> Lookup:
-        """Look up a large IN list. Its members are searched among the index's keys only when the result is needed."""
+        """Look up the rows whose value is in `probes`, a long IN list.
+
+        The cost and the row count are only estimated here. The index is searched when the result is first needed.
+        """
         members_max = min(len(probes.values), len(self.keys))
         posting_count = self.postings.count(range(len(self.keys)))
         rows = min(self.row_count, members_max * -(-posting_count // max(1, len(self.keys))))
@@ -137,7 +144,7 @@ class KeyLookups:
         )
 
     def _listed(self, find: Callable[[], KeyOrdinals]) -> Callable[[], Rows] | None:
-        """Return a function that lists the rows with the keys whose positions `find` returns.
+        """Return a function that calls `find` for positions of indexed values, and returns the rows with those values.
 
         Returns None if the index stores bitmaps instead of posting lists.
         """
@@ -175,7 +182,10 @@ class KeyLookups:
 
     # --- arrays -----------------------------------------------------------------------------------------------------
     def of_lists(self, leaf: Contains) -> Lookup | None:
-        """Look up a containment predicate on array elements."""
+        """Look up the rows whose array contains any, or all, of the values in the predicate `leaf`.
+
+        Returns None if the index cannot answer, as for values of another type than the indexed one.
+        """
         if not KeyType(self.value_type, self.of_json).accepts(leaf):
             return None
         if not leaf.every and len(leaf.sets) == 1:

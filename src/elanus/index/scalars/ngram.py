@@ -43,9 +43,9 @@ NUMBERS_END: Final = (1 << 64) - 1
 LISTS_MAX: Final = 4
 """The most posting lists that a lookup intersects. More would rule out few additional candidates."""
 _FIXED_COST: Final = 50_000.0
-"""Fixed cost of a lookup, in numeric comparisons."""
+"""The fixed cost of one lookup in an n-gram index. Comparing two numbers costs 1."""
 _TEXT_COST: Final = 40.0
-"""The cost of fetching and testing one candidate string, in numeric comparisons."""
+"""The cost of reading one string and testing it against a LIKE pattern. Comparing two numbers costs 1."""
 
 
 def gram_file(index_type: str, indexed: IndexedValues, lengths: Sequence[int]) -> Sequence[memoryview]:
@@ -62,7 +62,7 @@ def gram_file(index_type: str, indexed: IndexedValues, lengths: Sequence[int]) -
 
 
 def _gram_arrays(data: npt.NDArray[np.uint8], offsets: Rows, length: int) -> dict[str, npt.NDArray[Any]]:
-    """Return the file sections for the grams of one length."""
+    """Return the named arrays in which an index file stores each n-gram of `length` bytes and the strings with it."""
     grams = gram_lists(data, offsets, length)
     lists, texts = grams.narrowed()
     return {f"grams_{length}": grams.labels, f"gram_starts_{length}": lists, f"gram_texts_{length}": texts}
@@ -98,9 +98,10 @@ def _grams_of(
     block: tuple[int, int],
     span: tuple[int, int] = (0, NUMBERS_END),
 ) -> Groups:
-    """Return the n-grams of the strings numbered block[0] to below block[1], with their posting lists.
+    """Return the n-grams of `length` bytes in a range of strings, each with the strings that contain it.
 
-    Only the n-grams whose integer value lies in [span[0], span[1]) are included.
+    String i is `data[offsets[i]:offsets[i + 1]]`, for i in `range(*block)`. An n-gram is represented as an integer, and
+    is included only if that is in `range(*span)`.
     """
     first, last = block
     counts = np.maximum(np.diff(offsets[first : last + 1]) - length + 1, 0)
@@ -125,12 +126,16 @@ def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDAr
 
 @dataclass(frozen=True, slots=True)
 class GramLookups(KeyLookups):
-    """A predicate evaluator that also uses the n-grams in `file`."""
+    """Evaluates filter predicates on an index of strings, and speeds up LIKE with the n-grams in `file`."""
 
     file: MappedFile
 
     def matching(self, pattern: LikePattern) -> Lookup:
-        """Look up the rows that match a pattern, testing only the strings that contain its grams, if it has any."""
+        """Look up the rows that match a LIKE pattern.
+
+        If the pattern is `%text%` or `%text` and long enough to have n-grams, only the strings that contain those
+        n-grams are tested. Otherwise every distinct string is tested.
+        """
         text = pattern.text.encode()
         length = max((size for size in self.file.trailer.gram_lengths if size <= len(text)), default=0)
         if not length or pattern.shape not in (LikeShape.INFIX, LikeShape.SUFFIX):
@@ -151,7 +156,10 @@ class GramIndex(KeyedIndex):
     """A memory-mapped inverted index of strings that also stores their n-grams, to speed up LIKE."""
 
     def lookups(self, leaf: KeyPredicate | None = None) -> KeyLookups:
-        """Return an evaluator that also uses the n-grams. It reads all keys, since an n-gram may refer to any."""
+        """Return an object that evaluates filter predicates on this index, and uses the n-grams for LIKE.
+
+        All indexed strings are read, whatever `leaf` is, since an n-gram may point to any of them.
+        """
         keys = super().lookups()
         return GramLookups(
             keys.index_type,
@@ -166,7 +174,7 @@ class GramIndex(KeyedIndex):
 
 
 class GramLists:
-    """The posting lists of one pattern's grams."""
+    """For each n-gram of one LIKE pattern, the list of the indexed strings that contain it."""
 
     def __init__(self, file: MappedFile, length: int, text: bytes) -> None:
         grams = file.array(f"grams_{length}")
@@ -184,11 +192,14 @@ class GramLists:
 
     @property
     def count_max(self) -> int:
-        """An upper bound on the number of strings that contain all the grams."""
+        """An upper bound on the number of indexed strings that contain all n-grams of the LIKE pattern."""
         start, stop = self._spans[0]
         return stop - start
 
     def texts(self) -> Rows:
-        """Return the ascending numbers of the strings that are in all of the pattern's shortest posting lists."""
+        """Return the positions, ascending, of the indexed strings that may match the LIKE pattern.
+
+        These are the strings that contain all of the pattern's rarest few n-grams.
+        """
         lists = [self._texts[start:stop].astype(np.int64) for start, stop in self._spans]
         return reduce(lambda left, right: np.intersect1d(left, right, assume_unique=True), lists)

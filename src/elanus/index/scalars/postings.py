@@ -21,27 +21,27 @@ from elanus.index.scalars.file import MappedFile
 from elanus.model.columns import Mask, Rows
 
 BITMAP_KEYS_MAX: Final = 64
-"""The most distinct keys that get bitmaps.
+"""The most distinct values for which a scalar index may store each value's rows as a bitmap.
 
-With more, bitmaps are twice as large as posting lists, which are then short and fast.
+With more values, the bitmaps would be twice as large as posting lists, and the lists are short enough to be fast.
 """
 SCATTER_COST: Final = 8.0
-"""Cost of setting one row of a mask, in numeric comparisons (0.5 ns each)."""
+"""The cost of marking one matching row in a filter's result mask. Comparing two numbers (0.5 ns) costs 1."""
 _SLICED_KEYS_MAX: Final = 128
-"""The most posting lists for which copying each is cheaper than computing the position of every row."""
+"""The most posting lists that are gathered by slicing them out one by one. For more, one fancy index is faster."""
 _BITS_COST: Final = 1 / 64
-"""The cost per row of reading one bitmap, in numeric comparisons."""
+"""The cost per row of reading one bitmap of a scalar index. Comparing two numbers costs 1."""
 
 
 class KeyPostings(Protocol):
-    """A mapping from keys to their rows."""
+    """Maps each distinct value (key) of a scalar index to the rows that hold it."""
 
     def count(self, ordinals: KeyOrdinals) -> int:
         """Count the rows with these keys. For arrays, a row counts once per matching key."""
         ...
 
     def cost(self, ordinals: KeyOrdinals) -> float:
-        """Estimate the cost of `mask`, in numeric comparisons."""
+        """Estimate the cost of calling `mask(ordinals)`. Comparing two numbers costs 1."""
         ...
 
     def mask(self, ordinals: KeyOrdinals) -> Mask:
@@ -66,7 +66,7 @@ class Groups(NamedTuple):
 
 
 def concatenate_groups(parts: Sequence[Groups]) -> Groups:
-    """Concatenate groups whose labels are in ascending order."""
+    """Concatenate several sets of posting lists. Each part's labels must be above those of the part before it."""
     counts = np.concatenate([np.diff(part.starts) for part in parts])
     starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
     return Groups(
@@ -94,10 +94,16 @@ def group_rows_by_label(labels: npt.NDArray[Any], owners: Rows) -> Groups:
 
 
 class Postings:
-    """Posting lists, concatenated in key order."""
+    """The posting lists of a scalar index: for each distinct value, the rows that hold it.
+
+    The lists are concatenated in one array, in ascending order of their values.
+    """
 
     def __init__(self, starts: npt.NDArray[Any], rows: npt.NDArray[Any], row_count: int, is_partition: bool) -> None:
-        """`is_partition` means that every row has exactly one key."""
+        """Wrap posting lists, of which list i is `rows[starts[i]:starts[i + 1]]`.
+
+        `is_partition` means that each of the `row_count` rows is in exactly one list.
+        """
         self._starts = starts
         self._rows = rows
         self._row_count = row_count
@@ -138,7 +144,7 @@ class Postings:
         return mask
 
     def rows(self, ordinals: KeyOrdinals) -> npt.NDArray[Any]:
-        """Return the rows of these keys, in key order."""
+        """Return the concatenated posting lists of the indexed values at the positions `ordinals`."""
         if isinstance(ordinals, range):
             return self._rows[self._starts[ordinals.start] : self._starts[ordinals.stop]]
         if 0 < len(ordinals) <= _SLICED_KEYS_MAX:
@@ -151,7 +157,7 @@ class Postings:
         return np.asarray(self._rows[ordinals])
 
     def sorted_rows(self, ordinals: KeyOrdinals) -> Rows:
-        """Return the distinct rows of these keys in ascending order."""
+        """Return the rows that hold any of the indexed values at the positions `ordinals`, sorted and distinct."""
         rows = self.rows(ordinals)
         return (rows if len(ordinals) == 1 else distinct(rows)).astype(np.int64)
 
@@ -165,7 +171,10 @@ class Bitmaps:
     def __init__(
         self, bits: npt.NDArray[Any], counts: npt.NDArray[Any], row_count: int, file: MappedFile | None = None
     ) -> None:
-        """If `file` is given, the checksums of `bits` are verified through it as they are read."""
+        """Wrap one row bitmap (`bits[i]`) and one row count (`counts[i]`) for each distinct value of an index.
+
+        If `file` is given, `bits` is a view of it, and a bitmap's checksum is verified when the bitmap is read.
+        """
         self._file = file
         self._bits = bits
         self._counts = counts
@@ -205,7 +214,10 @@ def _chosen(ordinals: KeyOrdinals) -> slice | Rows:
 
 
 def posting_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int) -> Mapping[str, npt.NDArray[Any]]:
-    """Build the sections for bitmaps if there are few keys, otherwise for posting lists."""
+    """Return the named arrays in which an index file stores the rows of each distinct value in `found`.
+
+    They hold bitmaps if there are at most `bitmap_keys_max` distinct values, and otherwise posting lists.
+    """
     postings_class = Bitmaps if len(found.keys) <= bitmap_keys_max else Postings
     return postings_class.arrays(indexed, found)
 

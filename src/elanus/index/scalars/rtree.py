@@ -28,9 +28,9 @@ Boxes = npt.NDArray[np.float64]
 NODE_BOXES: Final = 16
 """The number of child boxes that one R-tree node covers."""
 COARSE_NODES: Final = 256
-"""The fewest nodes that an R-tree level needs for estimating from it how many boxes intersect a query box."""
+"""The fewest nodes that an R-tree level must have to be used for estimating how many boxes a query intersects."""
 _CANDIDATE_COST: Final = 40.0
-"""Cost of reading and testing one geometry, in numeric comparisons."""
+"""The cost of reading one geometry and testing it against a spatial filter. Comparing two numbers costs 1."""
 
 
 def box_file(index_type: str, indexed: IndexedValues) -> Sequence[memoryview]:

@@ -34,13 +34,17 @@ WORDS: Final = "WORDS"
 """The type name of the text match index."""
 TERMS: Final = "terms"
 FIRST_ID: Final = 1 << 62
-"""The lowest id of the text match indexes, which the schema defines implicitly. It is above all allocated ids."""
-FUZZY_EFFORT: Final = 10
-"""The cost of comparing one indexed term with one word of a fuzzy match, as a multiple of setting one row of a mask."""
-FUZZY_ROW_EFFORT_MAX: Final = 100
-"""The highest estimated cost per row of a fuzzy lookup, as a multiple of setting one row of a mask.
+"""The lowest id that a text match index can have.
 
-The cap keeps the lookup cheaper than a scan of all rows, which compares the same terms after analyzing the texts.
+These indexes follow from the schema, so their ids are computed instead of allocated, and lie above all allocated ids.
+"""
+FUZZY_EFFORT: Final = 10
+"""The cost of comparing one indexed term with one word of a fuzzy text match. Setting one row of a mask costs 1."""
+FUZZY_ROW_EFFORT_MAX: Final = 100
+"""The cap on the estimated cost per row of answering a fuzzy text match from the index.
+
+Setting one row of a mask costs 1. The cap makes the planner prefer the index to a scan, which would compare the same
+terms and also have to tokenize every text.
 """
 SPAN_CACHE_MAX: Final = 1 << 12
 """The most terms for which each index caches where their postings are. Filters tend to repeat their terms."""
@@ -64,7 +68,7 @@ def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
 
 
 def invert_texts(field: FieldSchema, column: Column) -> Occurrences:
-    """Analyze a column in chunks. NULLs have no terms."""
+    """Tokenize a text column, and return the rows and positions at which each term occurs. NULLs have no terms."""
     analyzer = field_analyzer(field)
     count = len(column)
     step = chunk_rows(column)
@@ -115,7 +119,10 @@ class TextMatchIndex(MappedIndex):
         return Lookup(self.index_type, cost, rows, lambda: test.passing(occurrences, spans), self.known)
 
     def _spans_of(self, terms: Sequence[str]) -> list[slice]:
-        """Return each term's slice of the posting arrays, and cache it. Thread-safe: at worst it is looked up twice."""
+        """Return, for each term, the slice of the index's arrays that holds its rows and positions.
+
+        The slices are cached. Threads need no lock, since at worst two of them look up the same term.
+        """
         cached = self._spans
         uncached = [term for term in terms if term not in cached]
         if uncached:

@@ -55,11 +55,11 @@ class Section(msgspec.Struct, frozen=True):
 
 
 class SlackPoint(msgspec.Struct, frozen=True):
-    """The calibrated stopping rule of a graph search for the `rank` nearest rows.
+    """A calibrated rule for when a graph search for the `rank` nearest rows may stop.
 
-    The search continues while an unvisited row is at most a certain fraction (the slack) farther away than its worst
-    hit. The slack is `factor` times the minimum for this rank, `graphs.slack.least_slack`. `typical_ef` is the size
-    that the candidate list typically reaches in such a search.
+    The search goes on while some unvisited row is only slightly farther away than the worst hit. The allowed excess, as
+    a fraction of the distance, is `factor * graphs.slack.least_slack(rank)`. `typical_ef` is the size that the search's
+    candidate list typically reaches.
     """
 
     rank: int
@@ -70,10 +70,11 @@ class SlackPoint(msgspec.Struct, frozen=True):
 class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metadata at the end of an index file. `sections` locates the file's arrays by name.
 
-    `efforts` is the recall calibration: the `ef` or `nprobe` that each of several values of k needs. Two fields
-    describe a graph that was built by updating an older graph. `removed_share` is the share of rows removed since the
-    last build from scratch. `full_build_efforts` is the calibration that such a build is expected to have at the
-    present size.
+    `efforts` has the `ef` or `nprobe` that was measured to give good recall, for each of several values of k.
+
+    Two fields apply only to a graph that was built by updating an older one. `removed_share` is the share of rows
+    removed since the last build from scratch. `full_build_efforts` is what `efforts` is expected to be after a new
+    build from scratch.
     """
 
     index_type: str
@@ -86,14 +87,15 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     removed_share: float = 0.0
     full_build_efforts: tuple[Effort, ...] = ()
     slacks: tuple[SlackPoint, ...] = ()
-    """The calibrated stopping rules for searches by Elanus's own graph kernel.
+    """The calibrated rules for when a search of this graph index may stop, for several values of k.
 
-    Searches by faiss, and releases that lack this field, use `efforts` instead.
+    Only Elanus's own graph search uses them. faiss, and releases that lack this field, use the `ef` values in
+    `efforts`.
     """
     reused_rows: int = 0
     """The number of rows whose links the build copied from an older graph."""
     two_bit_efforts: tuple[Effort, ...] = ()
-    """The numbers of candidates to rescore, by k, after a graph search on two-bit codes (`graphs.walk_codes`)."""
+    """For several values of k, how many candidates to rescore after a graph search on 2-bit quantized vectors."""
 
 
 class Sectioned(Protocol):

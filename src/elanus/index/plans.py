@@ -37,16 +37,18 @@ NEARLY_ALL: Final = 0.99
 MEMO_ENTRIES_MAX: Final = 64
 """The most entries in each of a planner's caches, such as the cache of plans or of computed `ef` values."""
 _FIELDS_BY_PARAMETER: Final = {EXACT: "is_exact", BACKGROUND: "is_measurement", EFFORT: "effort"}
-"""The field of `VectorSearch` that each internal search parameter sets."""
+"""Maps each internal key in a search's `params` to the `VectorSearch` field that its value is moved to."""
 
 
 @dataclass(frozen=True)
 class VectorSearch:
-    """A vector search over one column.
+    """A top-k search of one vector column, for a batch of queries.
 
-    `queries` is float32 (q, dim), or the layout defined by the binary or sparse column module. `params` come from
-    `registry.validate_search` and include `radius` and `range_filter`. Between nodes, `is_exact`, `is_measurement` and
-    `effort` travel inside `params`; the constructor moves them to their fields.
+    Dense `queries` are float32 of shape (queries, dim). Binary and sparse columns define their own layouts. `params`
+    are the validated search parameters, including `radius` and `range_filter`.
+
+    Nodes send `is_exact`, `is_measurement` and `effort` to each other inside `params`. The constructor moves them to
+    their fields.
     """
 
     queries: np.ndarray
@@ -87,7 +89,7 @@ class VectorSearch:
         return search
 
     def with_params(self, params: SearchParams) -> VectorSearch:
-        """Return a copy of the search with other parameters, and with `effort` cleared."""
+        """Return a copy of the search that uses exactly `params`, without a factor (`effort`) that scales them."""
         return VectorSearch(self.queries, self.k, self.metric, params, self.is_exact, self.is_measurement)
 
 
@@ -166,11 +168,10 @@ class Estimator(Protocol):
         ...
 
     def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> BestRows | None:
-        """Return more candidates, enough to find the `depth` nearest rows, or None if searching again would not help.
+        """Search again for enough candidates to contain the `depth` nearest rows. Return None if that cannot help.
 
-        Rescoring calls this method when the worst candidate so far may still be in the top k, so that a row beyond it
-        may be too. A `depth` of None means that the quantized scores have proved too inaccurate. The method then
-        returns the final top k instead of candidates.
+        Call it if even the worst candidate so far could be in the top k, since a row that was not fetched could be too.
+        Pass None as `depth` if the quantized scores have proved too inaccurate. The result is then the final top k.
         """
         ...
 
@@ -263,7 +264,7 @@ class ExhaustiveIndex(VectorIndex, Protocol):
 
 
 class ExhaustivePlanner(IndexPlanner):
-    """The planner of an `ExactIndex`, which needs no post-filtering or rescoring."""
+    """Plans searches with an index that always returns the true top k, and so needs no post-filtering or rescoring."""
 
     is_exhaustive = True
 
@@ -283,7 +284,7 @@ class PlanningIndex:
     """The base class of the indexes that plan their own searches. Plug-ins do not implement it."""
 
     unread_vectors: SparseVectors | None = None
-    """A stand-in for the sparse vector column, set by an index whose searches never read the vectors."""
+    """A placeholder that saves loading the sparse vectors, if this index's searches never read them; else None."""
     reads_whole_column = False
     """Whether the index's fastest search reads vectors at random, so that all must be fetched and checksummed first."""
     walked_parts: Sequence[Bytes] = ()

@@ -54,11 +54,11 @@ FEW_SCORES: Final = 64
 
 
 class Attempt(NamedTuple):
-    """One try at a post-filtered search: fetch the `width` nearest rows from the index with `params`, then filter them.
+    """One try at a filtered search: fetch the `width` nearest rows from the index with `params`, then filter them.
 
-    `width` is the number of rows among which k pass on average, plus a margin so that k pass nearly always. If
-    `is_calibrated`, `params` come from the index's recall calibration; otherwise they include the user's settings. The
-    calibration need not cover the margin: if the index misses a row there, the next row takes its place.
+    `width` includes a margin, so that k rows nearly always pass the filter. `is_calibrated` is true if `params` were
+    chosen from the index's measured recall, and false if they include the user's settings. The parameters need not give
+    good recall for the margin: if the index misses a row there, the next row takes its place.
     """
 
     width: int
@@ -79,9 +79,9 @@ class PostFilter(IndexPlanner):
     ) -> None:
         """Create a planner for an index over `vectors`.
 
-        `has_parameters` is false for an index that ignores the user's search parameters. With `bounds_fetches`, an
-        unfiltered search uses Milvus's default parameters instead of the calibrated ones whenever those would make it
-        wait for data from the object store.
+        Pass `has_parameters=False` for an index that ignores the user's search parameters. `bounds_fetches` limits the
+        downloads of unfiltered searches. If the parameters calibrated for recall would need data from the object store,
+        such a search uses Milvus's defaults instead.
         """
         self.index = index
         self.vectors = vectors
@@ -185,9 +185,10 @@ class PostFilter(IndexPlanner):
         return _order_ties(result, request.metric)
 
     def _widen(self, attempt: Attempt, request: VectorSearch, passed: float) -> Attempt:
-        """Return a retry that fetches more rows than `attempt`, in which on average `passed` rows per query passed.
+        """Return the settings for retrying a search with more rows, after too few fetched rows passed the filter.
 
-        The new parameters are calibrated to find all of the fetched rows, since the passing ones may be the farthest.
+        `passed` is the mean number of rows per query that passed in `attempt`. The new index parameters aim at good
+        recall for all fetched rows, since the rows that pass may be the farthest ones.
         """
         needed = _width(request.k, (passed + 0.5) / attempt.width)
         width = min(max(needed, 2 * attempt.width), WIDENING_MAX * attempt.width)
@@ -258,10 +259,11 @@ def choose_params(index: VectorIndex, k: int, params: SearchParams) -> SearchPar
 
 
 def plans_each_query(request: VectorSearch, mask: RowMask | None) -> bool:
-    """Return whether each query of a batch must get the plan that it would get alone.
+    """Return whether the choice between the index and brute force must ignore how many queries are in the batch.
 
-    A batched scan is far cheaper per query. But a user who sets search parameters has usually measured recall with
-    large batches, and should get the same rows from single queries.
+    It must if the user has set search parameters such as `ef`, and nearly all rows pass the filter. Brute force is far
+    cheaper per query in a batch. But such a user has usually measured recall with large batches, and should get the
+    same rows from single queries.
     """
     return not request.params.keys() <= NO_EFFORT and is_nearly_all(mask)
 
@@ -275,7 +277,10 @@ def _width(k: int, share: float) -> int:
 
 
 def _take_first(result: BestRows, positions: Rows, near: BestRows, passing: Bools) -> None:
-    """Copy each query's first k hits in `near` that are `passing` to `result`. Query i goes to `positions[i]`."""
+    """Copy each query's first k hits that pass the filter from `near` into `result`.
+
+    `passing` has a flag for each hit in `near`. The hits of query i are written to row `positions[i]` of `result`.
+    """
     k = result.rows.shape[1]
     chosen = passing & (np.cumsum(passing, axis=1) <= k)
     result.scores[positions] = near.scores[chosen].reshape(-1, k)

@@ -17,14 +17,14 @@ GRAPH: Final = "graph"
 IVF: Final = "ivf"
 INTERIM: Final = "interim index"
 INTERIM_INDEX: Final = "INTERIM"
-"""The index type of every interim index."""
+"""The type name that every temporary (interim) index has. Such an index serves until the real one is built."""
 UNVERIFIED_SCAN: Final = "scan until verified"
 """The strategy name that a profile reports for a scan of the quantized vectors in a graph index's file.
 
 Such a scan replaces the graph search until the whole file is fetched and checksummed.
 """
 UNVERIFIED_INDEX: Final = "UNVERIFIED_HNSW"
-"""The index type that a profile names until the graph's file is verified."""
+"""The index type that a request's profile reports for a graph index whose file is not yet fully checksummed."""
 POSTINGS: Final = "postings"
 SCAN: Final = "scan"
 SQ8_SCAN: Final = "sq8 scan"

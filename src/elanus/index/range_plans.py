@@ -31,10 +31,10 @@ SHALLOW_COST_SHARE_MAX: Final = 0.25
 The limit is low because a query with many rows in its range pays for both searches.
 """
 SHALLOW_HIT_SHARE: Final = 0.25
-"""The largest share of a trial search's hits that may lie within the radius for the range search to end there.
+"""A range search accepts a trial search for a few nearest rows if less than this share of them lie within the radius.
 
-A range search first tries a small k. The rows that an index misses mostly rank near the end of its result, so if the
-radius reaches that far, the query is repeated with a larger k.
+Otherwise it searches again for more rows. The margin is needed because an approximate index mostly misses rows that
+would rank near the end of its result.
 """
 RANGE_FACTORS: Final = (4, 32)
 """The multiples of k that a search with `range_filter` fetches from the index before it falls back to brute force."""

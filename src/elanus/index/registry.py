@@ -245,11 +245,14 @@ def search_refusal(index_type: str, params: SearchParams, k: int) -> str:
 
 
 def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools | None = None) -> Sequence[memoryview]:
-    """Build an index over `vectors` (see `contract.FileIndexType`) and return its file as consecutive buffers.
+    """Build an index over `vectors` on up to `threads` cores, and return its file as consecutive buffers.
 
-    Only the `non_null` rows (None: all) are indexed, unless the type `answers_alone`. Vector arrays carry their own
-    null mask. A build takes seconds per ten thousand rows, on up to `threads` cores. Raises IndexBuildError in place of
-    any exception, other than an ElanusError, from the index type or its library.
+    `contract.FileIndexType` describes the forms of `vectors`. A build takes seconds per ten thousand rows.
+
+    `non_null` marks the rows to index (None: all). It is ignored for vector arrays, which carry their own null mask,
+    and for index types whose searches need no raw vectors.
+
+    Raises IndexBuildError in place of any exception from the index type or its library, other than an ElanusError.
     """
     kind = _file_type(resolved.index_type)
     if resolved.index_type not in _BY_FILE:
@@ -335,7 +338,7 @@ def builds_in_place(index_type: str) -> bool:
 
 
 def starts_from_base(index_type: str) -> bool:
-    """Return whether an index type's build can start from a replaced segment's index.
+    """Return whether this index type can be built by updating the index of an older segment, instead of from scratch.
 
     The default for plug-ins is False.
     """
@@ -343,10 +346,10 @@ def starts_from_base(index_type: str) -> bool:
 
 
 def read_reusable_efforts(resolved: ResolvedIndex, parts: Sequence[memoryview]) -> tuple[Effort, ...]:
-    """Return the recall calibration in a newly built index file, if the build of a similar segment may reuse it.
+    """Return the calibrated search parameters in a new index file, for reuse when a similar segment is indexed.
 
-    Only IVF types reuse a calibration, and only one in which every number of candidates to rescore is below the row
-    count. Otherwise the result is empty.
+    The result is empty unless the index is an IVF type. It is also empty if the calibration found that some k needs all
+    rows to be rescored.
     """
     if not isinstance(_BY_FILE.get(resolved.index_type), IvfType):
         return ()
@@ -414,9 +417,10 @@ def open_blocks(index: IndexFile, data: memoryview, blocks: FileBlocks) -> Vecto
 
 
 def open_vector_blocks(data: memoryview, blocks: FileBlocks) -> VectorIndex:
-    """Open a vector index from a mapped file of which only the trailer is verified.
+    """Open a vector index from a memory-mapped file that may be only partly downloaded and checksummed.
 
-    Raises CorruptedError and CacheMissError, and so may the index's searches.
+    The metadata at the end of the file must be verified already. `blocks` verifies other parts before they are read. So
+    this call and later searches may raise CorruptedError, or CacheMissError for a part that is not downloaded.
     """
     trailer = read_trailer(data)
     if is_nullable_index(trailer):
@@ -526,7 +530,10 @@ def _checked_list_metric(metric: str, field: FieldSchema) -> str:
 
 
 def _checked_extension(kind: IndexType, metric: str, field: FieldSchema) -> str:
-    """Validate a plug-in metric: FLAT accepts any, other index types only those they declare."""
+    """Return the plug-in metric `metric` if the index type and field allow it, and else raise IndexParameterError.
+
+    The field must hold dense vectors. FLAT allows any such metric, and other index types only those that they declare.
+    """
     if field.data_type not in DENSE_TYPES:
         raise IndexParameterError(f"metric type {metric} compares dense vectors, not {field.data_type.label}")
     if metric not in kind.metrics and not isinstance(kind, Flat):

@@ -37,20 +37,22 @@ Rescoring bounds the error of quantized scores by the largest error among the ro
 later ones rarely exceed that bound.
 """
 DEEPENING_ERROR_SHARE: Final = 0.5
-"""The score margin within which a segment's worst candidate makes rescoring fetch more candidates from it.
+"""A margin that decides when rescoring fetches more candidates from a segment.
 
-The margin extends below the k-th best exact score. It is given as a share of the largest error seen so far between a
-quantized and an exact score.
+It does so if even the segment's worst candidate scores within the margin of the k-th best exact score. The margin is
+this fraction of the largest difference seen so far between a quantized and an exact score.
 """
 NEAR_COPY_ERROR_SHARE: Final = 1 / 16
-"""The range of the best candidates' exact scores below which they count as near-duplicates of each other.
+"""A threshold by which rescoring detects that a query's best candidates are near-duplicates of each other.
 
-It is given as a share of the largest error seen so far between a quantized and an exact score.
+They are if their exact scores differ by less than this fraction of the largest quantization error so far. That error is
+the difference between a row's quantized score and its exact score.
 """
 NEAR_COPY_BIAS_SHARE: Final = 1 / 2
-"""A second threshold on the range of the best candidates' exact scores, below which they count as near-duplicates.
+"""A threshold by which rescoring detects that a query's best candidates are near-duplicates of each other.
 
-It is given as a share of the mean amount by which the quantized scores were worse than the exact ones.
+They are if their exact scores differ by less than this fraction of the quantization bias. The bias is the mean amount
+by which the quantized scores were worse than the exact ones.
 """
 NEAR_COPY_ERROR_FACTOR: Final = 3
 """The factor by which rescoring widens its bound on quantization errors when the candidates are near-duplicates.
@@ -61,9 +63,9 @@ larger errors than any row rescored so far.
 DEPTH_GROWTH: Final = 3
 """The factor by which the k requested from a segment grows each time that rescoring needs more candidates."""
 DEPTH_FACTOR_MAX: Final = 27
-"""The largest k that rescoring requests from a segment's quantized index, as a multiple of max(search's k, 10).
+"""A top-k search asks a segment's quantized index for at most `DEPTH_FACTOR_MAX * max(k, 10)` nearest rows.
 
-If a query needs more, the quantized scores are too inaccurate, and the segment is searched without them.
+If rescoring needs more, the quantized scores are too inaccurate, and the segment is searched without them.
 """
 DEPTH_MAX: Final = 50_000
 """The largest k that rescoring requests from one segment's quantized index, whatever the k of the search.
@@ -73,11 +75,11 @@ If a query needs more, the quantized scores are too inaccurate, and the segment 
 
 
 class EstimatedRows(NamedTuple):
-    """The candidates that one segment's quantized index found for each query, before they are rescored.
+    """The candidates that one segment's quantized index found for each query, before they get exact scores.
 
-    `best` holds them with their approximate scores, and they are enough to find the `depth` nearest rows. `column`
-    holds the raw vectors. `search_deeper` fetches more candidates. It is None if all rows that pass the filter are
-    candidates already.
+    `best` has their row numbers and approximate scores. `depth` is the k that they were fetched for. `column` has the
+    raw vectors. `search_deeper` fetches more candidates, and is None if every row that passes the filter is one
+    already.
     """
 
     column: Vectors
@@ -137,11 +139,12 @@ def _count_first_rows(k: int) -> int:
 
 
 def _measure_spread(ascending: Floats, k: int) -> float:
-    """Return the difference between the k-th best exact score and the n-th best, to detect near-duplicates.
+    """Return how far apart a query's best exact scores lie. A small value means that the rows are near-duplicates.
 
-    n is the number of candidates that the first round of rescoring reads. `ascending` has the best score last. A k
-    below 10 counts as 10. The result is infinite if there are too few scores.
+    `ascending` has the scores, best last. The result is infinite if there are too few of them.
     """
+    # Compare the k-th best score with the n-th best, where n is the number of candidates that the first round of
+    # rescoring reads. A k below 10 counts as 10.
     best_count = max(k, RANKS[0])
     following = ascending[-_count_first_rows(k) : 1 - best_count]
     if 2 * len(following) > best_count:
@@ -206,10 +209,11 @@ class _QueryRescorer:
         return self._sign * _score(columns, self._rows[due], bounds, self._query, self._metric)
 
     def _deepen(self, threshold: np.float32, *, has_copies: bool = False) -> None:
-        """Fetch more candidates from each segment whose other rows may have a quantized score of at least `threshold`.
+        """Fetch more candidates from each segment whose unseen rows may have a quantized score >= `threshold`.
 
-        `has_copies` says that many rows tie with the k-th best. Duplicates, not inaccurate scores, have then filled the
-        candidate lists. So a segment that reaches the limit on the requested k is not searched again.
+        There is a limit on the candidates per segment. A segment that reaches it is normally searched without
+        quantization. That is skipped with `has_copies`, which means that many rows tie with the k-th best: duplicates
+        have then filled the candidates, and the quantized scores are not at fault.
         """
         k = self._k
         for owner in np.flatnonzero(self._frontiers >= threshold).tolist():

@@ -219,7 +219,7 @@ class TextMatchIndexType(ScalarType):
     name = WORDS
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Reject the type as if it did not exist."""
+        """Always raise IndexParameterError, as for an unknown index type, because users may not request this one."""
         raise IndexParameterError(f"invalid parameter[expected=valid index][actual=invalid index type: {self.name}]")
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:

@@ -27,11 +27,11 @@ from elanus.model.types import DataType
 
 
 class BuiltIndex(NamedTuple):
-    """An index file as consecutive buffers, with the format version and section sizes that the manifest records.
+    """A built index file, as consecutive buffers, with its format version and the sizes of some of its parts.
 
-    The sizes apply to graph indexes. `code_bytes` is the size of the quantized vectors that searches scan until the
-    whole file is cached. `two_bit_bytes` is the size of the two-bit codes that a graph search compares only when the
-    node's files exceed its memory. `walked_bytes` is the size of all links and codes that such a graph search reads.
+    The sizes apply only to graph indexes. `code_bytes` covers the quantized vectors that searches scan until the whole
+    file is cached. The other two matter if a node's files exceed its memory. A search then compares 2-bit quantized
+    vectors, which take `two_bit_bytes`. `walked_bytes` covers all links and quantized vectors that such a search reads.
     """
 
     parts: list[memoryview]
@@ -55,10 +55,10 @@ def build_for_segment(
     data_type: DataType = DataType.FLOAT_VECTOR,
     allows_column_graph: bool = True,
 ) -> BuiltIndex:
-    """Build a segment's vector index file on up to `threads` cores, over the rows in `non_null` (None: all).
+    """Build the vector index file of a segment, on up to `threads` cores.
 
-    Searches will also have the segment's column, whose stored type is `data_type`. With `allows_column_graph`, a graph
-    may therefore omit the vectors from its file.
+    `non_null` marks the rows to index (None: all). `data_type` is the type in which the segment stores the vectors.
+    With `allows_column_graph`, a graph index may leave the vectors out of its file and read the segment's copy instead.
     """
     threads = LONG_WORK.limit_threads(threads)
     is_column_graph = allows_column_graph and gets_column_graph(resolved, vectors, non_null)
@@ -80,10 +80,9 @@ def build_for_segment(
 
 
 def _measure_walk(file: Sequence[memoryview]) -> tuple[int, int]:
-    """Return two sizes within a graph index's file, in bytes.
+    """Return the bytes in a graph index's file of (its 2-bit quantized vectors, all the data that a search needs).
 
-    The first is the size of its two-bit codes. The second is the size of all links and codes that a graph search reads
-    while the raw vectors stay on disk.
+    The second number covers the links and quantized vectors that a search reads while the raw vectors stay on disk.
     """
     trailer = read_trailer(file[-1])
     codes = trailer.sections.get(WALK_CODES)

@@ -24,7 +24,7 @@ _INTERIM_WAYS: Final = KernelWays(Way.INTERIM_WALK, Way.INTERIM_SQ8_SCAN)
 
 
 def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> SegmentState:
-    """Return the state of a segment's vector field, from its column and its index: built, interim or None."""
+    """Return what a search can currently use for a segment's vector field, given the field's index and vectors."""
     if index is None:
         return SegmentState.UNINDEXED
     if index.index_type == UNVERIFIED_INDEX:
@@ -44,10 +44,10 @@ def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> S
 
 
 def choose_planner(index: KernelSearchable, vectors: Vectors | ScoredVectors) -> IndexPlanner:
-    """Return the planner for the current state of a segment's vector field that has a graph or SQ8 codes.
+    """Return the object that plans searches of a graph index or an SQ8-quantized index.
 
-    Any other index has one planner for all states. If the planner `is_provisional`, the caller must choose again for
-    the next search.
+    The choice depends on conditions that change, such as whether the vectors are in memory. Other indexes always use
+    the same planner. If the result has `is_provisional` set, call this function again for the next search.
     """
     graph = cast("KernelIndex", index)
     if index.kernel_graph is None or not isinstance(vectors, Vectors):

@@ -71,7 +71,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def least_bytes(self) -> int:
-        """The fewest bytes of memory with which searches read nothing from disk but their candidates' vectors."""
+        """The bytes of memory that the index needs if the raw vectors stay on disk, and are read only for rescoring."""
         return min(self.walked_bytes or self.memory_bytes, self.memory_bytes)
 
     def at_recall(self, recall: float) -> Point | None:

@@ -38,9 +38,10 @@ SCORED_FLOATS: Final = 1 << 20
 def add_calibration(
     file: Sequence[memoryview], lists: MultiVectors, load: Callable[[memoryview], VectorIndex], threads: int
 ) -> Sequence[memoryview]:
-    """Calibrate the index `file` over the vector arrays `lists`, and return it with the points in its trailer.
+    """Measure how many candidates MAX_SIM searches of the index `file` must rescore, and store that in the file.
 
-    `load` opens an index file. A column with at most `CANDIDATES_MIN` non-empty rows needs no calibration.
+    Return the new file. `lists` are the indexed vector arrays, and `load` opens an index file. If at most
+    `CANDIDATES_MIN` rows have vectors, the file is returned unchanged.
     """
     if np.count_nonzero(np.diff(lists.bounds)) <= CANDIDATES_MIN:
         return file

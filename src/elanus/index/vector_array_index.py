@@ -50,7 +50,7 @@ from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
 RETRIEVAL_RATIO: Final = 3
-"""The fewest rows that a MAX_SIM search rescores, as a multiple of k, unless it sets `RETRIEVAL_ANN_RATIO`."""
+"""A MAX_SIM search for the top k rescores at least `RETRIEVAL_RATIO * k` rows, unless it sets `retrieval_ann_ratio`."""
 RETRIEVAL_ANN_RATIO: Final = NumberParameter("retrieval_ann_ratio", 0.0, FLOAT32_MAX)
 CANDIDATES_MIN: Final = 128
 """The fewest rows that a MAX_SIM search rescores by default. It is enough for the top 10 of real texts.
@@ -58,7 +58,10 @@ CANDIDATES_MIN: Final = 128
 Index files of release 0.5.0 and earlier have no calibration that could ask for more.
 """
 _ROW_PARAMETERS: Final = (CANDIDATES, "reorder_k", RETRIEVAL_ANN_RATIO.name)
-"""The search parameters that count whole rows. They are not passed to the inner index, which holds single vectors."""
+"""The search parameters that set how many rows a search of vector arrays rescores.
+
+They are not passed on to the underlying index, whose entries are single vectors instead of rows.
+"""
 VECTORS_PER_CANDIDATE: Final = 2
 """The number of nearest vectors that each query vector retrieves for each candidate row that is needed.
 
@@ -85,7 +88,7 @@ def is_vector_array_index(trailer: Trailer) -> bool:
 
 
 class _VectorArrayPlanner(PostFilter):
-    """A post-filtering planner whose cost grows with the number of vectors in a query, as a scan's cost does."""
+    """Plans searches of vector arrays. It scales the index's estimated cost by the number of vectors in a query."""
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         plan = super().plan(request, mask)
@@ -99,7 +102,7 @@ class _VectorArrayPlanner(PostFilter):
 
 
 class VectorArrayIndex(PlanningIndex):
-    """A memory-mapped row-level index over vector arrays."""
+    """A memory-mapped index for a field whose rows each hold an array of vectors. It ranks whole rows by MAX_SIM."""
 
     scores_exactly = False
 
@@ -179,9 +182,10 @@ class VectorArrayIndex(PlanningIndex):
         return max(CANDIDATES_MIN, RETRIEVAL_RATIO * k, calibrated)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Return `params` plus the number of candidate rows to rescore.
+        """Return `params` plus the number of candidate rows to rescore for a top-k search.
 
-        If `rank` exceeds k, that number exceeds the row count, which makes a filtered search use brute force.
+        A filtered search passes a `rank` above k, to ask for that many nearest rows. The number is then set above the
+        row count, which makes the search use brute force.
         """
         return {**params, CANDIDATES: self.row_count + 1 if rank > k else self.candidates(k, params)}
 

@@ -55,7 +55,10 @@ class Residency(StrEnum):
 
     MEMORY = "memory"
     UNCERTAIN = "uncertain"
-    """The operating system's page cache has room, but the vectors exceed the server's memory budget or disk cache."""
+    """The vectors may be in memory or on disk.
+
+    The operating system's page cache has room, but they exceed the server's memory budget or disk cache.
+    """
     DISK = "disk"
 
 
@@ -213,7 +216,7 @@ class Vectors:
 
     @cached_property
     def widening_ns(self) -> float:
-        """The extra nanoseconds to convert one value to float32."""
+        """The nanoseconds to convert one stored vector component to float32; 0 if it is float32 already."""
         return WIDENING_NS[self.values.dtype.kind][self.values.dtype.itemsize]
 
     @property

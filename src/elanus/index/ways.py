@@ -14,7 +14,7 @@ class SegmentState(StrEnum):
     """What a search can use for one vector field of a segment."""
 
     UNINDEXED = auto()
-    """The field has no index, and no interim index either."""
+    """The field has no index, not even a temporary (interim) one."""
     GROWING = auto()
     """Searches use an interim index, because the segment is growing or its index is not built yet."""
     UNVERIFIED = auto()
@@ -22,11 +22,11 @@ class SegmentState(StrEnum):
     KERNEL_NOT_READY = auto()
     """Elanus's own graph search code is not compiled yet, or the vectors that it would read are not yet checksummed."""
     IN_MEMORY = auto()
-    """The graph kernel may read the graph and the vectors at random."""
+    """Elanus's own graph search can read any part of the graph index and of the vectors directly."""
     BEYOND_MEMORY = auto()
-    """The graph's links and codes are in memory, and reading a vector may read the disk."""
+    """The graph index's links and quantized vectors are in memory, but the raw vectors may be on disk."""
     OTHER_INDEX = auto()
-    """The index is not a graph that the graph kernel can search, and supplies its own planner."""
+    """The field's index is one that Elanus's own graph search cannot use, such as IVF. It plans its own searches."""
 
 
 class Way(StrEnum):

@@ -50,12 +50,13 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Candidates(msgspec.Struct, frozen=True):
-    """The `depth` nearest rows of each query, as matrices of shape (queries, candidates).
+    """The `depth` nearest rows that a search of some segments has found, as matrices with one line per query.
 
-    A location packs a segment's position and a row number; -1 is padding. `frontier` is set if the searched segments
-    (`sources`) have unseen rows that might be hits. It holds, for each query, a score that no unseen row beats, or NaN
-    if no row is left. `are_rescored` means that the scores were first estimated and then computed exactly, which leaves
-    the candidates unsorted.
+    Each of `locations` packs a segment's position and a row number, or is -1 for an empty slot. Each line is sorted
+    best first, unless the scores were first estimated and then recomputed (`are_rescored`).
+
+    `frontier` is set if the searched segments (`sources`) may hold further hits. It has, for each query, a score that
+    no unfetched row beats, or NaN if no row is left.
     """
 
     depth: int
@@ -77,9 +78,9 @@ class Candidates(msgspec.Struct, frozen=True):
         )
 
     def replace_queries(self, queries: Rows, deeper: Candidates) -> Candidates:
-        """Return a copy in which `queries` have the candidates of a search for more rows (`deeper`) instead.
+        """Return a copy in which the candidates of the queries numbered `queries` are replaced by those in `deeper`.
 
-        `self.frontier` must not be None.
+        `deeper` is the result of searching those queries again for more rows. `self.frontier` must not be None.
         """
         if len(queries) == len(self.scores):
             return deeper
@@ -106,10 +107,11 @@ class Candidates(msgspec.Struct, frozen=True):
 
 
 def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: int = 0) -> Candidates:
-    """Convert a segment's nearest rows, or struct elements, to candidates.
+    """Convert the result of searching one segment into `Candidates`, which can be merged with other segments'.
 
-    The result has a `frontier` (a bound on the scores of unseen rows) if the segment has unseen rows, and either fewer
-    than `k` rows were fetched or the segment may repeat primary keys.
+    If the segment might have to be searched again, the result also has a score that no unfetched row beats
+    (`frontier`). That is the case if rows remain, and either fewer than `k` were fetched or the segment may repeat
+    primary keys.
     """
     scores, rows = nearest
     elements = None
@@ -163,10 +165,12 @@ def estimate_choice_us(readers: Sequence[SegmentReader], found: Sequence[Candida
 def choose_hits(
     readers: Sequence[SegmentReader], found: Sequence[Candidates], k: int, larger_is_better: bool
 ) -> tuple[Hits, list[int]]:
-    """Return each query's top k hits among `found`, and the indexes into `found` of the searches that need more rows.
+    """Merge the candidates of several searches (`found`) into each query's top k hits.
 
-    The hits have row locations in place of fields, and are final if the list of indexes is empty. `found` must be in
-    segment order, with the rescored candidates last. Runs on any thread.
+    Return the hits, and the indexes into `found` of the searches that may have missed a hit. If there are none, the
+    hits are final. They have no field values yet, only the segment and row number of each.
+
+    `found` must be in segment order, with any rescored candidates last. Runs on any thread.
     """
     scores = found[0].scores
     locations = found[0].locations
@@ -210,9 +214,10 @@ def choose_hits(
 
 
 def find_open_queries(found: Sequence[Candidates], hits: Hits, k: int, larger_is_better: bool) -> dict[int, Rows]:
-    """Return the queries for which a row that was not fetched could still be among the top k `hits`.
+    """Return which searches may have missed one of the top k hits, and for which queries.
 
-    The result maps an index into `found` to the numbers of the queries for which that search may have missed a hit.
+    `found` has the candidates of each search, and `hits` are the best of them all. The result maps an index into
+    `found` to query numbers.
     """
     frontiers = {
         number: candidates.frontier for number, candidates in enumerate(found) if candidates.frontier is not None

@@ -24,9 +24,10 @@ class Cutoffs(msgspec.Struct):
     _scores: Sequence[float] = ()
 
     def admit(self, nearest: BestRows, may_repeat_keys: bool) -> bool:
-        """Return whether one of a segment's `nearest` rows is good enough to be among the top k of all segments.
+        """Return whether any of one segment's `nearest` rows could be among the top k of all segments.
 
-        If so, and the segment has k rows per query and no repeated primary keys, its k-th scores tighten the cutoffs.
+        The call also records each query's k-th best score, which the rows of later segments must reach. It does so only
+        if the segment has k rows for each query and cannot repeat primary keys.
         """
         is_worse, better = (lt, max) if self.larger_is_better else (gt, min)
         cutoffs = self._scores
@@ -48,10 +49,10 @@ class ScoreFloor:
         self.score = -np.inf
 
     def raise_by(self, nearest: BestRows) -> None:
-        """Raise `score`, which a hit must exceed, to just below the k-th score of `nearest`.
+        """Raise the score that a row must exceed to be a hit, given the top k rows of one more segment.
 
-        Nothing changes unless `nearest` has k rows of one query. They must come from a segment without repeated primary
-        keys.
+        The new minimum is just below the k-th score in `nearest`. Nothing changes unless `nearest` has k rows for a
+        single query. The segment must not repeat primary keys.
         """
         if nearest.rows.shape == (1, self._k) and nearest.is_full:
             # Just below the worst score, because a row that ties with it may have a smaller key.

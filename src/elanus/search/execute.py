@@ -123,7 +123,10 @@ class SegmentExecutor:
     async def read(
         self, readers: Sequence[SegmentReader], read: ShardRead, schema: CollectionSchema, visibility: Visibility
     ) -> Any:
-        """Bind the read's filter, and run its plan: inline as far as the budget allows, and then on threads."""
+        """Run a search or query on these segments, and return its result.
+
+        Cheap work runs on the event loop, and the rest on threads.
+        """
         filter_ = await parse_filter_offloaded(
             self._compute, read.filter, schema, read.templates, read.timezone, read.casts
         )
@@ -133,7 +136,7 @@ class SegmentExecutor:
 
 
 def has_cold_lists(readers: Sequence[SegmentReader], field_id: int) -> bool:
-    """Return whether there are several segments, and the first has a partly cached IVF index on the field."""
+    """Return whether a search of several segments may have to download IVF lists. Only the first segment is checked."""
     if len(readers) < 2 or not isinstance(segment := readers[0], SealedSegment):
         return False
     file = segment.indexes.get(field_id)

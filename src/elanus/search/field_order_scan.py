@@ -75,10 +75,12 @@ def scan_in_field_order(
     masking: MaskContext,
     last: Any = None,
 ) -> Steps[Rows | None]:
-    """Return the first `read.limit` visible matching rows in `read.order`, as ascending row numbers.
+    """Find a segment's first `read.limit` rows for an ORDER BY query, reading only its most promising blocks.
 
-    Rows whose first sort key comes after `last` may be missing. Returns None if the statistics do not narrow the
-    segment down to a few blocks."""
+    The blocks are chosen by their min/max values. Return the numbers of the visible matching rows, ascending, or None
+    if too many blocks would have to be read. If `last` is given, rows whose first sort key sorts after it may be
+    omitted.
+    """
     leading = read.order[0]
     bounds = segment.block_bounds
     firsts = [first_value(statistics, leading) for statistics in segment.block_ranges(leading.field_id)]

@@ -33,16 +33,19 @@ from elanus.segment.sealed import SealedSegment
 WINDOW_GROWTH: Final = 2
 """The factor by which the number of rows read at once (a window) grows during a scan in primary key order."""
 FIRST_WINDOW_ROWS: Final = 128
-"""The batch size, in rows, below which a batch of a scan in primary key order gets no cheaper."""
+"""The usual size, in rows, of the first batch of a scan in primary key order. A smaller batch would cost no less."""
 PROBED_ROWS_PER_MATCH: Final = 128
-"""The most rows per requested row that a scan in primary key order examines before it gives up.
+"""A scan in primary key order gives up after it has examined this many rows for each row that the query asks for.
 
-The limit applies only to a filter without a lower bound on the primary key (an iterator's cursor).
+The limit does not apply to a filter with a lower bound on the primary key, such as an iterator's `id > last_id`.
 """
 GATHER_COST: Final = 4
 """The cost of testing a row that is gathered by its number, as a multiple of testing it in a whole column."""
 REPLANNING_COST: Final = 400_000
-"""The cost of planning a filter's index lookups again for the first batches of scanned rows, in numeric comparisons."""
+"""The extra cost of a scan in primary key order if its filter uses indexes, in units of one numeric comparison.
+
+The index lookups have to be planned again for the scan's first batches of rows.
+"""
 _CHEAP_LOOKUPS: Final = (key_lookup.INDEX_TYPE, access_paths.INDEX_TYPE)
 
 

@@ -19,7 +19,7 @@ from elanus.segment.growing_columns import GrowingArray
 from elanus.segment.key_filter import Words, probe_of, probes_of
 
 UNFILTERED_SEGMENTS_MAX: Final = 4
-"""The most segments whose min/max ranges may contain one primary key without Bloom filters being checked too."""
+"""If a primary key lies in the min/max key range of more segments than this, their Bloom filters are checked too."""
 KEYS_PER_SEGMENT_MAX: Final = 2
 """The largest ratio of looked-up primary keys to segments at which segments are pruned.
 
@@ -58,7 +58,10 @@ class KeyFilters:
         self.spans[segment_id] = start, len(words)
 
     def retain(self, segment_ids: Collection[int]) -> None:
-        """Free all filters if most of their memory belongs to segments outside `segment_ids`. Lookups reload them."""
+        """Drop all Bloom filters if most of their memory is for segments not in `segment_ids`.
+
+        Later lookups reload the filters that they need.
+        """
         if self.spans and 2 * sum(
             self.spans[segment_id][1] for segment_id in segment_ids if segment_id in self.spans
         ) < len(self.words):

@@ -51,9 +51,10 @@ def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> 
 
 
 class LocatedRows:
-    """Reads the rows at `locations`, each a segment's position in `readers` and a row number, from any thread.
+    """Reads the field values of rows that are spread over several segments. Any thread may use it.
 
-    `groups` has a (reader, rows) pair for each segment involved.
+    Each of `locations` is an int64 that packs an index into `readers` and a row number. The attribute `groups` has a
+    (reader, row numbers) pair for each segment involved.
     """
 
     __slots__ = ("_order", "count", "groups")
@@ -87,9 +88,9 @@ class LocatedRows:
         return cost_us
 
     def take(self, field_ids: Sequence[int], read: ShardRead | None = None) -> dict[int, Column]:
-        """Return the fields, in the order of the locations.
+        """Read these fields of the rows, and return one column per field id. The rows keep their original order.
 
-        If `read` is given, first raise RequestError if its output fields would exceed its size limit.
+        If `read` is given, first raise RequestError if the response to that request would exceed its size limit.
         """
         if read is not None and self.count > SMALL_ROWS:
             self.check_size(read)

@@ -37,13 +37,16 @@ _USUAL_VALUE_BYTES: Final = 256
 _EXCESS_BYTE_US: Final = 0.005
 """The cost of filtering each byte by which a value exceeds `_USUAL_VALUE_BYTES`, in microseconds."""
 CANDIDATE_SHARE: Final = 16
-"""A filter skips blocks by their min/max statistics only if at most 1 / CANDIDATE_SHARE of the blocks may match."""
+"""A filter reads only the blocks whose min/max values allow a match, if they are at most 1 / CANDIDATE_SHARE of all.
+
+With more such blocks, it scans the whole segment.
+"""
 _BLOCK_STATISTICS_BYTES: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
 class MaskContext:
-    """What selecting rows needs: the cache, and the random source for `random_sample`."""
+    """What evaluating filters needs: a cache of results, random numbers for `random_sample`, and tuning limits."""
 
     cache: DerivedCache
     rng: Random
@@ -109,7 +112,7 @@ def _as_row_mask(keep: Mask) -> RowMask:
 
 
 class _BlockStatistics(RangeStatistics):
-    """The min/max statistics of a segment's blocks, in a form that the segment's cache (`shreds`) can hold."""
+    """The min/max values of each block of rows in a segment. `nbytes` gives their size, so that they can be cached."""
 
     def __init__(self, segment: SealedSegment) -> None:
         owner = weakref.proxy(segment)  # A cycle would keep a released segment's files mapped.
@@ -132,9 +135,9 @@ def _rows_of_candidate_blocks(segment: SealedSegment, filter_: Filter) -> Rows |
 
 
 class UncachedMask(NamedTuple):
-    """The pending evaluation of a filter on one segment, because its result is not cached. It may run on any thread.
+    """The inputs for evaluating a filter on one segment, when no cached result exists. Any thread may use them.
 
-    `source` is the filter's input: the columns of the segment `reader`, from the row `start` on.
+    `reader` is the segment. `source` provides its columns from the row `start` on.
     """
 
     reader: SealedSegment | GrowingReader

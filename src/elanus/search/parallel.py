@@ -19,7 +19,7 @@ R = TypeVar("R")
 
 
 class Lanes:
-    """Limits how many work items concurrent reads process at once, so that they share `cores` compute threads."""
+    """Lets a read process several items concurrently, but only while some of the `cores` shared threads are idle."""
 
     def __init__(self, cores: int) -> None:
         self._cores = cores

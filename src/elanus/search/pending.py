@@ -39,7 +39,10 @@ class WaitReason(StrEnum):
 
 
 class PendingRead(msgspec.Struct, frozen=True):
-    """A read that has stopped. `resume` waits and goes on, and `pin` keeps its segments loaded meanwhile."""
+    """A search or query that has paused to wait for something (`reason`).
+
+    Await `resume()` to continue it. Do so within the context `pin`, which keeps its segments loaded.
+    """
 
     reason: WaitReason
     resume: Callable[[], Awaitable[StartedRead]]

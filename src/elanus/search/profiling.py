@@ -13,7 +13,10 @@ from elanus.segment.sealed import SealedSegment, is_on_disk
 
 
 def note_segment(span: Span | None, reader: SegmentReader) -> None:
-    """Name the segment that a stage works on. The id is a string, since JSON clients would round it."""
+    """Record a segment's id and row count in a request's profile.
+
+    The id is a string, since JSON clients would round it.
+    """
     if span is not None and isinstance(reader, BundleReader):
         span.note(segment_id="bundle", rows=reader.row_count, segments=len(reader.members))
     elif span is not None:

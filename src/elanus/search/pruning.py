@@ -51,7 +51,7 @@ from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry, ValueRange
 _OPPOSITES: Final = {"==": "!=", "!=": "==", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 _LOOSE: Final = {"<": "<=", ">": ">="}
 _BISECTED_BOUNDS_MAX: Final = 16
-"""The most segments for which a binary search in Python is cheaper than calling Arrow."""
+"""The most segments whose min/max strings are looked up in an IN list with `bisect`. For more, Arrow is faster."""
 _TEXTS_MAX: Final = 4096
 """The most strings of an IN list that pruning tests singly. Of a longer list, only the minimum and maximum are used."""
 CACHED_FILTERS_MAX: Final = 64
@@ -138,7 +138,10 @@ class SegmentRanges:
 
 
 class RangeStatistics:
-    """The min/max statistics of `count` segments or blocks, which `ranges_of` returns for a field id when needed."""
+    """Uses min/max values to tell which of `count` segments, or blocks of rows, a filter may match.
+
+    `ranges_of(field_id)` returns the field's min/max in each of them. It is called only for fields that a filter uses.
+    """
 
     def __init__(self, count: int, ranges_of: Callable[[int], Sequence[ValueRange | None]]) -> None:
         self._ranges_of = ranges_of

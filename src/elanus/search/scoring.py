@@ -22,18 +22,24 @@ from elanus.model.types import Metric
 from elanus.segment.reader import SegmentReader
 
 SCORERS_MAX: Final = 16
-"""The most scorers cached per segment and field. Each range search's bounds need their own, and may never recur."""
+"""The most `SegmentScorer` objects (prepared searches) that are cached for one vector field of a segment.
+
+Each set of search parameters needs its own, and a range search's radius may never be used again.
+"""
 NON_NULL_MASKS_MAX: Final = 2
 """The most row masks for which a scorer caches the subset with non-null vectors."""
 _SCORERS: Final = "scorers"
 
 
 class SegmentScorer(msgspec.Struct, frozen=True):
-    """Searches one vector field of a segment. It is valid while the segment has `row_count` rows and `vector_index`.
+    """The prepared, reusable state for searching one vector field of a segment.
 
-    The index is used only if it has the search's metric. Only the `non_null` rows (None: all) have a vector. `lists` is
-    set in a search of the elements of vector arrays; the masks and results of `planner` then refer to elements, not
-    rows. `codes` is set if the index can estimate scores from quantized vectors, without reading the full ones.
+    It is valid as long as the segment has `row_count` rows and the index `vector_index`. That index is used only if it
+    has the search's metric. `non_null` marks the rows that have a vector (None: all). `codes` estimates scores from
+    quantized vectors, and is None if the index cannot.
+
+    `lists` is set if each row holds an array of vectors that are searched individually. The masks and results of
+    `planner` then number those vectors instead of rows.
     """
 
     vector_index: VectorIndex | None
@@ -65,9 +71,10 @@ class SegmentScorer(msgspec.Struct, frozen=True):
 
 
 def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key: str) -> SegmentScorer | None:
-    """Return the segment's scorer for a search, cached under `key`, or None if all vectors are null.
+    """Return the prepared state for searching a segment's vector field, or None if all its vectors are null.
 
-    It uses an interim graph if the search may walk one, and otherwise the field's built or interim index.
+    The result is cached under `key`. It uses the segment's temporary graph index if there is one and the search allows
+    it, and otherwise the field's usual index.
     """
     index = reader.graph_index(vector.field_id, metric) if vector.may_walk else None
     if index is None:

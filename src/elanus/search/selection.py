@@ -49,11 +49,14 @@ from elanus.segment.sealed import SealedSegment
 CACHED_US_MIN: Final = 15.0
 """The least cost of evaluating a filter, in microseconds, at which its result is cached on the filter's first use."""
 CACHED_BYTE_US: Final = 0.01
-"""The microseconds that each byte of a filter's result adds to `CACHED_US_MIN`, the cost that justifies caching it."""
-INLINE_PREDICATES_MAX: Final = 128
-"""The most predicates of a filter that is planned directly on the event loop.
+"""The evaluation time per byte of its result, in microseconds, that a filter must take to be cached on first use.
 
-A longer filter is planned in a step that may run on a thread, and builds no access paths.
+It is added to the fixed minimum `CACHED_US_MIN`, so a large result is cached only if it was slow to compute.
+"""
+INLINE_PREDICATES_MAX: Final = 128
+"""The most predicates that a filter may have for its evaluation to be planned directly on the event loop.
+
+A longer filter may be planned on a thread, and does not trigger the building of in-memory indexes.
 """
 _PLANNED_PREDICATE_US: Final = 25.0
 """The cost of planning one predicate, in microseconds."""
@@ -64,8 +67,8 @@ _TTL_ROW_US: Final = 0.005
 class Selection(msgspec.Struct):
     """Finds the rows of each segment that match one read's filter and are visible to it. Use it on the event loop.
 
-    `is_repeated` says whether the filter was used recently, and is None if its results must not be cached. With
-    `with_deleted`, a lookup by primary keys ignores visibility.
+    `is_repeated` is true if the same filter was used recently. It is None if the filter's results must not be cached.
+    With `with_deleted`, a lookup by primary keys also returns rows that are not visible, such as deleted ones.
     """
 
     filter: Filter
@@ -111,9 +114,9 @@ class Selection(msgspec.Struct):
     def _match(
         self, reader: SegmentReader, prefix: RowMask | None, budget: LoopBudget, lookups: PlannedLookups
     ) -> Steps[tuple[RowMask, float]]:
-        """Return the rows that match the filter, and the estimated cost of finding them in microseconds.
+        """Return a segment's rows that match the filter, and the estimated cost of finding them in microseconds.
 
-        `prefix` is the filter's cached result for a growing segment at a different row count, or None.
+        `prefix`, if given, is the filter's cached result for the same growing segment when it had more or fewer rows.
         """
         filter_ = self.filter
         row_count = reader.row_count
@@ -162,9 +165,10 @@ class Selection(msgspec.Struct):
     def extend_paths(
         self, root: Tree, reader: SegmentReader, scope: Scope, budget: LoopBudget
     ) -> Steps[Listing | None]:
-        """Build or extend the in-memory indexes (access paths) that are due for the predicates of the filter `root`.
+        """Build or update the automatic in-memory indexes that the predicates of the filter `root` qualify for.
 
-        Return a plan that lists the matching rows from indexes, or None if nothing was built or no such plan exists.
+        Return a plan that finds the matching rows by index lookups. Return None if no index changed, or a scan is still
+        needed.
         """
         thresholds = self.masking.thresholds
         has_changed = False
@@ -189,9 +193,10 @@ class Selection(msgspec.Struct):
         *,
         predicate_count: int,
     ) -> Steps[tuple[RowMask, float]]:
-        """Evaluate the filter on the rows that the cached result `prefix` does not cover.
+        """Evaluate a filter by scanning a segment. Return the matching rows and the estimated cost in microseconds.
 
-        Return the matching rows of the whole segment, and the estimated cost in microseconds.
+        `prefix`, if given, is the cached result for the first rows of a growing segment. Only the later rows are then
+        scanned.
         """
         assert isinstance(reader, SealedSegment | GrowingReader)
         scan = UncachedMask(reader, "", reader, 0, lookups)
@@ -248,9 +253,10 @@ class Selection(msgspec.Struct):
         return RowMask.of(keep if mask is None else keep & mask.keep)
 
     def _keep_live(self, segment: SealedSegment, mask: RowMask | None, is_cached: bool) -> Steps[RowMask | None]:
-        """Return the undeleted, unexpired rows in `mask` (None: all), for a read after all of the segment's changes.
+        """Return the rows in `mask` (None: all) that are neither deleted nor expired.
 
-        If `mask` is None or `is_cached`, the result is cached until the next delete or expiry.
+        The read's timestamp must not precede any insert or delete in the segment. If `mask` is None or is itself cached
+        (`is_cached`), the result is cached until the next delete or expiry.
         """
         cache = self.masking.cache
         deleted = segment.deleted
@@ -297,13 +303,16 @@ def _list_predicates(root: Tree) -> list[Tree]:
 
 
 def _plan_scan(scan: UncachedMask, filter_: Filter) -> tuple[float, int]:
-    """Return the cost of the scan in microseconds, and the number of steps into which to split it."""
+    """Return the estimated microseconds to evaluate a filter by a scan, and into how many row ranges to split it."""
     cost_us = SEGMENT_US + scan.cost_us(filter_)
     return cost_us, count_scan_steps(scan, filter_, cost_us)
 
 
 def _plan_all(root: Tree, predicates: list[Tree], scope: Scope, few_rows: int) -> Listing | None:
-    """Plan every predicate's index lookup. Return a plan that lists the matching rows, or None. Runs on any thread."""
+    """Plan how to find the rows that match the filter `root` by index lookups. Return None if a scan is needed.
+
+    `predicates` are the filter's single conditions. The lookup of each is planned either way. Runs on any thread.
+    """
     for predicate in predicates:
         lookup_of(predicate, scope)
     return plan_listing(root, scope, few_rows)

@@ -15,32 +15,37 @@ from elanus.index.planner import VectorSearch
 from elanus.search.candidates import Source
 
 DEVIATIONS: Final = 3.5
-"""The safety margin that is added to a segment's expected number of hits, in standard deviations."""
+"""The safety margin on how many of a search's top k hits one segment is expected to hold, in standard deviations."""
 DEPTH_MIN: Final = 10
 """The fewest rows for which a segment is searched. A search for fewer costs no less."""
 DEPTH_SHARE_MAX: Final = 2 / 3
-"""The largest fraction of k for which a segment is searched instead of for all k rows.
+"""A top-k search asks a segment for fewer than k rows only if that number is at most this fraction of k.
 
-A larger fraction saves too little to risk a second search.
+A larger number saves too little to risk having to search the segment again.
 """
 SHARED_K_MIN: Final = math.ceil(DEPTH_MIN / DEPTH_SHARE_MAX)
 """The least k at which a segment can be searched for fewer than k rows."""
 SHARED_CANDIDATES_FACTOR: Final = 4
-"""The most candidates held at once if segments fetch fewer than k rows, as a multiple of `Thresholds.candidates_max`.
+"""A limit on the candidates that a search holds in memory, as a multiple of `Thresholds.candidates_max`.
 
-If there would be more, every segment is searched for k rows.
+It applies when a top-k search asks each segment only for its likely share of the k hits. If those shares add up to more
+than the limit, every segment is searched for k rows instead.
 """
 
 
 def choose_depth(k: int, share: float) -> int:
-    """Return how many rows a top-k search fetches from a segment with the fraction `share` of all passing rows."""
+    """Return how many rows to fetch from one segment for a top-k search over many segments.
+
+    `share` is the segment's fraction of all rows that pass the filter. The result is about `k * share` plus a safety
+    margin, or k if fetching fewer would save little.
+    """
     expected = k * share
     depth = max(DEPTH_MIN, math.ceil(expected + DEVIATIONS * math.sqrt(expected * (1 - share))))
     return depth if depth <= DEPTH_SHARE_MAX * k else k
 
 
 def may_share(request: VectorSearch) -> bool:
-    """Return whether segments may be searched for fewer than k rows each, which needs default search parameters."""
+    """Return whether a top-k search may ask each segment for fewer than k rows. It may only with default parameters."""
     is_plain = not request.params and request.effort is None and not request.is_exact
     return request.k >= SHARED_K_MIN and is_plain and request.queries.dtype == np.float32
 
@@ -56,9 +61,10 @@ class Shares:
 
     @property
     def are_in_use(self) -> bool:
-        """Whether segments are being searched for their shares of k.
+        """Whether each segment is asked only for its likely share of the top k hits, instead of for k rows.
 
-        Candidates must then not be merged early: only all of them together show which segments to search again.
+        If so, no candidates may be merged before all segments are done, because only all of them together show which
+        segments to search again.
         """
         return bool(self._depths)
 
@@ -72,9 +78,10 @@ class Shares:
         return self._depths.get(source.position, self._k)
 
     def _choose_depths(self) -> dict[int, int]:
-        """Return how many rows to fetch from each segment, by position; {} if they are too many to hold at once.
+        """Return how many rows to fetch from each segment, keyed by the segment's position in the search.
 
-        Merging some candidates early would make the hits depend on the order in which the segments finish.
+        Return {} if the total is too large to hold in memory at once. Merging some rows early is no way out, because
+        the hits would then depend on the order in which the segments finish.
         """
         passing = sum(source.passing for source in self._sources.values())
         depths = dict.fromkeys(self._sources, self._k)

@@ -33,9 +33,9 @@ class LiveMask(NamedTuple):
 
 
 def find_expiry_times(segment: SealedSegment, visibility: Visibility) -> dict[int, int]:
-    """Return the times at which a segment's rows are checked for expiry, by the id of the field to compare.
+    """Return {field id: time}, such that a row has expired if its value in that field is older than the time.
 
-    The row timestamps are compared for the collection's TTL, and an expiry field is compared with the current time.
+    A collection's TTL gives an entry for the row timestamps. An expiry field gives an entry with the current time.
     """
     times = {}
     if visibility.expire_before > segment.entry.timestamp_min:

@@ -66,11 +66,11 @@ class _ProbeBackoff:
 
 @dataclass(frozen=True)
 class PruningPlan:
-    """The plan of a search in two phases: each query's nearest segment first, then the segments that may beat it.
+    """A search in two phases: first each query's nearest segment, then only the segments that may have better hits.
 
-    `requested` has the search's segments by node. `others` are the segments deferred to the second phase. `bounds`, of
-    shape (others, queries), is the best score that each query can reach in them. Deferred segments that their bound
-    does not rule out are searched if `near` marks them, or if a query has fewer than k hits.
+    `requested` has the ids of all segments to search, by node. `others` has the ids left for the second phase.
+    `bounds[i, j]` is the best score that query j can reach in `others[i]`. Segments that are not marked in `near` are
+    skipped whatever their bound, unless a query has fewer than k hits.
     """
 
     requested: ByNode
@@ -121,10 +121,10 @@ class SegmentRegions:
         self._fields: dict[int, _Field | None] = {}
 
     def plan_phases(self, vector: VectorQuery, requested: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
-        """Plan a search of the `requested` segments in two phases, nearest segments first; None to search all at once.
+        """Plan a search that visits the segments nearest to the queries first, so that it can skip distant ones.
 
-        A positive `segment_ratio` prunes approximately: each query visits its nearest `segment_ratio` * sqrt(n) of n
-        segments.
+        Return None if all `requested` segments should be searched at once. A positive `segment_ratio` makes the
+        skipping approximate: of n segments, each query visits only the nearest `segment_ratio * sqrt(n)`.
         """
         if not self._entries or not (vector.is_plain and Metric(vector.metric) in FLOAT_METRICS):
             return None

@@ -44,27 +44,28 @@ READ_SHARE: Final = 4
 SHARDS_MAX: Final = 1024
 """The most shards for which the node counts how much read time it would save by merging their small segments."""
 BYTES_MAX: Final = 512 * MIB
-"""The largest total size of the segments in one bundle, in bytes."""
+"""The largest total size, in bytes, of the small segments that are copied into one merged segment (a bundle)."""
 MEMORY_SHARE: Final = 8
 """A bundle (a merged copy of small segments) may take at most 1 / MEMORY_SHARE of the process's memory limit."""
 COPIED_SEGMENT_US: Final = 500.0
-"""The fixed cost of copying one segment into a bundle, in microseconds."""
+"""The fixed cost, in microseconds, of adding one small segment to a merged in-memory copy of many (a bundle)."""
 COPIED_BYTE_US: Final = 0.001
-"""The cost of copying one byte into a bundle, in microseconds."""
+"""The cost per byte, in microseconds, of copying small segments into one merged segment (a bundle)."""
 _WORKING_COPIES: Final = 3
-"""The memory that building a bundle needs, as a multiple of the size of its segments."""
+"""The memory needed to merge small segments into one in-memory copy (a bundle), as a multiple of their size."""
 _CODE_SHARE: Final = 8
-"""The memory of a dense field's interim index (two-bit codes) is estimated as 1 / _CODE_SHARE of that of its vectors.
+"""A temporary index of dense vectors, at two bits per dimension, is assumed to take 1 / _CODE_SHARE of their memory.
 
-The postings of a sparse field take about as much as its vectors.
+A temporary index of sparse vectors takes about as much as the vectors.
 """
 _BUNDLE: Final = "bundle"
 
 
 class _Contents(NamedTuple):
-    """What a bundle (a merged copy of small segments) holds: the fields `field_ids` of the segments `members`.
+    """A description of a merged copy of small segments (a bundle): it has the fields `field_ids` of `members`.
 
-    `searches` maps a field id to a search. The field's interim index is built for that search's metric and parameters.
+    `searches` has a sample search for each vector field that may get a temporary index in the copy. That index is built
+    with the sample's metric and parameters.
     """
 
     schema: CollectionSchema
@@ -114,7 +115,10 @@ class BundleCache:
     def split(
         self, segments: Sequence[SealedSegment], read: ShardRead, filter_: Filter
     ) -> tuple[BundleReader | None, Sequence[SealedSegment]]:
-        """Return a reader of the bundle that covers some of the read's segments, or None, and the other segments."""
+        """Split `segments` into those that can be read from a cached, merged copy (a bundle) and the others.
+
+        Return (reader of the copy, other segments). The reader is None if no copy suits this read.
+        """
         if (
             len(segments) < self.members_min
             or (needed := _find_needs(segments, read, filter_, self.members_min, self.has_codes)) is None
@@ -136,14 +140,15 @@ class BundleCache:
         return BundleReader(bundle, members), [segment for segment in segments if segment not in bundle.spans]
 
     def forget(self, segment: SealedSegment) -> None:
-        """Drop the bundle that has the rows of a released segment."""
+        """Drop the cached, merged copy of small segments (bundle) that includes `segment`, which has been unloaded."""
         if (key := self._keys.pop(segment, None)) is not None:
             self._cache.remove(key)
 
     def _count_visits(self, vchannel: str, visit_count: int, contents: _Contents) -> None:
-        """Add up the time that a bundle would have saved, and start building it once that exceeds the cost of copying.
+        """Add up the time lost on reading small segments one by one, and merge them once that would have been cheaper.
 
-        `visit_count` is the number of separate segment reads that a bundle with `contents` would have saved this time.
+        `contents` describes the merged copy to build. `visit_count` is the number of separate segment reads that the
+        copy would have saved the current request.
         """
         size_bytes = sum(segment.entry.size_bytes + segment.entry.scalar_bytes for segment in contents.members)
         if (
@@ -163,7 +168,10 @@ class BundleCache:
             self._runtime.tasks.spawn(self._build(vchannel, contents, working_bytes), name=f"bundle of {vchannel}")
 
     async def _build(self, vchannel: str, contents: _Contents, working_bytes: int) -> None:
-        """Build and cache a bundle. If that fails, reads go on with the segments, and report any damage themselves."""
+        """Build and cache a merged copy of small segments (a bundle).
+
+        Failures are ignored. Reads then go on using the segments themselves, and report any damaged file.
+        """
         runtime = self._runtime
         try:
             if not _are_resident(contents.members):
@@ -183,7 +191,7 @@ class BundleCache:
 
 
 def _are_resident(segments: Sequence[SealedSegment]) -> bool:
-    """Return whether none of the segments has been released, or is losing files to eviction."""
+    """Return whether all the segments are still loaded, and none may have files evicted from the cache."""
     return all(segment.is_resident for segment in segments)
 
 

@@ -209,7 +209,7 @@ class IndexFiles:
                 self._forget_plans(graph)
 
     async def _verify_whole(self, ref: FileRef, blocks: BlockVerifier) -> None:
-        """Verify a file by reading it, which keeps its pages out of the process's memory."""
+        """Verify a whole file's checksum. The file is read, not mapped, to keep it out of the process's memory."""
         await verify_file(self._runtime, self._objects, ref)
         blocks.mark_verified()
 

@@ -28,13 +28,16 @@ from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment
 
 MISSES_MIN: Final = 2
-"""The number of cache misses on an index file after which quantized vectors of its field are kept in memory."""
+"""The number of cache misses on an index file after which the node keeps a quantized copy of its vectors in memory."""
 IMPROVE_S: Final = 1.0
-"""The shortest interval between two background passes that quantize fields and fetch files, in seconds."""
+"""The least time, in seconds, between two runs of the background job that speeds up searches of uncached indexes."""
 
 
 class InterimIndexes:
-    """Builds stand-in indexes for sealed segments, when they are loaded and after reads have missed an index file."""
+    """Builds temporary vector indexes for sealed segments whose real index is not built yet, or is not cached.
+
+    It does so when a segment is loaded, and after repeated cache misses on an index file.
+    """
 
     def __init__(self, runtime: Runtime, loaded: LoadedSegments, *, enabled: bool) -> None:
         self._runtime = runtime
@@ -44,10 +47,11 @@ class InterimIndexes:
         self._improved_s = 0.0
 
     async def build(self, segment: SealedSegment, files: CachedSegmentFiles, metrics: Mapping[int, str]) -> None:
-        """Build stand-ins for the vector indexes of a segment that are missing or not cached.
+        """Build temporary substitutes for those of a segment's vector indexes that are not built or not cached.
 
-        A large field without an index gets an interim index. A field whose index file is not resident gets quantized
-        vectors in memory. Until this returns, searches use the growing rows or the segments that this segment replaces.
+        A large field without an index gets a temporary (interim) index. A field whose index file is not cached gets
+        quantized vectors in memory. Until this method returns, searches read the same rows from the growing or older
+        segments that this segment replaces.
         """
         for field_id, metric in metrics.items():
             built = segment.indexes.get(field_id)
@@ -67,7 +71,7 @@ class InterimIndexes:
                     await files.read(partial(self._take_over_graph, segment, files, (field_id, Metric(metric))))
 
     async def _take_over_graph(self, segment: SealedSegment, files: CachedSegmentFiles, key: GraphKey) -> None:
-        """Give a flushed segment the interim graph that this process built while its rows were growing, if any."""
+        """Reuse the temporary graph index that this process built for a segment's rows before their flush, if any."""
         graphs = self._loaded.graphs
         memory = self._runtime.memory
         candidates = [] if key in segment.graphs else graphs.find_movable(files.collection_id, key, segment.entry)
@@ -100,9 +104,9 @@ class InterimIndexes:
             segment.interim.end(field_id, head)
 
     async def _code(self, segment: SealedSegment, files: CachedSegmentFiles, field_id: int, metric: Metric) -> None:
-        """Quantize a dense field so that it can be searched while its index and vectors are not resident.
+        """Keep a quantized copy of a dense vector field in memory, for use while its index and vectors are uncached.
 
-        The quantized vectors select the few rows to fetch. Building them reads all vectors once.
+        A search uses the copy to pick the few rows that it must fetch. Making the copy reads all vectors once.
         """
         field = segment.schema.field_by_id(field_id)
         if field is None or field.data_type is DataType.SPARSE_FLOAT_VECTOR:
@@ -120,13 +124,13 @@ class InterimIndexes:
             segment.interim.end(field_id, head)
 
     async def _retain_codes(self, segment: SealedSegment, field_id: int, index_file: CachedFile[Any]) -> None:
-        """Copy a graph index's quantized vectors into memory, for an index whose file keeps being evicted."""
+        """Copy a graph index's quantized vectors into memory, so that searches keep them if its file is evicted."""
         index = index_file.get()
         if isinstance(index, ColdForm):
             segment.interim.end(field_id, await self._runtime.compute.run_io(index.detach_codes))
 
     async def _improve(self) -> None:
-        """Quantize fields with repeated cache misses, and make the most requested files resident."""
+        """Keep quantized vectors in memory for indexes with repeated cache misses, and fetch the most used files."""
         optional_files = []
         for segment_id, segment in list(self._loaded.segments.items()):
             for index in segment.entry.indexes:
@@ -145,9 +149,10 @@ class InterimIndexes:
                 self._loaded.forget_plans(segment)  # Their costs assumed that the file was absent.
 
     def improve_soon(self) -> None:
-        """Start a background pass that quantizes often missed fields and fetches hot files, unless one ran recently.
+        """Start the background job that speeds up searches of uncached indexes, unless it has run recently.
 
-        Call it after each read. A pass that fails is retried after a later read.
+        The job keeps quantized vectors in memory for fields with repeated cache misses, and fetches the most used
+        files. Call this method after each read. A job that fails is retried after a later read.
         """
         now_s = self._runtime.clock.monotonic_s()
         if now_s - self._improved_s >= IMPROVE_S and (self._improving is None or self._improving.done()):

@@ -5,7 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 INTERIM_SHARE: Final = 1 / 8
-"""The largest fraction of the memory budget for interim indexes. Beyond it, unindexed segments are scanned."""
+"""The largest fraction of the memory budget that temporary (interim) indexes may take.
+
+Once it is used up, further segments without an index are searched by brute force.
+"""
 SQ8_RATIO: Final = 4
 """The ratio of the size of float32 vectors to that of their 8-bit quantized form (SQ8)."""
 
@@ -19,7 +22,7 @@ class InterimMemory:
         self._held: dict[int, dict[int, int]] = {}
 
     def admit(self, segment_id: int, field_id: int, vector_bytes: int) -> bool:
-        """Return whether a field may have an interim index, and if so account for it."""
+        """Reserve memory for a temporary index of a segment's field. Return False if the budget is too small."""
         if field_id not in self._held.get(segment_id, ()):
             size_bytes = vector_bytes // SQ8_RATIO
             if 0 < self._bytes_max < self.total_bytes + size_bytes:

@@ -60,7 +60,7 @@ class LoadedSegments:
         runtime.memory.track(Consumer.INDEXES, lambda: self.file_cache.copied_bytes + self.interims.total_bytes)
 
     def publish(self, segment: SealedSegment, manifest_version: int) -> None:
-        """Let reads use a segment that is up to date with this manifest."""
+        """Make a loaded segment available to reads, and record the version of the manifest that it was loaded from."""
         segment_id = segment.entry.segment_id
         if segment_id not in self.segments:
             self.page_cache.replace_entry(None, segment.entry)
@@ -116,14 +116,15 @@ class LoadedSegments:
         return segments
 
     def forget_plans(self, segment: SealedSegment) -> None:
-        """Drop the segment's scorers and field readers, which reference its indexes and files."""
+        """Drop the objects that a segment caches to speed up reads, since they refer to its indexes and files."""
         segment.prepared = {}
 
     def update_plan_caching(self, segment: SealedSegment) -> None:
-        """Set the segment's `is_resident`, which lets it cache search plans and be read on the event loop.
+        """Set `segment.is_resident`: whether the segment may cache search plans and be read on the event loop.
 
-        It is False while a size-limited file cache must see each use of the segment's files. That is so while an index
-        waits to be fetched, and once the cache evicts files, which a cached plan would keep mapped.
+        It always may if the file cache has no size limit. Otherwise it may not while one of its indexes waits to be
+        fetched, because the cache must see each use of its files. Nor may it once the cache evicts files, because a
+        cached plan would keep them mapped.
         """
         is_resident = not self._is_cache_full and not segment.awaits_index
         if is_resident or not self.file_cache.is_limited:
@@ -176,7 +177,7 @@ class LoadedSegments:
         return not is_over_budget and not self.is_beyond_memory
 
     def note_decoded(self, *segments: SealedSegment) -> None:
-        """Account for the segments' decoded columns after a read, unless they were released meanwhile."""
+        """Count the memory of the columns that a read has decoded in these segments. Unloaded segments are skipped."""
         for segment in segments:
             if self.segments.get(segment.entry.segment_id) is segment:
                 self._execution.masks.note(segment)

@@ -61,7 +61,10 @@ from elanus.segment.sealed import BuiltScalar, SealedSegment
 LOADS_AT_ONCE: Final = 4
 """The most segments that one load opens concurrently, since their files come over the network."""
 FAILOVER_LOADS_AT_ONCE: Final = 32
-"""The most segments that one load opens concurrently in a failover, which waits only for their files' footers."""
+"""The most segments that one load request opens concurrently when this node takes over from a failed one.
+
+Such a load waits only for the footers of the segments' files.
+"""
 REPORTED_FILES_MAX: Final = 16_384
 """The most files that the node names when asked what its disk cache holds. It names the largest."""
 LOADING_COLLECTIONS_MAX: Final = 256
@@ -84,10 +87,11 @@ class QueryNode(LocalSegments):
         process_bytes_max: int = 0,
         crashes: CrashJournal | None = None,
     ) -> None:
-        """`memory_bytes_max` is the limit that `status` reports for segment placement (0: none).
+        """Create a query node that has no segments loaded.
 
-        `interim_indexes`: whether large segments get interim indexes until their own are built. `process_bytes_max`:
-        the process's memory limit, or 0 if unknown.
+        `memory_bytes_max` is the capacity that the node reports, for deciding where segments are placed (0: no limit).
+        `process_bytes_max` is the process's memory limit, or 0 if unknown. With `interim_indexes`, a large segment gets
+        a temporary index until its real one is built.
         """
         self._memory_bytes_max = memory_bytes_max
         self._runtime = runtime
@@ -196,9 +200,10 @@ class QueryNode(LocalSegments):
     async def _load_indexes(
         self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, outage: Outage
     ) -> None:
-        """Replace the segment's indexes with those in the manifest's `entry`, once the new ones are warmed up.
+        """Replace the segment's indexes with those that `entry` lists, after prefetching their files.
 
-        The old indexes serve until then. The future `outage` ends the wait for warmup early, in a failover.
+        Searches use the old indexes until then. The future `outage` completes in a failover, which ends the wait for
+        the files.
         """
         files_by_ref = {file.ref: file for file in files.all}
         readable = [index for index in entry.indexes if is_readable(index)]
@@ -263,10 +268,10 @@ class QueryNode(LocalSegments):
         return True
 
     def _find_undeleted(self, deletes: DeleteRange, segment_ids: Iterable[int]) -> Iterator[SealedSegment]:
-        """Yield the segments to which a range of deletes must be applied.
+        """Yield those of the segments to which a batch of deletes must be applied.
 
-        Segments that already have the range, or lack earlier deletes, are skipped. A segment that holds none of the
-        keys is marked as up to date instead of being yielded.
+        A segment is skipped if it already has this batch, or still lacks an earlier one. A segment that holds none of
+        the deleted keys is marked as up to date instead of being yielded.
         """
         candidates = None if deletes.candidate_ids is None else set(deletes.candidate_ids)
         for segment_id in segment_ids:

@@ -44,9 +44,9 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 READS_AT_ONCE: Final = 4
-"""The most segments that all requests read concurrently when the file cache cannot hold all of a request's files.
+"""The most segments that a node reads at once for requests whose files do not all fit into its file cache.
 
-A request that runs alone reads one more.
+The limit is shared by all such requests. A request that runs alone reads one segment more.
 """
 THREADED_US_MIN: Final = 150.0
 """The cost above which a busy node moves a read to a thread, in microseconds.
@@ -56,9 +56,9 @@ A cheaper read takes the event loop no longer than the hand-off would.
 WINDOW_S: Final = 0.05
 """The period over which the cost of reads is summed to tell whether the event loop is busy, in seconds."""
 BUSY_US: Final = 0.4e6 * WINDOW_S
-"""The total estimated cost of small reads per `WINDOW_S`, in microseconds, at which the event loop counts as busy.
+"""The load at which the event loop counts as busy, in estimated microseconds of small reads per `WINDOW_S` seconds.
 
-Together with its other work, the loop is then nearly full.
+The loop has other work too, so at this load it has almost no idle time.
 """
 _IS_RESIDENT: Final = attrgetter("is_resident")
 
@@ -70,7 +70,10 @@ class _NoSpaceError(Exception):
 
 
 class SealedReader:
-    """Starts reads of loaded segments. `on_cache_use` is called for each read while the file cache is limited."""
+    """Runs searches and queries on the sealed segments that a query node has loaded.
+
+    If the file cache has a size limit, `on_cache_use` is called once for each read.
+    """
 
     def __init__(
         self, runtime: Runtime, execution: SegmentExecutor, loaded: LoadedSegments, on_cache_use: Callable[[], None]
@@ -86,7 +89,7 @@ class SealedReader:
         self._is_busy = False
 
     async def read(self, request: SegmentRead) -> ReadResult:
-        """Serve a delegator's call, whose read has its timestamp and partitions fixed."""
+        """Run a search or query from a shard's delegator. The request must give the timestamp and partitions."""
         read = request.read
         if read.profiled:
             span = record_apart("sealed", self._now_s, segments=len(request.segment_ids))
@@ -194,7 +197,7 @@ class SealedReader:
         stage_name: str,
         started: list[FilteredPlan[Any]] | None,
     ) -> StartedRead:
-        """Read all segments with one plan, so that the data of all their cache misses is fetched at once."""
+        """Read all segments together, so that all data missing from the file cache is fetched in one batch."""
         execution = self._execution
         cache = self._loaded.file_cache
         viewed = list(map(self._files_of, segments)) if cache.is_limited else []
@@ -231,7 +234,7 @@ class SealedReader:
     async def _read_in_turn(
         self, segments: Sequence[SegmentReader], read: ShardRead, plan_of: _Planner, stage_name: str
     ) -> Any:
-        """Read each segment with a plan of its own, so that only a few segments' files are pinned at once."""
+        """Read the segments a few at a time and merge their results, so that few files must be in the cache at once."""
         if read.corpus is not None:
             count_terms = partial(
                 plan_of, filter_=MATCH_ALL, visibility=corpus_visibility(plan_of.keywords["visibility"], read.corpus)

@@ -32,7 +32,9 @@ from elanus.segment.memory_estimate import file_footprints
 from elanus.segment.sealed import SealedSegment
 
 DEFERRED_BYTES_MIN: Final = 16 * MIB
-"""The least size, in bytes, of an index file that is opened only on first use while its collection is not being read.
+"""The size, in bytes, from which an index file is opened by its first search instead of when it is loaded.
+
+This applies only while the file's collection has not been read yet.
 """
 BACKGROUND_SEGMENTS_MAX: Final = 4
 """The most segments that are warmed up concurrently in the background."""
@@ -43,7 +45,7 @@ Outage: TypeAlias = "asyncio.Future[None]"
 
 
 class Warmer:
-    """Warms up the segments of one query node."""
+    """Prefetches the files of a query node's segments ahead of reads, as their `warmup` settings say."""
 
     def __init__(
         self,
@@ -67,11 +69,12 @@ class Warmer:
         """The files whose warmup is disabled, by segment id."""
 
     def begin(self, load: SegmentLoad) -> Outage:
-        """Return the future that tells this load to stop waiting for warmup.
+        """Return a future that completes if a failover begins, so that `load` stops waiting for files to be prefetched.
 
-        A collection's loads share one future, except that a load for rebalancing (a move) has its own. If `load`
-        replaces a lost node, and a disk cache can fetch data on demand, the call completes the collection's future and
-        those of the moves of the same segments, so that searches resume at once.
+        All loads of a collection share one future. A load that moves a segment between nodes has its own.
+
+        If `load` is itself a failover, and a disk cache can fetch data on demand, this call completes the collection's
+        future. It also completes those of any moves of the same segments. Searches can thus resume at once.
         """
         collection_id = load.manifest.collection_id
         if load.is_move:
@@ -100,7 +103,10 @@ class Warmer:
         *,
         has_new_files: bool,
     ) -> None:
-        """Build the segment's interim indexes, and start fetching its remaining files in the background."""
+        """End a segment's load: build temporary indexes where real ones are missing, and prefetch its remaining files.
+
+        With a size-limited file cache, the prefetching goes on in the background.
+        """
         entry = segment.entry
         fetch_sync_files = partial(self._fetch_sync_files, files, entry, load)
         build_interims = partial(self._build_interims, segment, files, load)
@@ -124,11 +130,14 @@ class Warmer:
         self._cold_files[entry.segment_id] = list(self._due(files, entry, load, Warmup.DISABLE))
 
     def cold_bytes(self) -> int:
-        """Return the estimated bytes of memory that files with warmup disabled would add if they were fetched whole."""
+        """Estimate the bytes of memory needed to fetch the rest of all files that are set not to be prefetched."""
         return int(sum(absent_bytes for _, absent_bytes, _ in self._measure_cold_files()))
 
     def fetched_cold_bytes(self) -> dict[int, int]:
-        """Return, by segment id, the estimated memory in bytes of the fetched parts of files with warmup disabled."""
+        """Return, by segment id, the estimated bytes of memory taken by data that reads have fetched on demand.
+
+        Only files that are configured not to be prefetched (warmup disabled) count.
+        """
         fetched = Counter[int]()
         for segment_id, _, present_bytes in self._measure_cold_files():
             fetched[segment_id] += int(present_bytes)
@@ -144,9 +153,9 @@ class Warmer:
         return total_bytes
 
     def _measure_cold_files(self) -> Iterator[tuple[int, float, float]]:
-        """Yield (segment id, unfetched bytes, fetched bytes) for each file with warmup disabled.
+        """Yield (segment id, unfetched bytes, fetched bytes) for each file that is configured not to be prefetched.
 
-        The two sizes add up to the file's estimated memory, not to its size on disk.
+        The two sizes add up to the memory that the whole file is estimated to need, not to its size on disk.
         """
         for segment_id in self._cold_files.keys() & self._loaded.segments.keys():
             footprints = dict(file_footprints(self._loaded.segments[segment_id].entry))
@@ -201,9 +210,10 @@ class Warmer:
             await self._index_files.verify(due)
 
     async def _build_interims(self, segment: SealedSegment, files: CachedSegmentFiles, load: SegmentLoad) -> None:
-        """Build the segment's interim indexes. With a size-limited cache, skip the fields whose index has no warmup.
+        """Build temporary indexes for the segment's vector fields whose real index is not available.
 
-        Building theirs would fetch their vectors.
+        With a size-limited cache, skip the fields whose index is configured not to be prefetched, because the build
+        would fetch their vectors.
         """
         metrics = load.metrics
         if self._loaded.file_cache.is_limited:
@@ -213,10 +223,11 @@ class Warmer:
     def _due(
         self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
     ) -> Sequence[CachedFile[Any]]:
-        """Return the segment's files whose warmup policy is `when`.
+        """Return the segment's files whose prefetch (warmup) setting is `when`: sync, async or disabled.
 
-        Without a cache limit, all files count as `sync`, with these exceptions: text files, BM25 vectors that have an
-        index, default scalar indexes, and indexes that are opened on first use.
+        If the file cache has no size limit, the settings are ignored, and nearly all files count as sync. The
+        exceptions are text files, BM25 vectors that have an index, default scalar indexes, and indexes that are opened
+        on first use.
         """
         if not self._loaded.file_cache.is_limited:
             needed = {*entry.data_files, *(index.file for index in entry.indexes)}

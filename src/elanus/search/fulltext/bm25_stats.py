@@ -102,7 +102,7 @@ def statistics_read(read: ShardRead, corpus: Corpus) -> ShardRead:
 
 
 def corpus_visibility(visibility: Visibility, corpus: Corpus) -> Visibility:
-    """Return which rows count toward BM25 statistics: `visibility`, but with the partitions of the corpus."""
+    """Return a copy of `visibility` that covers all partitions over which BM25 statistics are computed (`corpus`)."""
     is_same = visibility.partition_ids == corpus.partition_ids
     return visibility if is_same else replace(visibility, partition_ids=corpus.partition_ids)
 
@@ -134,9 +134,9 @@ def apply_idf(read: ShardRead, question: ShardRead, responses: Sequence[QueryRes
 async def apply_local_idf(
     read: ShardRead, fetch_statistics: Callable[[ShardRead], Awaitable[QueryResult]]
 ) -> ShardRead:
-    """Return the BM25 search with IDF weights in place of its term counts, on a node that has the whole corpus.
+    """Return a copy of the BM25 search `read` whose query terms are weighted by inverse document frequency (IDF).
 
-    `fetch_statistics` runs the read that collects the term statistics.
+    The document frequencies come from one call of `fetch_statistics`, so this node must hold all of the documents.
     """
     assert read.corpus is not None
     question = statistics_read(read, read.corpus)
@@ -150,7 +150,7 @@ def _terms_of(vector: VectorQuery) -> Dimensions:
 
 
 def pin_read_timestamp(read: ShardRead, timestamp: int) -> ShardRead:
-    """Return the read pinned to `timestamp`, up to which the shard is known to be complete."""
+    """Return a copy of `read` that sees the data as of `timestamp`. The shard must have all writes up to that time."""
     return msgspec.structs.replace(
         read, level=ConsistencyLevel.CUSTOMIZED, guarantee_timestamp=timestamp, at_timestamp=timestamp
     )

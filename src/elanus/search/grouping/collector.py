@@ -59,11 +59,11 @@ Its result has a `frontier`, a bound on the scores of unseen rows, unless no row
 
 
 class _Outcome(NamedTuple):
-    """The result of one round of a grouped search.
+    """The result of one round of a group-by search.
 
-    `hits` belong to the finished queries. `entries` are the candidates of the unfinished queries, and `searches` will
-    fetch more for them. `duplicates` pairs a query with unseen rows that share a primary key with one of its hits. If
-    there are such rows, the round is void and must be repeated.
+    `hits` are the final hits of the finished queries. `entries` are the candidates of the other queries, and `searches`
+    will fetch more for them. `duplicates` lists skipped rows that have the same primary key as a hit, with the number
+    of that hit's query. If there are any, they must be scored and the round repeated.
     """
 
     hits: Entries | None
@@ -73,10 +73,10 @@ class _Outcome(NamedTuple):
 
 
 class GroupCollector:
-    """Finds the best `vector.k` groups for each of `vector.queries`. Use an instance once.
+    """Runs one group-by search over several segments, and finds the best `vector.k` groups for each query vector.
 
-    Each of `units` is a segment, or several that are searched as one. If their rows are restricted to some groups
-    (`Grouping.among`), `unmasked` has each segment's searchable rows without that restriction.
+    Use an instance once. Each item of `units` is a segment, or several that are searched together. If the search asks
+    for certain groups only, `units` has just the rows of those groups, and `unmasked` has the rows of all groups.
     """
 
     def __init__(
@@ -120,9 +120,10 @@ class GroupCollector:
         """
 
     def collect(self, first: Sequence[Candidates]) -> Steps[Hits]:
-        """Return the hits of the best groups, with row locations in place of fields.
+        """Return the hits of each query's best groups, fetching more candidates from the segments where needed.
 
-        `first` has the results of the initial searches, one for each `Unit` (a segment, or several searched as one).
+        `first` has the candidates of the initial searches. The hits have no field values yet, only the segment and row
+        number of each.
         """
         is_alone = len(first) == 1 and len(self._masked) <= 1
         self._needs_keys = not is_alone or first[0].are_rescored or not self._search.units[0].has_ties
@@ -138,9 +139,10 @@ class GroupCollector:
 
     # --- rounds -----------------------------------------------------------------------------------------------------
     def _settle(self, first: Entries) -> Steps[list[Entries]]:
-        """Group the candidates and fetch more, starting from `first`, until no query's hits can change.
+        """Fetch more candidates for a group-by search, until the best groups of every query are certain.
 
-        Return the hits as a list, each item of which covers some of the queries.
+        `first` has the initial candidates. Return the final hits in several parts, each of which covers some of the
+        queries.
         """
         parts = []
         waiting = [(first, not self._needs_keys)]
@@ -235,10 +237,10 @@ class GroupCollector:
         return mask if source.mask is None else source.mask.intersect(mask.keep)
 
     def _find_hidden_duplicates(self, entries: Entries, chosen: Rows) -> list[tuple[int, Source]]:
-        """Return (query, rows) pairs for unscored rows that share a hit's primary key but are in another group.
+        """Find rows that a group-by search has skipped although they have the same primary key as one of its hits.
 
-        `chosen` are the indexes of the hits among `entries`. Only segments that were searched with a group mask are
-        checked.
+        A search that skips some groups can miss such a row, which may score better than the hit. `chosen` are the
+        indexes of the hits in `entries`. Return (query number, rows of one segment) pairs.
         """
         duplicates: list[tuple[int, Source]] = []
         if not self._masked or entries.keys is None or self._finds_elements:  # Elements are grouped by their key.
@@ -323,9 +325,10 @@ class GroupCollector:
         return Entries(queries, scores, locations, depths, element_column, groups, keys)
 
     def _flatten(self, queries: Rows, candidates: Candidates) -> list[np.ndarray]:
-        """Return the candidates without padding, as flat arrays for the leading fields of `Entries`.
+        """Flatten the candidates from (query, rank) matrices to one-dimensional arrays, dropping the empty slots.
 
-        The arrays are `queries`, `scores`, `locations`, `depths` and, in a search of struct elements, `elements`.
+        Return the first fields of an `Entries` table: `queries`, `scores`, `locations`, `depths` and, in a search of
+        struct array elements, `elements`.
         """
         is_row = candidates.locations >= 0
         depths = np.zeros(is_row.shape, np.int64)

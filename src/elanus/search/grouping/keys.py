@@ -122,9 +122,10 @@ def cached_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups | None
 
 
 def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
-    """Return the group of every row of a segment, and cache the result if the segment is sealed.
+    """Return the group-by group of every row of a segment, and cache the result if the segment is sealed.
 
-    A JSON value of the wrong type counts as null here. Even a strict cast raises an error only if that row is a hit.
+    A JSON value of the wrong type counts as null. Even if the search asks for an error instead, it gets one only for a
+    row that is a hit.
     """
     cached = cached_groups(reader, grouping)
     if cached is not None:

@@ -139,11 +139,13 @@ def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, l
 def _may_miss_nearer(
     parts: Sequence[Hits], limit: int, queries: Rows, codes: Codes, costs: npt.NDArray[np.float32], rows: Rows
 ) -> bool:
-    """Return whether a partial result may have dropped a group member that is nearer than a selected one.
+    """Return whether the merged result of a group-by search may lack one of a group's nearest members.
 
-    `queries`, `codes` (group numbers) and `costs` (lower is better) describe the concatenated hits of `parts`, and
-    `rows` are the selected positions among them. A partial result with `limit` groups has dropped further groups, whose
-    rows are no nearer than the best hit of its last group.
+    Each of `parts` has at most `limit` groups, so it may have dropped rows of a group that the merge keeps. A dropped
+    row is no nearer than the best hit of that part's last group.
+
+    `queries`, `codes` (group numbers) and `costs` (lower is better) have a value for each hit of the concatenated
+    parts. `rows` are the indexes of the hits that the merge keeps.
     """
     query_groups = queries * (codes.max(initial=0) + 2) + codes + 1  # null is 0
     start = 0

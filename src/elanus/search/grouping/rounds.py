@@ -37,12 +37,15 @@ FIRST_K_MIN: Final = 64
 FIRST_ROWS_PER_HIT: Final = 2
 """The number of candidates per requested hit that the first round of a grouped search fetches from all segments."""
 BATCHES_MAX: Final = 16
-"""The most separate searches of one segment in a round of a grouped search at which all keep their group filters.
+"""If a round of a group-by search plans more than this many searches of one segment, it combines some of them.
 
-With more, the searches that fetch few rows drop their filters, so that they can be combined.
+The searches that fetch few rows then drop their filters on groups, so that they can run as one batch.
 """
 DEEP_SHARE: Final = 16
-"""A search that fetches at least 1 / DEEP_SHARE of a segment's passing rows always keeps its group filter."""
+"""A group-by search always applies its filter on groups if it fetches at least 1 / DEEP_SHARE of the searchable rows.
+
+A smaller fetch may drop that filter, so that it can run in one batch with others.
+"""
 
 
 def choose_first_k(limit: int, grouping: Grouping) -> int:
@@ -51,10 +54,10 @@ def choose_first_k(limit: int, grouping: Grouping) -> int:
 
 
 class Unit(NamedTuple):
-    """The segments that a grouped search queries as one: a single segment, or all whose scores are rescored together.
+    """One segment, or several, that a group-by search fetches candidates from in a single search.
 
-    `has_ties` means that a search of these segments breaks ties by primary key: it omits no row that has the score of
-    its last row and a smaller key.
+    Segments share a unit if their scores are estimated from quantized vectors, because they are rescored together.
+    `has_ties` is true if, among rows with equal scores, a search of the unit never skips a smaller primary key.
     """
 
     sources: Sequence[Source]
@@ -62,10 +65,11 @@ class Unit(NamedTuple):
 
 
 class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
-    """The fixed parameters of a search for the best `limit` groups of each of `query_count` queries.
+    """The settings of a group-by search that stay the same while it fetches more and more candidates.
 
-    Each of `units` is a segment, or several that are searched as one, and `unit_of` maps a segment's position to its
-    index in `units`. With `may_exclude`, later searches may filter out the groups whose members are already final.
+    The search finds the best `limit` groups for each of `query_count` queries. Each item of `units` is a segment, or
+    several that are searched together. `unit_of[i]` is the index in `units` of segment i. With `may_exclude`, later
+    fetches may skip the rows of groups that are already complete.
     """
 
     grouping: Grouping
@@ -75,10 +79,10 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
     units: Sequence[Unit]
     unit_of: Rows
     has_fixed_probes: bool
-    """Whether the user has set `nprobe`.
+    """Whether the user has set `nprobe`, the number of IVF lists to search.
 
-    The lists that it probes may hold the nearest rows, but not those of the farther groups. If the first candidates are
-    too few, the search is then repeated with a filter on the groups, since a filtered search probes more lists.
+    Those lists may hold the nearest rows, but miss the rows of farther groups. So if the first candidates are too few,
+    the search is repeated with a filter on the groups, because a filtered search probes more lists.
     """
     may_exclude: bool
     has_codes: bool = False
@@ -86,11 +90,11 @@ class GroupSearch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Entries(NamedTuple):
-    """The candidates of a grouped search, as parallel arrays with one entry for each pair of a query and a row.
+    """The candidate hits of a group-by search, as parallel arrays with one entry per (query, row) pair.
 
-    `depths` marks the worst candidate of each search that left rows unseen: there it is the number of rows that the
-    search fetched, and elsewhere 0. `keys` are the primary keys, or None if `locations` sort like the keys and no key
-    repeats.
+    `locations` has each row's segment and row number. `keys` has the primary keys, or is None if the keys are distinct
+    and sort like `locations`. `depths` is 0, except at the worst candidate of a search that could fetch more rows.
+    There it is the number of rows that the search has fetched.
     """
 
     queries: Rows
@@ -102,7 +106,7 @@ class Entries(NamedTuple):
     keys: Column | None
 
     def take(self, entries: Rows) -> Entries:
-        """Return the entries at these indexes."""
+        """Return the candidates at the indexes `entries`."""
         columns: list[Any] = [None if column is None else column.take(entries) for column in self]
         return Entries(*columns)
 
@@ -130,10 +134,11 @@ class GroupFilter(NamedTuple):
 
 
 class DeeperSearch(NamedTuple):
-    """A repeated search of a `Unit` (one segment, or several that are rescored together) for more candidates.
+    """A follow-up search that fetches more candidates for a group-by search.
 
-    It finds the `depth` nearest rows of `queries`, among the rows whose group passes the filter `groups`. `frontiers`
-    are the positions, in the round's `Entries`, of the worst candidate of each search that it replaces.
+    It finds the `depth` nearest rows for the queries numbered `queries`. `unit` identifies the segments to search, and
+    `groups` may limit the search to some groups. `frontiers` has, for each query, the index of the worst candidate that
+    the previous search of these segments found.
     """
 
     unit: int
@@ -144,10 +149,10 @@ class DeeperSearch(NamedTuple):
 
 
 class _Batch(NamedTuple):
-    """The parameters that queries must share to be searched together.
+    """The settings of a follow-up search for more group-by candidates. Queries with equal settings run as one batch.
 
-    The search fetches `depth` rows from the `Unit` (one or more segments) numbered `unit`. It excludes the groups
-    numbered `codes` or, with `is_restricted`, keeps only those groups.
+    `unit` identifies the segments to search, and `depth` is the number of rows to fetch. `codes` are the numbers of the
+    groups to skip. With `is_restricted`, they are instead the only groups to search.
     """
 
     unit: int
@@ -157,11 +162,10 @@ class _Batch(NamedTuple):
 
 
 class Round:
-    """Groups the candidates found so far (`entries`), and plans the searches that could change the result.
+    """One round of a group-by search: it groups the candidates so far, and decides where to fetch more.
 
-    `hits` are the indexes of the candidates in the current result, group by group. A candidate's *place* is its index
-    after sorting by query, score and primary key. `is_sorted` says that `entries` are already sorted so, and repeat no
-    primary key.
+    `entries` are the candidates. Pass `is_sorted` if they are sorted by query, score and primary key, and repeat no
+    key. The attribute `hits` has the indexes of the candidates that form the result so far, group by group.
     """
 
     def __init__(self, search: GroupSearch, entries: Entries, *, is_sorted: bool) -> None:
@@ -231,10 +235,10 @@ class Round:
         return self._search.unit_of.take(self._entries.locations[entries] >> ROW_BITS)
 
     def _find_reaches(self, frontiers: Rows, units: Rows) -> Rows:
-        """Return, for each earlier search, the last position in the sorted candidates up to which it has missed no row.
+        """Return how far into the sorted candidates of a group-by search each earlier search is known to be complete.
 
-        `frontiers` has the index of each search's worst candidate, and `units` the number of the `Unit` (one or more
-        segments) that it searched.
+        A result of p means that the search has missed no row that would sort at position p or before. `frontiers` has
+        the index of each search's worst candidate, and `units` identifies the segments that each searched.
         """
         reaches = self._places[frontiers]
         has_ties = [unit.has_ties for unit in self._search.units]
@@ -249,11 +253,13 @@ class Round:
         return np.where(np.array(has_ties)[units], reaches, before_tie)
 
     def _find_unreliable(self, frontiers: Rows, last_needed: Rows) -> Bools:
-        """Return which earlier searches must be repeated because the user's fixed `nprobe` may have missed rows.
+        """Return a flag for each earlier search in a group-by search: whether a fixed `nprobe` calls for a retry.
 
-        That is so if a search fetched few rows, and its query needs candidates that rank beyond the first round's k.
+        The IVF lists that it probed may hold only the nearest rows. So a search is repeated if it fetched few rows, and
+        the result depends on rows that rank beyond the number fetched at first.
+
         `frontiers` has the index of each search's worst candidate. `last_needed` has, for each query, the last position
-        in the sorted candidates that affects its hits.
+        in the sorted candidates that affects its result.
         """
         entries = self._entries
         first_k = choose_first_k(self._search.limit, self._search.grouping)
@@ -263,15 +269,20 @@ class Round:
         return np.asarray((entries.depths[frontiers] < GROWTH * first_k) & (ranks[queries] >= first_k))
 
     def _choose_member_depth(self, unit: Unit) -> int:
-        """Return how many rows to fetch from `unit`'s segments to fill up groups, if the group size is not strict."""
+        """Return how many rows a group-by search fetches from `unit`'s segments to fill up groups with too few members.
+
+        It applies only if the user has not required full groups (`strict_group_size`).
+        """
         return choose_first_k(self._search.limit, self._search.grouping) * min(GROWTH, len(unit.sources))
 
     def _find_shallow(self, frontiers: Rows, units: Rows, is_in_short_group: Bools) -> Bools:
-        """Return which earlier searches should fetch more rows, to fill up a group that has too few members.
+        """Return a flag for each earlier search of a group-by search: whether to repeat it to fill up a group.
 
-        Such a search covers segments with a hit in that group, and has fetched fewer rows than `_choose_member_depth`
-        allows. `frontiers` has the index of each search's worst candidate, and `units` the number of the `Unit` that it
-        searched. `is_in_short_group` has a flag for each hit.
+        A search is repeated if its segments have a hit in a group with too few members, and it has fetched fewer rows
+        than `_choose_member_depth` allows.
+
+        `frontiers` has the index of each search's worst candidate, and `units` identifies the segments that each
+        searched. `is_in_short_group` marks the hits whose group has too few members.
         """
         search = self._search
         entries = self._entries
@@ -282,10 +293,11 @@ class Round:
         return np.asarray(is_shallow & has_member[entries.queries[frontiers], units])
 
     def _choose_batch(self, frontier: int, unit: int, lacks_groups: Bools, is_complete: Bools) -> _Batch:
-        """Return how many rows to fetch, and with which group filter, when an earlier search is repeated for more rows.
+        """Choose how many rows a group-by search fetches next for one query, and from which groups.
 
-        `frontier` is the index of that search's worst candidate. `lacks_groups` marks the queries that may still find a
-        better group, and `is_complete` marks the groups whose members are final.
+        `frontier` is the index of the worst candidate that the previous search found. `unit` identifies the segments
+        that it searched. `lacks_groups` marks the queries that may still find a better group. `is_complete` marks the
+        groups whose members are final.
         """
         search = self._search
         query = self._entries.queries.item(frontier)
@@ -305,9 +317,10 @@ class Round:
         return _Batch(unit, self._choose_member_depth(search.units[unit]))
 
     def _drop_costly_masks(self, batches: dict[_Batch, list[int]]) -> dict[_Batch, list[int]]:
-        """Drop the group filters of searches for few rows, if a segment has more than `BATCHES_MAX` planned searches.
+        """Reduce the number of follow-up searches of a group-by search, by dropping some of their filters on groups.
 
-        Searches (`batches`) that become equal are combined: one unfiltered search costs less than a row mask for each.
+        This applies to a segment with more than `BATCHES_MAX` planned searches, and only to those that fetch few rows.
+        Searches that become equal are combined, since one unfiltered search costs less than a row mask for each.
         """
         search = self._search
         batch_counts = Counter(batch.unit for batch in batches)
@@ -334,9 +347,10 @@ class Round:
         return searches
 
     def _build_filter(self, batch: _Batch, queries: Rows, ordered_queries: Rows) -> GroupFilter:
-        """Return the group filter of the planned search `batch`, built from the candidates of its `queries`.
+        """Return the filter that makes a follow-up search skip, or keep only, the groups listed in `batch.codes`.
 
-        `ordered_queries` has the query number of each candidate, in sorted order.
+        The filter identifies the groups by rows that the search's `queries` have already found in them.
+        `ordered_queries` has the query number of each candidate found so far, in sorted order.
         """
         query_entries = self._order
         if self._search.query_count > 1:

@@ -119,7 +119,7 @@ def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[l
 
 
 def finish_aggregate(aggregate: Aggregate, states: Sequence[Column]) -> Column:
-    """Return an aggregate's values, given its merged states."""
+    """Compute an aggregate's final values from its intermediate columns (`states`), such as avg from sum and count."""
     if aggregate.function == "avg":
         return _divide(*states)
     if aggregate.function == "count":

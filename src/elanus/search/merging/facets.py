@@ -34,10 +34,12 @@ def metric_id(position: int) -> int:
 
 
 class BoundLevel(NamedTuple):
-    """One level of a bucket aggregation, with its names resolved to field ids.
+    """One level of a nested aggregation of search hits, with its field names resolved to ids.
 
-    Hits are bucketed by the fields `key_ids`, and `size` buckets are kept. `order` sorts buckets by key fields,
-    `COUNT_ID` or a `metric_id`. `sort` orders the `top` hits returned for each bucket, by fields or `SCORE_ID`.
+    Hits with equal values in the fields `key_ids` form a bucket. The buckets are sorted by `order`, and the first
+    `size` are kept. Each returns its first `top` hits, sorted by `sort`.
+
+    Besides field ids, `order` may name `COUNT_ID` or a `metric_id`, and `sort` may name `SCORE_ID`.
     """
 
     key_ids: tuple[int, ...]
@@ -70,10 +72,10 @@ class Buckets(NamedTuple):
 
 
 def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = None) -> list[Buckets]:
-    """Return the buckets of all levels. `hits` must include every field that the levels name.
+    """Compute a nested aggregation (facets) over search hits, and return the buckets of each of its `levels`.
 
-    `order` is the sort order of the hits. Pass None if they are already sorted, or grouped by all key fields of the
-    only level.
+    `hits` must include every field that the levels name. `order` has the indexes that sort the hits. Pass None if they
+    are already sorted, or if there is one level and they are already grouped by its key fields.
     """
     columns = {**hits.fields, SCORE_ID: Column(hits.scores)}
     rows = np.arange(len(hits.scores)) if order is None else order
@@ -94,9 +96,10 @@ def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = No
 
 
 class _BucketedRows(NamedTuple):
-    """The hits (`rows`) that one aggregation level puts into buckets, each with its parent bucket's index (`parents`).
+    """The assignment of search hits to the buckets of one level of a nested aggregation.
 
-    `by_bucket` has the positions in `rows`, bucket by bucket, and `counts` are the bucket sizes.
+    `rows` are the indexes of the hits, and `parents` has each hit's bucket in the level above. `by_bucket` lists the
+    positions in `rows` bucket by bucket. `counts` are the bucket sizes.
     """
 
     rows: Rows
@@ -108,7 +111,10 @@ class _BucketedRows(NamedTuple):
 def _build_level(
     columns: Mapping[int, Column], level: BoundLevel, combined: _BucketedRows, parent_count: int
 ) -> tuple[Buckets, Rows, Rows]:
-    """Return one level's buckets, the rows in them, and each row's bucket index."""
+    """Compute one level of a nested aggregation of hits: each bucket's metrics, and which buckets are kept.
+
+    Return the kept buckets, the indexes of the hits in them, and the bucket number of each of those hits.
+    """
     rows, parents, by_bucket, counts = combined
     starts = np.cumsum(counts) - counts
     firsts = by_bucket[starts]
@@ -148,7 +154,7 @@ def _build_level(
 
 
 def _codes(parents: Rows, keys: Sequence[Column]) -> Codes:
-    """Return a code for each row; rows of the same bucket get the same code."""
+    """Return an integer for each row. Rows with the same parent bucket and `keys` values get the same integer."""
     first, *further = [group_codes(key) + 1 for key in keys]  # null is 0
     codes = parents * (first.max(initial=0) + 1) + first
     for values in further:  # Renumber each time to avoid overflow.

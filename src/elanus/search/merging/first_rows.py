@@ -97,7 +97,10 @@ def _first_of_all(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
 
 
 def _keep_newest(first: QueryResult, others: Sequence[QueryResult], limit: int) -> QueryResult:
-    """Return the first `limit` rows of `first` whose primary key has no newer row in `first` or `others`."""
+    """Drop each row of `first` that has a newer row with the same primary key, and return up to `limit` of the rest.
+
+    The newer row may be in `first` or in `others`.
+    """
     parts = [part for part in (*others, first) if part.row_count]
     keys = concatenate([part.keys for part in parts if part.keys is not None])
     rows = newest_rows(rank_keys(keys), np.concatenate([part.timestamps for part in parts]), -1)

@@ -104,7 +104,10 @@ def _nulls(valid: Mask | None, key: OrderKey) -> list[Ranks]:
 
 
 def _values(ranks: Ranks, valid: Mask | None, key: OrderKey) -> list[Ranks]:
-    """Return sort keys for the values in the key's direction. All nulls compare equal."""
+    """Return arrays whose ascending order sorts `ranks` in the direction of the ORDER BY clause `key`.
+
+    The most significant array comes first. Rows that are not `valid` (nulls) compare equal.
+    """
     if valid is not None:
         ranks = np.where(valid, ranks, 0)
     if ranks.dtype.kind != "f":

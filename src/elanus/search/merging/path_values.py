@@ -36,7 +36,7 @@ STATE_FUNCTIONS: Final = {
     "min": ("min", "min"),  # of the numbers, and of all values
     "max": ("max", "max"),
 }
-"""For each aggregate of a JSON path, the aggregates of ordinary columns (its states) from which it is computed."""
+"""The intermediate aggregates that each aggregate of JSON values is computed from, such as sum and count for avg."""
 
 
 def read_keys(column: Column, path: JsonPath) -> Column:
@@ -126,7 +126,11 @@ def list_state_inputs(function: str, values: Shred) -> tuple[Column, ...]:
 
 
 def combine_states(function: str, states: Sequence[Column]) -> Column:
-    """Return a sum, min or max of JSON values as sort keys, given its aggregated states (see `STATE_FUNCTIONS`)."""
+    """Compute the final sum, min or max of JSON values from its intermediate aggregates (`states`).
+
+    For example, a sum adds the sum of the integers to that of the floats. The results are encoded as sortable byte
+    strings.
+    """
     arrays = [to_arrow(state) for state in states]
     if function != "sum":
         return from_arrow(pc.coalesce(*arrays))

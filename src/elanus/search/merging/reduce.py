@@ -117,7 +117,11 @@ def _elements_of(parts: Sequence[Hits]) -> Rows | None:
 
 
 def hit_ranks(ranks: Rows, elements: Rows | None) -> Rows:
-    """Return integers that sort like the pairs (key rank, element offset). Without elements, return `ranks`."""
+    """Return one integer per hit that sorts by primary key, and then by the hit's position in its row's struct array.
+
+    `ranks` are integers that sort like the keys, and `elements` are the positions. If `elements` is None, return
+    `ranks`.
+    """
     if elements is None or not len(elements):
         return ranks
     return np.asarray(np.unique(ranks, return_inverse=True)[1] * (elements.max() + 1) + elements, np.int64)
@@ -220,7 +224,10 @@ def queries_of(parts: Sequence[Hits], query_count: int) -> Rows:
 
 
 def concatenate_hits(parts: Sequence[Hits]) -> Hits:
-    """Concatenate the hits of several parts without regrouping them by query. `counts` are summed."""
+    """Concatenate several search results end to end, and add up their hit counts per query.
+
+    The hits of one query are therefore no longer adjacent.
+    """
     columns = [part.groups for part in parts if part.groups is not None]
     return Hits(
         counts=np.asarray(np.sum([part.counts for part in parts], axis=0), np.int64),

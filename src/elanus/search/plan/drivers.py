@@ -53,9 +53,9 @@ BARRIER: Final[Step] = (sys.float_info.max, None)
 SEGMENT_US: Final = 10.0
 """The fixed cost of one step, in microseconds. It makes many tiny segments exhaust the event loop's budget too."""
 LONG_STEP_US: Final = 50_000.0
-"""The cost above which a step counts as long, in microseconds.
+"""The estimated microseconds above which a piece of work counts as long.
 
-Long steps leave the serving thread pool's spare thread to short ones, which would otherwise queue behind them.
+Long work may not use the thread pool's one spare thread, so that short work does not queue behind it.
 """
 BATCH_SEGMENTS_MAX: Final = 32
 """The most segments whose work is handed to a thread at once.
@@ -85,28 +85,31 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     """The combined cache misses of all steps that wait for a fetch; None if no step waits."""
     _started: int = 0
     _pending: tuple[Steps[None], Step] | None = None
-    """The step at which `run_inline` stopped."""
+    """The work that was too costly to run on the event loop: a generator, and the (cost, function) that it yielded."""
     _profile: tuple[Span, Context] | None = None
     _missed: tuple[tuple[Steps[None], Step], ...] = ()
-    """The steps that had a cache miss and wait for the fetch."""
+    """The (generator, work) pairs that had a cache miss, and wait for the data to be fetched."""
     _repeated: tuple[tuple[Steps[None], Step], ...] = ()
-    """The steps whose missing data has been fetched, and which are due to run again."""
+    """The (generator, work) pairs that had a cache miss, and can run again now that the data has been fetched."""
     _segment_of: dict[Steps[None], int] = {}
     _handed_in: set[int] = set()
-    """The positions of the segments whose read cannot restart after a cache miss.
+    """The positions in `readers` of the segments that cannot be read again from the start after a cache miss.
 
-    Their generators have begun to merge other segments' results, which a restart would lose.
+    The work on such a segment has begun to merge the results of other segments, which a restart would lose.
     """
     _statistics: ReadPlan[Any] | None = None
     """The plan that collects BM25 statistics and must end before this plan starts; None if there is none left."""
     _siblings: list[Span] | None = None
     _outer: Context | None = None
-    """The profiling context for the growing segments and the merge, if the plan also has sealed segments."""
+    """The contextvars context from outside this read's profile stage, so that some work can be profiled apart from it.
+
+    That work is on the growing segments and the final merge. It is set only if the read has sealed segments too.
+    """
     waits_for_disk: bool = False
     """Whether any step may wait for a page fault, so that none runs on the event loop."""
     _at_barrier: list[Steps[None]] = []
     _past_barrier: list[Steps[None]] = []
-    """The generators of the segments that have waited at `BARRIER` and may now go on. The last one resumes first."""
+    """The generators of the segments that paused to wait for all others, and may now resume. The last resumes first."""
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         """Return the steps that read `readers[position]`. Segments start in order, but finish in any."""
@@ -117,17 +120,20 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         raise NotImplementedError
 
     def wait_for(self, statistics: ReadPlan[Any]) -> None:
-        """Make the plan `statistics` run before this plan. `use_statistics` then receives its result."""
+        """Make this read wait for `statistics`, the read that collects BM25 term statistics for it.
+
+        The result of that read is passed to `use_statistics`.
+        """
         self._statistics = statistics
 
     def use_statistics(self, statistics: Any, result: Any) -> None:
-        """Receive the plan that was passed to `wait_for` and its result, before any segment is read."""
+        """Receive the BM25 statistics (`result`) that the read `statistics` collected, before any segment is read."""
         raise NotImplementedError
 
     def record(self, span: Span) -> None:
-        """Record the plan's steps in the profile stage `span`, which is entered here and ends with the plan.
+        """Profile this read: open the stage `span` now, record the read's work in it, and close it when the read ends.
 
-        If the plan has both sealed and growing segments, each growing one gets a stage of its own.
+        If the read has both sealed and growing segments, each growing one gets a stage of its own.
         """
         if self._statistics is not None and (first := new_stage(span.name)) is not None:
             self._statistics.record(first)
@@ -171,17 +177,17 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
 
     @property
     def current(self) -> ReadPlan[Any]:
-        """The plan whose steps come next: the statistics plan until it has ended, and then `self`."""
+        """The read to work on next: `self`, unless it still waits for another read to collect BM25 statistics."""
         return self._statistics or self
 
     def finish_statistics(self, result: Any) -> None:
-        """Pass the result of the finished statistics plan to `use_statistics`, and stop waiting for that plan."""
+        """Pass the BM25 statistics that this read has waited for to `use_statistics`, and end the wait."""
         statistics, self._statistics = self._statistics, None
         self.use_statistics(statistics, result)
 
     @property
     def pending_us(self) -> float:
-        """The cost of the step at which `run_inline` stopped, in microseconds; 0 if there is none."""
+        """The estimated microseconds of the work that was too costly to run on the event loop; 0 if there is none."""
         if self._pending is None:
             return 0.0
         _, (cost_us, _) = self._pending
@@ -189,14 +195,15 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
 
     @property
     def unfinished_count(self) -> int:
-        """The number of segments that still have steps to run, apart from those that wait for a fetch or a barrier."""
+        """The number of segments with work ready to run. Those that wait for data or for each other do not count."""
         untaken_count = max(0, len(self.readers) - self._started + (self._pending is not None))
         return untaken_count + len(self._repeated) + len(self._past_barrier)
 
     def _start_next(self, budget: LoopBudget) -> tuple[Steps[None], Step] | None:
-        """Start reading the next segment or, after the last one, start the merge, and run it while `budget` lasts.
+        """Start the work on the next segment, or the final merge if none is left, and run it until `budget` is spent.
 
-        Return its generator and the first step (cost, call) that exceeds the budget; None if it has ended or must wait.
+        The work is a generator of (cost, function) pairs. If a pair is too costly to run here, return the generator and
+        that pair. Return None if the work has ended or must wait.
         """
         if self._past_barrier:
             resumed = self._past_barrier.pop()
@@ -220,17 +227,19 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return None if step is None else (steps, step)
 
     def resume(self, steps: Steps[None], result: Any, budget: LoopBudget) -> Step | None:
-        """Send `result` to the generator `steps`, and make the calls that it yields while `budget` lasts.
+        """Send `result` to the generator `steps`, and run the work that it then yields until `budget` is spent.
 
-        Return the first step (cost, call) that exceeds the budget; None if the generator has ended or must wait.
+        The generator yields (estimated cost, function) pairs. Return the first pair that is too costly to run here, or
+        None if the generator has ended or must wait.
         """
         return self._run_from(steps, (-math.inf, None), budget, result)
 
     def _run_from(self, steps: Steps[None], step: Step, budget: LoopBudget, result: Any = None) -> Step | None:
-        """Run `step`, and the steps (cost, call) that the generator `steps` yields next, while `budget` lasts.
+        """Run `step`, and the further steps that the generator `steps` yields, until `budget` is spent.
 
-        Return the first step that exceeds the budget, or None if the generator ends, has a cache miss or yields
-        `BARRIER`. If `step` has no call, `result` is sent to the generator in place of the call's result.
+        A step is an (estimated cost, function) pair, and the function's result is sent to the generator. If `step` has
+        no function, `result` is sent instead. Return the first step that is too costly to run here. Return None if the
+        generator ends, has a cache miss, or pauses for the other segments.
         """
         while step[0] <= budget.left_us and step[0] != BARRIER[0]:
             if step[1] is not None:
@@ -319,7 +328,11 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             yield from self.read_segment(position, LoopBudget(-1.0)) or ()
 
     def take_segment(self) -> tuple[Steps[None], Step] | None:
-        """Claim a segment that nothing is running yet. Return its generator and next step, or None if none is left."""
+        """Hand out work on one more segment, or return None if none is ready.
+
+        The result is the generator that reads the segment, and the (cost, function) pair that it needs to have run
+        next.
+        """
         if self._pending is not None and self._started <= len(self.readers):
             return self.take_pending()
         if self._repeated:
@@ -331,7 +344,10 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return None
 
     def take_pending(self) -> tuple[Steps[None], Step] | None:
-        """Claim the generator and the step at which `run_inline` stopped. Return None if they are already claimed."""
+        """Remove and return the work that was too costly to run on the event loop, or None if there is none.
+
+        The result is a generator, and the (cost, function) pair that it yielded last.
+        """
         pending, self._pending = self._pending, None
         return pending
 
@@ -427,9 +443,9 @@ class Offloader:
             plan.abandon()
 
     async def _run_on_threads(self, plan: ReadPlan[Any]) -> None:
-        """Run a plan's work on threads: the reads of its segments or, after those, the merge.
+        """Run a read's remaining work on threads: first the work on each segment, then the merge of their results.
 
-        Returns when all of that work has ended, or waits for uncached data or at a `BARRIER`.
+        Return once every part of the work has ended, or has paused to wait for uncached data or for the other segments.
         """
         weight = 0 if plan.is_background else 1
         self._count_running(weight)
@@ -448,7 +464,11 @@ class Offloader:
         CORE_SHARES.add_reads(change)
 
     async def _run_batch(self, plan: ReadPlan[Any], batch: list[tuple[Steps[None], Step]]) -> None:
-        """Run each (generator, step) pair's call on a thread, and go on until each generator has ended or must wait."""
+        """Run the work of several generators on threads, until each generator has ended or must wait.
+
+        `batch` pairs each generator with the (cost, function) that it yielded last. The function's result is sent back
+        to it.
+        """
         while batch:
             results = await self._call([step for _, step in batch], plan.is_background)
             budget = LoopBudget(-1.0) if plan.waits_for_disk else LoopBudget()
@@ -485,7 +505,10 @@ class Offloader:
 
 
 def _take_batch(plan: ReadPlan[Any]) -> list[tuple[Steps[None], Step]]:
-    """Take the next step of one segment after another, until their total cost justifies a hand-off to a thread."""
+    """Collect work from several of a read's segments, until there is enough to be worth handing to a thread.
+
+    Return a (generator, step) pair for each segment. The step is the (cost, function) that the generator yielded last.
+    """
     batch: list[tuple[Steps[None], Step]] = []
     cost_us = 0.0
     while cost_us <= INLINE_US_MAX and len(batch) < BATCH_SEGMENTS_MAX and (taken := plan.take_segment()) is not None:
@@ -499,7 +522,7 @@ def _call_all(calls: Sequence[Any]) -> list[Any]:
 
 
 def _call_waiting(waiting: deque[tuple[int, Callable[[], Any]]], outcomes: list[Any]) -> None:
-    """Make calls from a queue that other threads empty too, and store each outcome at its position."""
+    """Pop (index, function) pairs from a queue shared with other threads, and put each result in `outcomes[index]`."""
     while True:
         try:
             position, call = waiting.popleft()
@@ -525,7 +548,7 @@ def _join(results: list[Any]) -> list[Any] | CacheMissError:
 
 
 def _call_on_one_core(calls: Sequence[Any]) -> list[Any]:
-    """Make the calls on a background thread, where the kernels would otherwise use all cores."""
+    """Run `calls` in turn and return their results, with native code limited to one core instead of using all."""
     with threads_set(1):
         return _call_all(calls)
 

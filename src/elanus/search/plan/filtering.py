@@ -30,9 +30,9 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
     _free_bytes: int = CHUNK_BYTES
 
     def new_selection(self) -> Selection:
-        """Return the object that selects each segment's matching, visible rows.
+        """Return the object that finds each segment's visible rows that match this read's filter.
 
-        Call it once per read, because it counts a use of the filter, which decides whether results are cached.
+        Call it once per read. Each call counts as a use of the filter, and the results of repeated filters are cached.
         """
         filter_ = self.filter
         masking = self.masking

@@ -25,10 +25,10 @@ from elanus.search.sizing import HIT_BYTES, check_response_size, of_all_chunks
 
 
 class GroupedSources:
-    """The searchable rows of each segment (`sources`) in one grouped search, by the position of the segment.
+    """The rows that one group-by search may return, for each segment.
 
-    If the search is restricted to given groups (`Grouping.among`), `sources` have only the rows of those groups, and
-    `unmasked` has all rows that pass the filter, without that restriction.
+    `sources` maps a segment's position in the search to its rows that pass the filter. A search may ask for certain
+    groups only. `sources` then has just the rows of those groups, and `unmasked` has the rows of all groups.
     """
 
     def __init__(self) -> None:
@@ -36,9 +36,9 @@ class GroupedSources:
         self.unmasked: dict[int, Source] = {}
 
     def collect(self, searcher: SourceSearcher, held: HeldCandidates, read: ShardRead) -> Steps[Hits]:
-        """Return the hits of the best groups.
+        """Finish a group-by search, and return the hits of each query's best groups.
 
-        `held` has the candidates of every segment's initial search, or is empty if those searches were postponed.
+        `held` has the candidates already fetched from each segment. If it is empty, the segments are searched now.
         """
         sources = [self.sources[position] for position in sorted(self.sources)]
         units = [

@@ -14,10 +14,10 @@ from elanus.search.plan.sources import SourceSearcher
 
 
 class HeldCandidates(msgspec.Struct):
-    """The candidates that a search has found so far, by the position of their segment.
+    """The candidate hits that a search has found so far, keyed by their segment's position in the search.
 
-    `exact` has the candidates with exact scores, and `estimates` has those that need rescoring. The caller keeps the
-    total number of candidates in `count`.
+    `exact` has the candidates with exact scores. `estimates` has those whose scores come from quantized vectors, and
+    must still be recomputed. `count` is the total number of candidates, which the caller keeps up to date.
     """
 
     exact: dict[int, Candidates] = {}

@@ -80,7 +80,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     _sorted: list[_SortedRows] = []
     _held_count: int = 0
     _is_in_order: bool = True
-    """Whether every segment's collected rows are already in the query's order, without a repeated key."""
+    """Whether the rows collected from each segment are already sorted as the query asks, and repeat no primary key."""
     _firsts: Sequence[Any] = ()
     """For each segment, a value of the first sort key that none of its rows precedes; None if unknown."""
     _cutoff: Any = None
@@ -302,9 +302,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     def _choose_first(
         self, parts: list[_SortedRows], locations: Rows, located: LocatedRows, field_ids: Sequence[int]
     ) -> _SortedRows:
-        """Return the first `_depth` rows in the query's order, among the sorted `parts` and the unsorted `locations`.
+        """Sort the rows that a query has collected, and return as many of the first ones as it needs (`self._depth`).
 
-        Without ORDER BY, only each key's newest row is kept. Runs on any thread.
+        `parts` are rows that were sorted earlier. `locations` are new rows, whose sort fields `field_ids` are read
+        through `located`. Without ORDER BY, only the newest row of each primary key is kept. Runs on any thread.
         """
         is_whole = not parts and not 0 <= self._depth < located.count
         collected = _SortedRows(
@@ -324,9 +325,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return collected.take(first if self._depth < 0 else first[: self._depth])
 
     def _take_sort_keys(self, located: LocatedRows, field_ids: Sequence[int]) -> dict[int, Column]:
-        """Return the sort keys of rows that will all be in the result.
+        """Read the fields to sort by (`field_ids`), for rows that are all certain to be in the query's result.
 
-        A CacheMissError names their output fields too, which saves a second round trip to the object store.
+        If data is not cached, the CacheMissError also names the rows' output fields. One round trip to the object store
+        then fetches both.
         """
         try:
             return located.take(field_ids)
@@ -336,7 +338,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         return located.take(field_ids)
 
     def _find_newest(self, locations: Rows, ranks: Rows) -> Rows:
-        """Return the index of each key's newest row, in key order. Only repeated keys need timestamps."""
+        """Return the index in `locations` of the newest row of each primary key, in key order.
+
+        `ranks` has an integer for each row that sorts like its key. Timestamps are read only if some key repeats.
+        """
         order = ranks.argsort(kind="stable")
         ranks = ranks[order]
         if not len((ranks[1:] == ranks[:-1]).nonzero()[0]):

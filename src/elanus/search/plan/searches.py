@@ -71,7 +71,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     params: dict[str, Any] = {}
     checks_plans: bool = False
     shape: Any = None
-    """The cache key of a segment's scorer: the search's metric and parameters as a string."""
+    """The search's metric and parameters as a string. Segments cache their prepared search state under this key."""
     are_vectors_on_disk: bool = False
     _selection: Selection = _UNSET
     _searcher: SourceSearcher = _UNSET
@@ -195,9 +195,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def _hold_for_groups(
         self, source: Source, mask: RowMask | None, grouping: Grouping, budget: LoopBudget
     ) -> Steps[None]:
-        """Register a segment of a grouped search, and search it for its first candidates.
+        """Add a segment's rows to a group-by search, and fetch the first candidates from them.
 
-        The search is postponed if the candidates of all queries could be too many to hold at once.
+        The fetch is postponed if the candidates of all queries could be too many to hold in memory at once.
         """
         searcher = self._searcher
         groups = self._groups
@@ -234,9 +234,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     # --- hits of one segment ----------------------------------------------------------------------------------------
     def _search_alone(self, source: Source, hit_count: int) -> Steps[Hits]:
-        """Return one segment's own top k hits, regardless of other segments. Queries are searched a chunk at a time.
+        """Return the top k hits within one segment, searching a few queries at a time.
 
-        `hit_count` is the most hits of all queries. Raises RequestError if the hits exceed the response size limit.
+        `hit_count` is an upper bound on the hits of all queries together. Raises RequestError if the hits exceed the
+        response size limit.
         """
         queries = self.vector.queries
         field_bytes = sum(map(self.readers[source.position].value_bytes, self.read.output_field_ids))
@@ -269,7 +270,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         return hits
 
     def _rank(self, reader: SegmentReader, hits: Hits) -> Hits:
-        """Apply the boosts and the segment chain. Runs on any thread."""
+        """Rerank one segment's hits by the search's score boosts and per-segment rerank steps. Runs on any thread."""
         vector = self.vector
         larger_is_better = self._searcher.request.metric.larger_is_better
         if vector.boosting is not None:
@@ -313,9 +314,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         self.parts[0] = replace(hits, read_timestamp=timestamp, searched_row_count=self._searched_row_count)
 
     def _has_final_candidates(self) -> bool:
-        """Return whether the candidates are already the hits.
+        """Return whether the rows found so far are the search's final hits, so that no merge is needed.
 
-        They are if all come from one segment, which has no repeated keys and needs no deeper search.
+        They are if all come from one segment that repeats no primary key and cannot hold further hits.
         """
         exact = self._held.exact
         if len(exact) != 1 or self.parts or self._held.estimates:
@@ -324,7 +325,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         return candidates.frontier is None and not self.readers[position].may_repeat_keys
 
     def _collect(self) -> Steps[Hits]:
-        """Remove the candidates that segments have left so far, and return the top k hits among them."""
+        """Merge the candidates that the segments have found so far into the top k hits, and stop holding them."""
         candidates = yield from self._held.take(self._searcher)
         return (yield from collect_top_k(self._searcher, candidates, self._searcher.request))
 
@@ -368,7 +369,7 @@ def _describe(scorer: SegmentScorer | None) -> tuple[object, ...]:
 
 
 def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
-    """Merge the hits of several segments and apply the node-level function chain."""
+    """Merge the hits of a node's segments, and apply the reranking steps that run once per node, if there are any."""
     before = replace(vector, node_chain=None)
     hits = parts[0] if len(parts) == 1 else merge_searched(parts, before)
     if vector.node_chain is None:
@@ -378,7 +379,7 @@ def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
 
 
 def without_hits(readers: Sequence[SegmentReader], query_count: int, field_ids: Sequence[int], timestamp: int) -> Hits:
-    """Return an empty result read at `timestamp`."""
+    """Return a search result with no hits, and with an empty column for each of `field_ids`."""
     hits = empty_hits(query_count, readers[0].key_column.slice(0, 0).values if readers else None)
     fields = {field_id: readers[0].column(field_id).slice(0, 0) for field_id in field_ids} if readers else {}
     return replace(hits, fields=fields, read_timestamp=timestamp)

@@ -31,15 +31,15 @@ from elanus.search.profiling import note_vector_search
 from elanus.segment.reader import SegmentReader
 
 TRIMMED_SIZE_MIN: Final = 256
-"""The fewest result slots (queries times k) from which trimming a range search's padding saves more than it costs."""
+"""The least size (queries times k) of a range search's result at which cutting off its empty slots saves time."""
 _NO_BUDGET: Final = LoopBudget(-1.0)
 
 
 class SourceSearcher(msgspec.Struct, kw_only=True):
-    """Runs the vector searches of one read, each on a `Source`: the rows of one segment that pass the filter.
+    """Runs the per-segment vector searches of one request. A `Source` is one segment's rows that pass the filter.
 
-    `vector` is the read's vector query, and `request` is the same query in the form that indexes take. One search may
-    be split among `threads` threads; `count_idle_threads` returns how many of them are free.
+    `vector` and `request` describe the same search, the latter in the form that indexes take. The search of one segment
+    may be split among `threads` threads. `count_idle_threads()` returns how many of them are free.
     """
 
     readers: Sequence[SegmentReader]
@@ -69,9 +69,10 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     def find_candidates(
         self, source: Source, request: VectorSearch, budget: LoopBudget = _NO_BUDGET
     ) -> Steps[Candidates]:
-        """Return the source's `request.k` nearest rows as candidates, with exact scores.
+        """Search one segment's rows (`source`), and return the `request.k` nearest with exact scores.
 
-        In a grouped search they include a bound on the scores of unseen rows (the frontier), unless no row is left.
+        In a group-by search, the result also has a score that no remaining row beats (`frontier`), unless no row
+        remains.
         """
         nearest = yield from self.score(source, request, budget)
         needed_count = 0 if self.vector.grouping is None else source.passing

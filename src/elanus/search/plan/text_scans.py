@@ -21,7 +21,10 @@ It is high enough to keep the work off the thread that is reserved for short wor
 expression; a substring search takes a tenth as long.
 """
 STEPS_MAX: Final = 64
-"""The most row ranges into which a scan is split. Each range rebuilds the masks of the filter's indexed predicates."""
+"""The most row ranges into which a filter's long scan of strings is split.
+
+Each range adds work, because the predicates that use an index are evaluated again for it.
+"""
 
 
 def count_scan_steps(uncached: UncachedMask, filter_: Filter, cost_us: float) -> int:
@@ -46,7 +49,10 @@ def _list_predicates(tree: Tree) -> list[Tree]:
 
 
 def _fills_a_cache(leaf: Tree) -> bool:
-    """Return whether evaluating the predicate on a whole segment caches parsed data, which row ranges would not."""
+    """Return whether the predicate caches parsed data (JSON, text or geometry) if it is evaluated on a whole segment.
+
+    Evaluating it on ranges of rows would not fill that cache.
+    """
     return isinstance(leaf, MatchText | Spatial) or any(operand.kind is OperandKind.JSON for operand in operands(leaf))
 
 

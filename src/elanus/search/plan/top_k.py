@@ -22,9 +22,10 @@ GROWTH: Final = 4
 
 
 def collect_top_k(searcher: SourceSearcher, candidates: list[Candidates], request: VectorSearch) -> Steps[Hits]:
-    """Return each query's top `request.k` hits, with row locations in place of fields.
+    """Merge the segments' `candidates` into each query's top `request.k` hits.
 
-    Segments that may hold further hits are searched again, and the new results replace theirs in the list `candidates`.
+    A segment that may hold further hits is searched again, and its item in `candidates` is replaced. The hits have no
+    field values yet, only the segment and row number of each.
     """
     readers = searcher.readers
     queries = request.queries

@@ -45,7 +45,7 @@ def boost_scores(
 
 
 def _fractions(boost: Boost, reader: SegmentReader, rows: Rows) -> npt.NDArray[np.float64]:
-    """Return each row's pseudo-random factor in [0, 1), or 1 if the boost has no seed."""
+    """Return a pseudo-random number in [0, 1) for each row, to boost its score by; all 1 if `boost` has no seed."""
     if boost.random_seed is None:
         return np.ones(len(rows))
     values = rows

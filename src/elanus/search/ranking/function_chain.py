@@ -19,9 +19,10 @@ Numbers = npt.NDArray[np.float64]
 
 
 class ChainRun:
-    """The state of hits as they pass through a function chain. The hits must include the fields that the chain names.
+    """Holds a search's hits while a list of reranking steps (a function chain) is applied to them.
 
-    Pass `turned` if the scores are distances: the chain then sees them negated, so that larger is better.
+    The hits must include the fields that the steps read. Pass `turned` if the scores are distances: the steps then see
+    them negated, so that larger is better.
     """
 
     def __init__(self, hits: Hits, chain: Chain, *, turned: bool = False) -> None:
@@ -30,7 +31,7 @@ class ChainRun:
         self._made = {SCORE: Column(-hits.scores if turned else hits.scores)}
 
     def apply(self, step: Map | Sort | Limit) -> None:
-        """Apply one step that does not call a model."""
+        """Apply one reranking step to the hits: compute a column, sort them, or limit their number."""
         match step:
             case Map(output, expression):
                 self.write(output, self._compute(expression))
@@ -46,7 +47,7 @@ class ChainRun:
                 self._keep(np.flatnonzero((positions >= offset) & (positions < offset + limit)))
 
     def column(self, name: str) -> Column:
-        """Return a computed column, the key or a field by name."""
+        """Return the hits' values of `name`: a column computed by a reranking step, the primary key, or a field."""
         if name in self._made:
             return self._made[name]
         if name == KEY:
@@ -54,7 +55,7 @@ class ChainRun:
         return read_numbers(self._hits.fields[self._chain.field_ids[name]], self._chain.paths.get(name, ()))
 
     def write(self, name: str, column: Column) -> None:
-        """Store a computed column, with one value per hit."""
+        """Store a column with one value per hit under `name`, so that later reranking steps can read it."""
         self._made[name] = column
 
     @property
@@ -122,7 +123,10 @@ def _combine(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Numbers
 
 
 def apply_chain(hits: Hits, chain: Chain, *, turned: bool = False) -> Hits:
-    """Run a chain that calls no model, and return the resulting hits."""
+    """Apply a list of reranking steps (`chain`) to the hits, and return the result. No step may call an ML model.
+
+    Pass `turned` if the scores are distances, which the steps then see negated.
+    """
     run = ChainRun(hits, chain, turned=turned)
     for step in chain.steps:
         run.apply(step)

@@ -110,7 +110,7 @@ class _ScoreAccumulator:
         self._counts = np.zeros(count, np.int64)
 
     def add(self, slots: Rows, contributions: Scores) -> None:
-        """Add one search's contributions. `slots` must be distinct."""
+        """Add one search's scores: `contributions[i]` goes to the row numbered `slots[i]`. No row may occur twice."""
         self._sums[slots] += contributions
         self._best[slots] = np.maximum(self._best[slots], contributions)
         self._counts[slots] += 1
@@ -128,9 +128,10 @@ class _ScoreAccumulator:
 
 
 class _Rows(NamedTuple):
-    """The distinct rows of a hybrid search, as parallel arrays. `codes` are their group numbers.
+    """The distinct rows that a hybrid search has found, as parallel arrays.
 
-    Rows sort by `costs` (lower is better), then by `tie_costs`, and then by `ranks`.
+    `codes` are their group-by group numbers. Rows are ordered by `costs`, which are scores signed so that lower is
+    better. `tie_costs` and then `ranks` break ties.
     """
 
     queries: Rows
@@ -141,7 +142,10 @@ class _Rows(NamedTuple):
 
 
 def _in_groups(selected: Rows, rows: _Rows, order: GroupOrder) -> Rows:
-    """Return at most `order.size` rows per group, in group order. `selected` must be sorted by (query, cost, key)."""
+    """Arrange the rows of a hybrid search group by group, best group first, with at most `order.size` rows in each.
+
+    `selected` are indexes into `rows`, sorted by query, then best first, then by primary key. Return the kept indexes.
+    """
     members, position = grouped_rows(selected, rows.queries, rows.codes, len(selected), order.size)
     starts = np.flatnonzero(position == 0)
     sizes = np.diff(np.r_[starts, len(members)])

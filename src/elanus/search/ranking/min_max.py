@@ -22,7 +22,10 @@ from elanus.search.merging.reduce import queries_of
 
 
 def scale_min_max(parts: Sequence[Hits], metrics: Sequence[Metric], limits: Sequence[int]) -> list[Hits]:
-    """Return the searches' hits with scaled scores. `limits` has each search's limit, or 0 if it is not known."""
+    """Rescale the scores of each search in a hybrid search to [0, 1], so that each query's best hit has 1.
+
+    `parts` has the hits of each search. `limits` has the number of hits that each asked for, or 0 if it is not known.
+    """
     depths = [_count_results(part) for part in parts]
     deepest = np.max(depths, axis=0)
     return [

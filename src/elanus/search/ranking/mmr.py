@@ -62,7 +62,10 @@ def _scale_to_unit_range(scores: Scores, pool_size: int) -> Scores:
 
 
 def _pick(relevance: Scores, vectors: Floats32, ranker: MmrRanker, pool_size: int) -> tuple[Rows, Scores]:
-    """Return the positions and scores of the picks. `vectors` have unit length. Ties go to the earlier candidate."""
+    """Select hits one at a time by maximal marginal relevance, and return their indexes and new scores.
+
+    `vectors` must have unit length. Ties go to the earlier candidate.
+    """
     count = min(ranker.count, len(relevance))
     picks = np.empty(count, np.int64)
     margins = np.empty(count, np.float32)

@@ -25,9 +25,10 @@ def list_run_starts(limit: int, offset: int) -> range:
 
 
 def cut_hits(hits: Hits, start: int, stop: int, *, by_best_element: bool = False) -> Hits:
-    """Return each query's hits at the positions from `start` to below `stop`. A grouped search counts groups.
+    """Return the slice `[start:stop]` of each query's hits. In a group-by search, the positions count groups.
 
-    With `by_best_element`, a hit of a struct element is kept only if it is the best element of its row.
+    In a search of struct arrays, several elements of one row may be hits. `by_best_element` keeps only the best of
+    them.
     """
     queries = queries_of([hits], len(hits.counts))
     positions = position_in_run(queries) if hits.groups is None else group_positions(hits)

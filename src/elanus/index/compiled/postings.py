@@ -89,8 +89,9 @@ class PostingLists(NamedTuple):
 
     - `rows`, `weights`: all posting lists, concatenated.
     - `block_maxima`: the largest weight in each block of `BLOCK` postings.
-    - `codes` (frequent terms, row_count): for each term that occurs in many rows, a one-byte weight for every row.
-    - `splits` (frequent terms, ranges + 1): where each range of `WINDOW` rows starts in such a term's posting list.
+    - `codes`: a matrix with a line for each frequent term, which has a one-byte weight for every row.
+    - `splits`: a matrix with a line for each frequent term, which has the position in its posting list of every
+      `WINDOW`-th row, and then the list's end.
     - `counts`, `lengths`: for BM25, each posting's term frequency and each row's token count; otherwise empty.
     """
 

@@ -339,9 +339,9 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return Slack(effort * slack.value, math.ceil(effort * slack.typical_ef))
 
     def _walk_effort(self, params: SearchParams) -> float:
-        """Return how thorough a graph search should be, relative to the default of 1, or 0 if its `ef` is fixed.
+        """Return a factor that makes a graph search more or less thorough. Return 0 if the search has a fixed `ef`.
 
-        This factor multiplies the initial `ef`, and how far beyond the k-th best distance the search looks.
+        The default is 1. With 2, the search starts with twice the `ef`, and looks twice as far beyond its k-th hit.
         """
         if self.kernel_graph is None:
             return 0.0

@@ -138,9 +138,9 @@ SCORED_ROW_NS: Final = 40.0
 UNIT_ROUNDOFF: Final = 2.0**-24
 """The largest relative rounding error of one float32 operation."""
 TIED_FACTOR: Final = 4
-"""The threshold, as a multiple of k, at which one thread of a parallel scan has too many candidates per query.
+"""The most candidates per query that a parallel scan accepts from one block of rows, as a multiple of k.
 
-If one block of rows yields more, the thread computes a stricter score cutoff from a sample of all threads' rows.
+Many tied scores can exceed this limit. The thread then computes a stricter score cutoff from a sample of all rows.
 """
 WORST: Final = np.float32(-np.inf)
 """The ranking value of a row that must not be a hit. Scans rank rows by values in which larger is better."""

@@ -64,9 +64,10 @@ class _SortedRows(msgspec.Struct, frozen=True):
 
 
 class SegmentQueryPlan(FilteredPlan[QueryResult]):
-    """Finds at most `read.limit` matching rows in key order or in `read.order`, or their count or aggregates.
+    """Runs a query (not a vector search) over segments: it returns the matching rows, or counts or aggregates them.
 
-    Of the matching rows that share a key, only the newest is a row of the result.
+    It returns at most `read.limit` rows, sorted by `read.order` if that is set and otherwise by primary key. Of the
+    matching rows that share a primary key, only the newest is a row of the result.
     """
 
     _selection: Selection = _UNSET

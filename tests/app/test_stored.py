@@ -213,10 +213,31 @@ def fill_version_7(client: MilvusClient) -> None:
     client.flush("graph")
 
 
+def wine_row(key: int) -> dict[str, Any]:
+    return {"id": key, "title": f"estate{key}", "tags": [f"grape{key}"], "review": "dry and light"}
+
+
+def fill_version_8(client: MilvusClient) -> None:
+    """Add a BM25 function with extra input fields, with flushed rows and one that is only in the WAL."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("title", DataType.VARCHAR, max_length=20)
+    schema.add_field("tags", DataType.ARRAY, element_type=DataType.VARCHAR, max_capacity=1, max_length=20)
+    schema.add_field("review", DataType.VARCHAR, max_length=20, enable_analyzer=True)
+    schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+    params = {"extra_input_fields": "title,tags"}
+    schema.add_function(Function("bm25", FunctionType.BM25, ["review"], ["terms"], params=params))
+    index = client.prepare_index_params("terms", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
+    client.create_collection("wines", schema=schema, index_params=index, consistency_level="Strong")
+    client.insert("wines", list(map(wine_row, range(10))))
+    client.flush("wines")
+    client.insert("wines", [wine_row(10)])
+
+
 def list_cases(*names: str) -> list[object]:
     """Return the test cases of these examples: each store, and in the extended tier its backup and any bucket."""
     others = [f"backup-{name}" for name in names]
-    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7")]
+    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7", "8")]
     return [*names, *(pytest.param(name, marks=pytest.mark.extended) for name in others)]
 
 
@@ -369,7 +390,20 @@ def test_graphs_of_version_7_open(start: Start, example: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6", "7"), "new"])
+@pytest.mark.parametrize("example", list_cases("8"))
+def test_extra_input_fields_of_version_8_open(start: Start, example: str) -> None:
+    server = start(example)
+    try:
+        client = MilvusClient(server.uri)
+        client.insert("wines", [wine_row(11)])
+        results = client.search("wines", ["estate3", "grape10", "estate11"], anns_field="terms")
+        assert [[hit["id"] for hit in hits] for hits in results] == [[3], [10], [11]]
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6", "7", "8"), "new"])
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, start: Start, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
     server = start_on_a_new_store(tmp_path) if example == "new" else start(example)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 import zlib
+from contextlib import closing
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -12,6 +16,7 @@ from hypothesis import strategies as st
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.thread_pools import DISK_THREADS, PoolCompute
 from elanus.model.channel import Position
 from elanus.model.segment import FileRef
 from elanus.objects import checksums, paths
@@ -124,9 +129,9 @@ def test_a_local_file_is_verified_and_copied_in_few_calls_of_a_thread(
         store = await open_posix(runtime, "/objects", lambda error: None)
         ref = await write_file(runtime, store, "file", data)
         for read in (verify_file, map_verified, read_private_copy, is_intact):
-            with mock.patch.object(runtime.compute, "run_io", wraps=runtime.compute.run_io) as run_io:
-                await read(runtime, store, ref)
-            assert run_io.call_count <= 2 + size_kib // 256
+            compute = mock.Mock(wraps=runtime.compute)
+            await read(replace(runtime, compute=compute), store, ref)
+            assert 0 < len(compute.method_calls) <= 2 + size_kib // 256
         assert (await read_private_copy(runtime, store, ref)).tobytes() == data
         assert await is_intact(runtime, store, ref)
         for wrong in (FileRef("file", len(data), ref.checksum ^ 1), FileRef("file", len(data) - 1, ref.checksum)):
@@ -138,3 +143,31 @@ def test_a_local_file_is_verified_and_copied_in_few_calls_of_a_thread(
             await verify_file(runtime, store, FileRef("absent", 1, 0))
 
     virtual_time.run(main)
+
+
+def test_verifications_on_a_slow_disk_leave_the_threads_of_the_wal_free(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(checksums, "LOCAL_READ_BYTES", 4 * KIB)
+    disk_answers = threading.Event()
+
+    async def main(runtime: Runtime) -> None:
+        store = await open_posix(runtime, "/objects", lambda error: None)
+        ref = await write_file(runtime, store, "file", bytes(8 * KIB))
+        read = runtime.files.read
+
+        def read_slowly(path: str, offset: int, length: int) -> bytes:
+            disk_answers.wait()
+            return read(path, offset, length)
+
+        monkeypatch.setattr(runtime.files, "read", read_slowly)
+        with closing(PoolCompute(1)) as compute:
+            threaded = replace(runtime, compute=compute)
+            verifications = [asyncio.create_task(verify_file(threaded, store, ref)) for _ in range(2 * DISK_THREADS)]
+            await asyncio.sleep(0)
+            try:
+                assert await asyncio.wait_for(compute.run_io(str, "synced"), 30) == "synced"
+                assert not any(verification.done() for verification in verifications)
+            finally:
+                disk_answers.set()
+                await asyncio.gather(*verifications)
+
+    asyncio.run(main(virtual_time.virtual_runtime()))

@@ -194,11 +194,12 @@ class _ChunkReader:
 
     async def read_next(self, local_bytes: int = LOCAL_CALL_BYTES) -> bool:
         """Read on in one call of a thread, `local_bytes` of a local file. Return whether the object may have more."""
-        run_io = self._runtime.compute.run_io
+        compute = self._runtime.compute
         if self._path is not None:
-            return await run_io(self._read_local, self._path, self.size_bytes + local_bytes)
+            run = compute.run_long_io if self._ref.size_bytes > LOCAL_READ_BYTES else compute.run_io
+            return await run(self._read_local, self._path, self.size_bytes + local_bytes)
         chunk = await self._store.get_range(self._ref.key, self.size_bytes, READ_BYTES)
-        await run_io(self._add, chunk)
+        await compute.run_io(self._add, chunk)
         return len(chunk) == READ_BYTES
 
     def _read_local(self, path: str, stop: int) -> bool:

@@ -119,6 +119,10 @@ class Compute(Protocol):
         """Run a blocking disk call on an I/O thread."""
         ...
 
+    async def run_long_io(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Run a disk call that may take seconds on one of a few other threads, so that the WAL never waits for it."""
+        ...
+
 
 class AppendFile(Protocol):
     """An append-only file. After any error the handle is unusable: every later call raises StorageError."""

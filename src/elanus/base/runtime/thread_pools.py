@@ -35,6 +35,8 @@ DISK_THREADS: Final = 6
 """Those beyond `DISK_THREADS_PER_TASK`, so that the WAL always finds one free."""
 DISK_THREADS_PER_TASK: Final = 2
 """An import may occupy two for seconds while it writes."""
+LONG_IO_THREADS: Final = 4
+"""The most large files that a process verifies or copies at once."""
 TASK_CORES_MAX: Final = 8
 """With more cores, a data node runs no more tasks at once; each may use more of them."""
 BACKGROUND_NICENESS: Final = 10
@@ -232,6 +234,7 @@ class PoolCompute:
         self._background = ThreadPool("background", BACKGROUND_THREADS + task_count, initialize_background)
         self._low_priority = ThreadPool("low priority", BACKGROUND_THREADS + task_count, initialize_low_priority)
         self._disk = ThreadPool("disk", DISK_THREADS + DISK_THREADS_PER_TASK * task_count)
+        self._long_io = ThreadPool("long I/O", LONG_IO_THREADS)
         self._aside = ThreadPool("aside", 1)
         # Bound once, because these are called for every batch.
         self.run = self._serving.run
@@ -239,6 +242,7 @@ class PoolCompute:
             self.run = ThreadQueue(calls.thread_lane, self._serving.run, at_once=2 * (cores + 1)).run
         self.run_low_priority = self._low_priority.run
         self.run_io = self._disk.run
+        self.run_long_io = self._long_io.run
         self.run_aside = self._aside.run
 
     async def run_background(self, function: Callable[..., T], *arguments: Any) -> T:
@@ -257,5 +261,5 @@ class PoolCompute:
 
     def close(self) -> None:
         """Close the pools. Idempotent."""
-        for pool in (self._serving, self._background, self._low_priority, self._disk, self._aside):
+        for pool in (self._serving, self._background, self._low_priority, self._disk, self._long_io, self._aside):
             pool.close()

@@ -106,6 +106,7 @@ class InlineCompute:
     run_low_priority = run
     run_aside = run
     run_io = run
+    run_long_io = run
 
     async def _give_way(self) -> None:
         for _ in range(self._generator.randint(1, _YIELDS_MAX)):

@@ -64,6 +64,8 @@ class SimCompute:
         await nap(self._rng.random() * _SYNC_S_MAX)
         return result
 
+    run_long_io = run_io
+
 
 class DiskFaults:
     """A host's disk hook, which fails calls with the current probabilities."""

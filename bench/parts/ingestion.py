@@ -205,7 +205,8 @@ def measure_elanus(source: Path, options: argparse.Namespace) -> Figures:
         @contextmanager
         def serve_copy() -> Iterator[MilvusServer]:
             shutil.rmtree(copy, ignore_errors=True)
-            with serve_elanus(source, shutil.copytree(filled, copy), layout) as server:
+            shutil.copytree(filled, copy, ignore=shutil.ignore_patterns("sockets"))
+            with serve_elanus(source, copy, layout) as server:
                 server.load()
                 yield server
 

@@ -19,6 +19,8 @@ from elanus.base.compat import AliasFinder, MemberAlias
 ALIASES = AliasFinder()
 LINES = (Path(__file__).parent / "released.txt").read_text(encoding="utf-8").splitlines()
 COMMANDS = [line.removeprefix("$ elanus ").split() for line in LINES if line.startswith("$")]
+ABBREVIATIONS = {"--i", "--in", "--sh"}
+"""Options of `elanus import` that its help leaves out."""
 SETTINGS = [line for line in LINES if " = " in line]
 ROUTES = [line for line in LINES if line.startswith("/")]
 MODULES = [line.split() for line in (Path(__file__).parent / "released_names.txt").read_text("utf-8").splitlines()]
@@ -28,7 +30,12 @@ MODULES = [line.split() for line in (Path(__file__).parent / "released_names.txt
 def test_commands_keep_their_options(words, capsys):
     with pytest.raises(SystemExit):
         cli.main([words[0], "--help"] if words[1:] else ["--help"])
-    assert set(words) <= set(re.findall(r"[\w-]+", capsys.readouterr().out))
+    assert set(words) - ABBREVIATIONS <= set(re.findall(r"[\w-]+", capsys.readouterr().out))
+
+
+def test_import_keeps_its_abbreviations():
+    (line,) = (line for line in list_api.commands() if line.startswith("$ elanus import "))
+    assert set(line.split()) >= ABBREVIATIONS
 
 
 def test_settings_keep_their_defaults():

@@ -273,3 +273,12 @@ def test_a_directory_of_npy_files_holds_shards_or_columns(tmp_path: Path) -> Non
 )
 def test_the_analyzer_suits_the_text(text: str, analyzer: str) -> None:
     assert choose_analyzer([text]) == analyzer and analyzer in ANALYZERS
+
+
+@pytest.mark.parametrize(("column", "has_text"), [([1, 2], False), (["kite", "owl"], True)])
+def test_a_table_without_vectors_is_told_of_words_only_if_it_has_text(
+    tmp_path: Path, column: list[Any], has_text: bool
+) -> None:
+    notes = outcome_of(write(tmp_path, "csv", column, "value")).notes
+    assert "placeholder" in notes
+    assert ("--words" in notes) is has_text

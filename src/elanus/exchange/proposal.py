@@ -545,10 +545,10 @@ def notes_on(
         column = surveys.get(name)
         if column is None:
             if name.rstrip("_") == PLACEHOLDER:
-                notes.append(
-                    f"{name} is a placeholder of zeros, because a collection must have a vector field; "
-                    "--words or --embed makes a new collection searchable"
-                )
+                note = f"{name} is a placeholder of zeros, because a collection must have a vector field"
+                if any(other.data_type.is_string for other in proposal.fields.values()):
+                    note += "; --words or --embed makes a new collection searchable"
+                notes.append(note)
             elif not field.auto:
                 notes.append(f"there is no column {field.source or name}, so {name} is null")
             continue

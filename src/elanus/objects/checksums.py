@@ -30,6 +30,7 @@ T = TypeVar("T")
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing a checksum is cheaper than switching threads."""
 READ_BYTES: Final = 8 * MIB
+"""A chunk of a remote object, and the largest local file that is read on the threads that the WAL uses too."""
 LOCAL_READ_BYTES: Final = 3 * MIB
 """Below malloc's threshold for `mmap`, so that each chunk reuses the pages of the one before."""
 LOCAL_CALL_BYTES: Final = 64 * MIB
@@ -196,7 +197,7 @@ class _ChunkReader:
         """Read on in one call of a thread, `local_bytes` of a local file. Return whether the object may have more."""
         compute = self._runtime.compute
         if self._path is not None:
-            run = compute.run_long_io if self._ref.size_bytes > LOCAL_READ_BYTES else compute.run_io
+            run = compute.run_long_io if self._ref.size_bytes > READ_BYTES else compute.run_io
             return await run(self._read_local, self._path, self.size_bytes + local_bytes)
         chunk = await self._store.get_range(self._ref.key, self.size_bytes, READ_BYTES)
         await compute.run_io(self._add, chunk)
@@ -204,13 +205,14 @@ class _ChunkReader:
 
     def _read_local(self, path: str, stop: int) -> bool:
         while self.size_bytes < stop:
-            length = min(LOCAL_READ_BYTES, stop - self.size_bytes)
+            start = self.size_bytes
+            length = min(LOCAL_READ_BYTES, stop - start)
             try:
-                chunk = self._runtime.files.read(path, self.size_bytes, length)
+                # No variable holds the chunk, so it is freed before the next one is allocated.
+                self._add(self._runtime.files.read(path, start, length))
             except FileNotFoundError:
                 raise ObjectNotFoundError(f"object {self._ref.key} not found") from None
-            self._add(chunk)
-            if len(chunk) < length:
+            if self.size_bytes < start + length:
                 return False
         return True
 

@@ -5,6 +5,7 @@
 - Background: a few threads for builds, flushes and merges, which share the cores as `core_reservation` says.
 - Low priority: the same for work that no search waits for. A thread cannot raise its priority again without privileges.
 - Disk: a few threads that mostly block.
+- Long I/O: the same for reads of whole large files, which would keep the WAL waiting.
 - Aside: one thread, so that a flood of short jobs delays only itself.
 
 These are custom pools because a hop through concurrent.futures costs twice as much (two futures, two locks and a chain
@@ -35,8 +36,8 @@ DISK_THREADS: Final = 6
 """Those beyond `DISK_THREADS_PER_TASK`, so that the WAL always finds one free."""
 DISK_THREADS_PER_TASK: Final = 2
 """An import may occupy two for seconds while it writes."""
-LONG_IO_THREADS: Final = 4
-"""The most large files that a process verifies or copies at once."""
+LONG_IO_THREADS: Final = 6
+"""A query node's background verifications take up to four, which leaves two for files that a caller waits for."""
 TASK_CORES_MAX: Final = 8
 """With more cores, a data node runs no more tasks at once; each may use more of them."""
 BACKGROUND_NICENESS: Final = 10

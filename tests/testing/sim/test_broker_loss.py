@@ -268,6 +268,24 @@ def test_a_topic_of_an_earlier_release_opens_without_its_newest_flushed_records(
     simulate_unchecked(scenario)
 
 
+def test_a_topic_of_an_earlier_release_opens_without_the_record_at_which_its_replay_starts() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        await cluster.stop()
+        lose_flushed_end(store.topic)
+        cluster.shape.log_history = LogHistory()
+        assert "where its replay starts" in await store.open_fault()
+        await cluster.operate(forget_truncations)
+        for _ in range(2):  # The second start finds a truncation record.
+            await cluster.start()
+            await cluster.sleep(1)
+            assert await store.keys() == [*FLUSHED]
+            await cluster.stop()
+
+    simulate_unchecked(scenario)
+
+
 def test_without_a_truncation_record_a_rebuild_says_what_it_cannot_know() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         await start_on_broker(cluster)

@@ -174,15 +174,17 @@ class WalLossGuard:
         return writer, record
 
     async def _open_whole(self, channel: Channel, record: ChannelRecords, confirm: Confirm) -> LogWriter:
-        """Open the WAL, and check that it ends no earlier than what this node applied or any owner flushed."""
+        """Open the WAL, and check that it has its start of replay, and all that this node applied or owners flushed."""
         pchannel, start = channel.pchannel, record.replay_from.record.position
         items = await self._storage.meta.range(SHARDS)
         pointers = [stored(ShardPointer, item).record for item in items if pchannel in item.key]
         flushed = [pointer.flushed_through for pointer in pointers if pchannel_of(pointer.vchannel) == pchannel]
-        known_end = max([channel.applied, *flushed])
+        known_end = max([start, channel.applied, *flushed])
         writer = await self._log.open(pchannel, record.owner.record.term, start, confirm)
-        end = max(writer.end, start)
-        if channel.applied <= end < known_end and await read_truncation(self._storage.objects, pchannel) is None:
+        # A replay starts at a record, or at the beginning of a term, which may have none.
+        end = writer.end if start.sequence else max(writer.end, start)
+        lacks_only_flushed = end < known_end and channel.applied <= max(end, start)
+        if lacks_only_flushed and await read_truncation(self._storage.objects, pchannel) is None:
             self._events.warning("wal.ends_before_flush", pchannel=pchannel)
             self._short_topics.add(pchannel)
         elif known_end > end:

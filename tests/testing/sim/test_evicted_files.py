@@ -28,8 +28,8 @@ from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.testing.fakes.small_cache import CachingRoles, OverwritingCache
 from elanus.testing.sim import scenario
 from elanus.testing.sim.hosts import SimCompute
-from elanus.testing.sim.plan import Plan
-from elanus.testing.sim.run import make_cluster, play
+from elanus.testing.sim.plan import LINK_BYTES_PER_S, Plan
+from elanus.testing.sim.run import LASTS_S_MAX, make_cluster, play
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 from tests.nodes.node_calls import ID, Client
 from tests.support.small_blocks import by_block, shrink_blocks
@@ -58,7 +58,11 @@ def test_nothing_is_lost_while_files_are_cached_by_block(seed: int, monkeypatch:
     shrink_blocks(monkeypatch, 64)
     cluster = many(CachingRoles, with_indexes("flush"))
     plan = msgspec.structs.replace(cluster.plan(seed), thresholds=by_block(64))
-    assert play(plan, cluster.make).failure == ""
+    failure = play(plan, cluster.make).failure
+    if failure and plan.link_bytes_per_s in LINK_BYTES_PER_S:
+        assert play(plan, cluster.make, 20 * LASTS_S_MAX).failure == ""
+        pytest.xfail("every read fetches segments through a slow link, so the clients exceed the time limit of a run")
+    assert failure == ""
 
 
 VECTORS = np.random.default_rng(1).random((600, 32), np.float32)

@@ -195,3 +195,17 @@ def test_ddl_completes_when_caller_cancels(change: Callable[[Client], Awaitable[
             await check_after(world, client)
 
         run(scenario, seed=steps)
+
+
+def test_a_query_node_may_leave_while_a_coordinator_takes_over() -> None:
+    async def scenario(world: World) -> None:
+        leader = world.process.leader
+        (node_id,) = leader.peers.query
+        node = leader.peers.query[node_id]
+        leader.placement.held.clear()
+        asyncio.get_running_loop().call_soon(leader.peers.query.pop, node_id)
+        await leader.placement.start()
+        assert not leader.placement.held
+        leader.peers.query[node_id] = node
+
+    run(scenario)

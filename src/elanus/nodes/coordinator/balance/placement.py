@@ -253,8 +253,11 @@ class Placement:
         await asyncio.gather(*(self._fetch_loaded_segments(node_id) for node_id in list(self._peers.query)))
 
     async def _fetch_loaded_segments(self, node_id: int) -> None:
+        node = self._peers.query.get(node_id)
+        if node is None:
+            return  # It left before this task began.
         try:
-            status = await self._peers.call_while_member(self._tasks, node_id, self._peers.query[node_id].status())
+            status = await self._peers.call_while_member(self._tasks, node_id, node.status())
         except ElanusError as error:
             self._events.info("placement.node_silent", node=node_id, error=error.message)
             return

@@ -28,12 +28,13 @@ from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.testing.fakes.small_cache import CachingRoles, OverwritingCache
 from elanus.testing.sim import scenario
 from elanus.testing.sim.hosts import SimCompute
-from elanus.testing.sim.plan import LINK_BYTES_PER_S, Plan
-from elanus.testing.sim.run import LASTS_S_MAX, make_cluster, play
+from elanus.testing.sim.plan import Plan
+from elanus.testing.sim.run import make_cluster, play
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 from tests.nodes.node_calls import ID, Client
 from tests.support.small_blocks import by_block, shrink_blocks
 from tests.testing.sim.mutants import many, with_indexes
+from tests.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 
 
 @pytest.mark.extended
@@ -59,9 +60,8 @@ def test_nothing_is_lost_while_files_are_cached_by_block(seed: int, monkeypatch:
     cluster = many(CachingRoles, with_indexes("flush"))
     plan = msgspec.structs.replace(cluster.plan(seed), thresholds=by_block(64))
     failure = play(plan, cluster.make).failure
-    if failure and plan.link_bytes_per_s in LINK_BYTES_PER_S:
-        assert play(plan, cluster.make, 20 * LASTS_S_MAX).failure == ""
-        pytest.xfail("every read fetches segments through a slow link, so the clients exceed the time limit of a run")
+    if failure and needs_only_more_time(plan, cluster.make):
+        pytest.xfail(TOO_SLOW)
     assert failure == ""
 
 

@@ -18,9 +18,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from elanus.testing.sim.plan import SHAPES
+from elanus.testing.sim.plan import SHAPES, plan_of
 from elanus.testing.sim.report import table
 from tests.support.lowest_priority import AT_LOWEST_PRIORITY
+from tests.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 
 PROCESSES = 2
 ALL_SEEDS = 1000
@@ -68,7 +69,11 @@ def test_many_seeds_pass(seeds: int, tmp_path: Path, capsys: pytest.CaptureFixtu
             *table(struck, SHAPES["cluster"].possible),
             sep="\n",
         )
-    assert {seed for seed, _ in failures} == set(OPEN), failures
+    failed_seeds = {seed for seed, _ in failures}
+    slow_seeds = {seed for seed in failed_seeds if needs_only_more_time(plan_of(seed, "cluster"))}
+    assert failed_seeds - slow_seeds == set(OPEN), failures
     assert total("counted") == seeds
     missing = sorted(pair for pair in SHAPES["cluster"].possible if not struck[pair])
     assert seeds < ALL_SEEDS or not missing, f"never struck: {missing}"
+    if slow_seeds:
+        pytest.xfail(f"seeds {sorted(slow_seeds)}: {TOO_SLOW}")

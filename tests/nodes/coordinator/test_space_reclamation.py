@@ -1,6 +1,7 @@
 """Disk space comes back without `compact()`, within the retention period plus the collector's delay."""
 
 from collections.abc import Awaitable, Callable
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -9,6 +10,7 @@ from elanus.legacy.delete_files import MERGED_FILES_MIN, merge_delete_files, pla
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
+from elanus.model.snapshots import CreateSnapshotRequest
 from elanus.model.types import DataType
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs import garbage_collector
@@ -172,3 +174,24 @@ def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files(protocol_
         assert await client.ids() == list(range(delete_count, 203))
 
     play(scenario, Options(retention_ms=0), check=check_all)
+
+
+def test_the_collector_commits_no_manifest_of_a_dropped_collection_that_a_snapshot_keeps() -> None:
+    async def scenario(world: World) -> None:
+        client, collector = Client(world), world.process.leader.collector
+        await client.create()
+        await client.insert(rows(range(10)))
+        await client.flush()
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="kept"))
+        await client.insert(rows(range(10, 20)))
+        await client.flush()
+        await client.compact()
+        await world.sleep(5)
+        await client.drop()
+        await world.sleep(5)
+        with mock.patch.object(collector, "supersede", wraps=collector.supersede) as supersede:
+            await world.sleep(3 * SUPERSEDED_S)
+            await collector.supersede_all()
+        supersede.assert_not_called()
+
+    play(scenario)

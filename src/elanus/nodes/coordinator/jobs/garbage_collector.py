@@ -277,6 +277,8 @@ class Collector:
         if collection.state is CollectionState.DROPPING:
             if self._suspensions:
                 return False
+            for vchannel in collection.vchannels:
+                self._retiring.pop(vchannel, None)  # Its manifests are deleted, so none can be committed again.
             pinned = self.pinned_files(collection)
             for key in await self._objects.list(paths.collection_prefix(collection.collection_id)):
                 if key not in pinned:
@@ -360,9 +362,10 @@ class Collector:
 
     async def _retire_previous(self, vchannel: str) -> None:
         """Commit the shard's manifest again if no other commit follows it in time."""
-        while True:
-            version = self._retiring[vchannel]
+        while (version := self._retiring.get(vchannel)) is not None:
             await self._runtime.clock.sleep(min(SUPERSEDED_S, self._superseded_s_max))
+            if vchannel not in self._retiring:
+                return
             try:
                 await self.supersede(vchannel, version)
             except ElanusError as error:
@@ -370,9 +373,8 @@ class Collector:
                     raise
                 self._events.warning("collector.failed", shard=vchannel, error=error.message)
                 continue
-            if self._retiring[vchannel] == version:
+            if self._retiring.get(vchannel) == version:
                 del self._retiring[vchannel]
-                return
 
     async def supersede(self, vchannel: str, version: int) -> None:
         """Commit the shard's manifest again if it still has this version, so that older files become garbage."""

@@ -242,6 +242,18 @@ def measure_line(systems: dict[str, Server | Qdrant], turns: list[list[Call]], c
     return {label: Cell(np.median(own[:, 0]), *own[:, 1:].mean(axis=0)) for label, own in figures.items()}
 
 
+def measure_lines(
+    systems: dict[str, Server | Qdrant], chunks: Chunks, rng: np.random.Generator, turn_count: int
+) -> dict[str, dict[str, Cell]]:
+    """Return the cells of every line, by its name."""
+    lines = {}
+    for name, draw in define_calls(chunks).items():
+        call_count = TURN_CALLS if len(draw(rng).vectors) == 1 else 1
+        turns = [[draw(rng) for _ in range(call_count)] for _ in range(turn_count + 1)]
+        lines[name] = measure_line(systems, turns, chunks)
+    return lines
+
+
 def run_source(source: Path) -> tuple[str, ...]:
     """Return the command that runs the Elanus of a source directory."""
     return "env", f"PYTHONPATH={source}", sys.executable, "-m", "elanus"
@@ -323,13 +335,12 @@ def main() -> int:
     if options.peer and importlib.util.find_spec("qdrant_edge") is None:
         parser.error("pass --no-peer, or install it: sh tools/install.sh .venv/bin/python 'qdrant-edge-py==0.9.*'")
     threadpool_limits(1)  # Idle BLAS threads would spin at the servers' expense.
-    chunks, rng, lines = Chunks(options.data, options.rows, options.dimension), np.random.default_rng(1), {}
+    chunks, rng = Chunks(options.data, options.rows, options.dimension), np.random.default_rng(1)
     with ExitStack() as stack:
         systems = start_systems(stack, chunks, options)
-        for name, draw in define_calls(chunks).items():
-            call_count = TURN_CALLS if len(draw(rng).vectors) == 1 else 1
-            turns = [[draw(rng) for _ in range(call_count)] for _ in range(options.turns + 1)]
-            lines[name] = measure_line(systems, turns, chunks)
+        # A warm-up: only the server that started last is sure to have its files in the page cache.
+        measure_lines(systems, chunks, rng, options.turns)
+        lines = measure_lines(systems, chunks, rng, options.turns)
     title = f"CPU ms (recall), {options.rows:,} rows of {options.dimension} dimensions"
     print_table(
         [title, *systems], [(name, *(str(cells.get(label, "")) for label in systems)) for name, cells in lines.items()]

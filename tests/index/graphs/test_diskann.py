@@ -75,7 +75,7 @@ def graph_by(points: np.ndarray, shape: VamanaParams, kernels: tuple[Callable[..
 @pytest.mark.extended
 @pytest.mark.soak
 def test_graph_build_matches_numpy_fallback() -> None:
-    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
+    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy fallbacks")
     for seed in range(3):
         points, shape = whole_numbers(200, 6, seed), VamanaParams(0, 20, 8, 1.2)
         kernels = (link, link_back, thin)
@@ -93,7 +93,7 @@ def test_graph_build_matches_numpy_fallback() -> None:
 def test_graph_search_matches_numpy_fallback(
     seed: int, capacity: int, beam: int, is_distance: bool, kept_count: int
 ) -> None:
-    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
+    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy fallbacks")
     random = np.random.default_rng(seed)
     points = whole_numbers(50, 4, seed % 5)
     degrees = random.integers(1, 7, len(points)).astype(np.int32)

@@ -12,8 +12,6 @@ from tools.list_protocol import breaks, listing
 RECORDS = sorted(Path(__file__).with_name("released_protocols").glob("*.json"))
 GATED: tuple[str, ...] = ()
 """Prefixes of the changes that occur only under a newer protocol version, such as a new member of an enum or union."""
-UNCALLED = ("Query.read_prepared is gone", "Streaming.read_prepared is gone")
-"""Suffixes of the removals of calls that the previous release offers, but never makes."""
 
 
 @pytest.mark.slow
@@ -21,7 +19,6 @@ UNCALLED = ("Query.read_prepared is gone", "Streaming.read_prepared is gone")
 def test_protocol_is_compatible_with_the_release(record: Path) -> None:
     released = json.loads(record.read_text())
     found = [change for change in breaks(released, listing()) if not change.startswith(GATED)]
-    found = [change for change in found if not change.endswith(UNCALLED)]
     assert not found, "\n".join(["these break a rolling upgrade; see Compatibility in CONTRIBUTING.md", *found])
 
 

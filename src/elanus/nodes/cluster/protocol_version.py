@@ -32,9 +32,9 @@ from elanus.meta.store import MetaStore, Put, Transaction, has_value
 from elanus.model.errors import RequestError
 from elanus.model.segment import ROW_ADDRESSED_FORMAT
 
-OLDEST_VERSION: Final = 6
+OLDEST_VERSION: Final = 7
 """The newest version of the previous release. Version 0 is that of the releases that state none."""
-NEWEST_VERSION: Final = 7
+NEWEST_VERSION: Final = 8
 """Raise it in a release that adds a call or format for which the previous release has no fallback."""
 
 # Delete a gate with its other branch once `OLDEST_VERSION` has reached it. Those below stay because released
@@ -61,6 +61,10 @@ JOINS_INPUTS: Final = 7
 """From this version, every node obeys a function's `extra_input_fields`, and reads its record in format version 8."""
 RECORDS_TRUNCATIONS: Final = 7
 """From this version, every owner records a truncation of a WAL on a broker, so any other cut is a loss."""
+APPLIES_PROMPTS: Final = 8
+"""From this version, every node obeys a function's `apply_prompts`, and reads its record in format version 9."""
+SIGN_CODES: Final = 8
+"""From this version, the default index of a vector array holds 1-bit codes instead of a graph, in format version 9."""
 REPORTS_FITNESS: Final = 5
 """A node that supports this version publishes the results of its checks, whatever version is active."""
 

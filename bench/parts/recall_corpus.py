@@ -8,6 +8,7 @@ The second table has the distributions of real embeddings, with the recall and t
 last column gives all queries the calibrated `ef`, as faiss needs. `--embeddings --rows 100000` prints it alone.
 
 `--models` instead embeds the descriptions with other models, and prints the recall in memory and beyond it.
+`--minorities` instead prints each index type's recall among a few rows that lie far closer together than the others.
 """
 
 from __future__ import annotations
@@ -35,10 +36,12 @@ from elanus.index.planner import VectorSearch, plan_vector_search
 from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.index.segment_build import build_for_segment
 from elanus.index.vectors import Residency
-from elanus.model.types import Metric
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType, Metric
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
-from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, Distribution
+from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, MINORITY_CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
+from elanus.testing.conformance.index import index_cases
 from elanus.testing.conformance.recall import build_faiss_graph, measure_served_recall, search_counting
 
 ROWS, QUERIES, DIMENSION = 20_000, 500, 64
@@ -148,6 +151,23 @@ def compare_residencies(path: Path, row_count: int) -> None:
         print_row(f"{model.partition('/')[2]}, {metric}", "2 bits" if built.two_bit_bytes else "SQ8", *cells)
 
 
+def compare_on_minorities(row_count: int) -> None:
+    """Print the recall@10 among the unusual rows for each index type, in memory and beyond it."""
+    print_table(["Recall in memory; beyond it", *(one.label for one in MINORITY_CORPUS)])
+    drawn = [(one.metric, one.draw(row_count, 100, 72)) for one in MINORITY_CORPUS]
+    for case in index_cases():
+        if case.data_type is not DataType.FLOAT_VECTOR:
+            continue
+        cells = []
+        for metric, data in drawn:
+            field = FieldSchema(100, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "72"})
+            resolved = registry.resolve({"index_type": case.index_type, "metric_type": metric.value}, field)
+            index = registry.load(memoryview(b"".join(build_for_segment(resolved, data.stored.copy(), 1).parts)))
+            recalls = [measure_served_recall(index, data, 10, None, way) for way in (Residency.MEMORY, Residency.DISK)]
+            cells.append("; ".join(f"{recall:.2f}" for recall in recalls))
+        print_row(case.index_type, *cells)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=ROWS)
@@ -155,10 +175,14 @@ def main() -> None:
     parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
     parser.add_argument("--dimension", type=int, help="reduce the embeddings to so many")
     parser.add_argument("--models", action="store_true", help="installs PyTorch, and downloads the models")
+    parser.add_argument("--minorities", action="store_true", help="only the recall among unusual rows, of each type")
     options = parser.parse_args()
     if not KERNEL.wait():
         raise SystemExit("the graph kernel cannot be compiled here")
     initialize_thread(1)
+    if options.minorities:
+        compare_on_minorities(options.rows)
+        return
     if options.models:
         compare_residencies(options.data, options.rows)
         return

@@ -7,13 +7,15 @@ row with each vector. They also tie, so a measurement of recall must accept any 
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Final
+from typing import Final, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
 
-from elanus.index.contract import Floats, Rows
+from elanus.index.contract import Bytes, Floats, Rows
 from elanus.index.vectors import BLOCK_FLOATS
+
+Hashes: TypeAlias = npt.NDArray[np.uint64]
 
 HASH_SEED: Final = 20_190_908
 DIMENSIONS_MAX: Final = 16
@@ -25,8 +27,8 @@ def _draw_factors(dimension: int) -> npt.NDArray[np.uint64]:
     return np.random.default_rng(HASH_SEED).integers(1, 1 << 63, dimension, dtype=np.uint64) | np.uint64(1)
 
 
-def hash_rows(vectors: Floats) -> npt.NDArray[np.uint64]:
-    """Return a 64-bit hash (n,) of each vector. Equal vectors have equal hashes."""
+def hash_rows(vectors: Floats | Bytes) -> Hashes:
+    """Return a 64-bit hash (n,) of each vector or SQ8 code. Equal rows have equal hashes."""
     factors = _draw_factors(vectors.shape[1])
     step = max(1, BLOCK_FLOATS // max(1, vectors.shape[1]))
     hashes = np.empty(len(vectors), np.uint64)

@@ -96,6 +96,8 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The number of rows whose links the build copied from an older graph."""
     two_bit_efforts: tuple[Effort, ...] = ()
     """For several values of k, how many candidates to rescore after a graph search on 2-bit quantized vectors."""
+    avoids_crowding: bool = False
+    """Whether it is known that no link of the graph was chosen on a crowded SQ8 code (`graphs.sq8_fitness`)."""
 
 
 class Sectioned(Protocol):

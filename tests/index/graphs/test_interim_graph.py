@@ -19,6 +19,7 @@ from elanus.index.planner import VectorSearch
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
+from elanus.segment.interim_graphs import GraphSlot
 from elanus.testing.conformance.datasets import Data, assert_well_formed, recall_by_score
 from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, Distribution, Source
 from tests.support.embeddings import read_demo_embeddings
@@ -128,6 +129,20 @@ def test_a_step_leaves_the_version_that_reads_use_unchanged() -> None:
     slots = first.links.slots.copy()
     assert link_rows(first, Vectors(values), None, Metric.L2, 1500) is not None
     assert np.array_equal(first.links.slots, slots)
+
+
+def test_an_older_read_does_not_walk_links_to_later_rows() -> None:
+    values = draw_embeddings(1500).stored
+    slot = GraphSlot()
+    slot.publish(link_in_steps(values, Metric.L2, [1400]))
+    assert slot.index(Vectors(values[:1400])) is not None
+    assert slot.index(Vectors(values[:1399])) is None
+
+
+def test_a_graph_is_calibrated_again_once_it_has_grown_by_a_quarter() -> None:
+    values = draw_embeddings(1500).stored
+    graphs = [link_in_steps(values, Metric.L2, stops) for stops in ([1000, 1249], [1000, 1249, 1250])]
+    assert [graph and graph.calibration.row_count for graph in graphs] == [1000, 1250]
 
 
 def test_parameters_widen_a_walk_but_never_narrow_it(walks: list[SearchParams]) -> None:

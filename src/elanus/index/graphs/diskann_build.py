@@ -21,7 +21,7 @@ from elanus.index.contract import Bytes, Floats, Rows
 from elanus.index.duplicates import find_originals
 from elanus.index.graphs.diskann_layout import Adjacency
 from elanus.index.graphs.hnsw import BYTES, create_empty_graph
-from elanus.index.graphs.sq8_fitness import sq8_ranks_well
+from elanus.index.graphs.sq8_fitness import sq8_ranks_well, would_crowd_code
 from elanus.index.native.builder import build_vamana
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN
 from elanus.index.scan.faiss_kernels import FaissGraph, fill_graph, library, threads_set
@@ -139,7 +139,7 @@ def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Ad
     half_width = max(2, math.ceil(SLACK * degree / 2) if uses_kernel else degree // 2)
     params = {"M": half_width, "efConstruction": min(max(list_size, degree), len(points))}
     with threads_set(threads):
-        code = BYTES if _do_codes_rank_well(points) else None
+        code = BYTES if _are_codes_fit(points, degree) else None
         index = create_empty_graph(points, library().METRIC_L2, params, code)
         if uses_kernel:
             links = build_vamana(index, points, entry_of(points), degree, threads)
@@ -148,8 +148,9 @@ def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Ad
     return Adjacency(links, (links >= 0).sum(axis=1, dtype=np.int32))
 
 
-def _do_codes_rank_well(points: Floats) -> bool:
-    if len(points) < KERNEL_ROWS_MIN:
+def _are_codes_fit(points: Floats, degree: int) -> bool:
+    # Vamana's degree counts all link slots, whereas HNSW has twice its degree on level 0.
+    if len(points) < KERNEL_ROWS_MIN or would_crowd_code(points, max(1, degree // 2)):
         return False
     return sq8_ranks_well(points, sample_dense(points, Metric.L2, SPOT_CHECK_QUERIES), Metric.L2)
 

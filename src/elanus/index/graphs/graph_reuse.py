@@ -8,23 +8,25 @@ the new vectors, so nothing of an erased row reaches the new file.
 
 Insertions build a graph as a full build does, but each repair of a removed row's neighbours lowers the recall a little.
 So a graph is built in full once `REMOVED_SHARE_MAX` of its rows were deleted or replaced, or if its calibration shows
-that it has become worse.
+that it has become worse. Links that an earlier release may have chosen on a crowded code (`sq8_fitness`) are not reused.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
+from functools import partial
 from statistics import geometric_mean
 from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
-import numpy.typing as npt
 
 from elanus.index.contract import BaseIndex, Floats
 from elanus.index.duplicates import hash_rows
 from elanus.index.file import INNER_BYTES, Trailer, map_faiss, read_trailer, split_nested
 from elanus.index.graphs.slack import FIXED_EF_MAX
+from elanus.index.graphs.sq8_fitness import would_blocks_crowd_code
 from elanus.index.native.builder import BaseGraph
 from elanus.index.scan_only import SCAN_ONLY
 from elanus.index.vectors import BLOCK_FLOATS, as_float32, prepare
@@ -81,7 +83,10 @@ def find_reusable_graph(base: BaseIndex | None, values: Floats, trailer: Trailer
         old_trailer = read_trailer(data)
     if SCAN_ONLY in old_trailer.params or not old_trailer.efforts or _shape(old_trailer) != _shape(trailer):
         return None
-    old_hashes = _hash_indexed_rows(base, trailer.metric)
+    read_old_rows = partial(_read_indexed_rows, base, trailer.metric)
+    if not old_trailer.avoids_crowding and would_blocks_crowd_code(read_old_rows, int(trailer.params["M"])):
+        return None
+    old_hashes = np.concatenate([hash_rows(block) for block in read_old_rows()])
     numbers = np.arange(old_trailer.row_count)
     if (
         base.non_null is not None and len(base.non_null) == old_trailer.row_count
@@ -128,9 +133,12 @@ def _shape(trailer: Trailer) -> tuple[object, ...]:
     return trailer.index_type, trailer.metric, trailer.dimension, params.get("M"), params.get("efConstruction")
 
 
-def _hash_indexed_rows(base: BaseIndex, metric: Metric) -> npt.NDArray[np.uint64]:
-    """Return a hash of each non-null vector of `base`, after the conversion and normalization that a build applies."""
+def _read_indexed_rows(base: BaseIndex, metric: Metric) -> Iterator[Floats]:
+    """Yield the non-null vectors of `base` in non-empty blocks, converted and normalized as for a build."""
     step = math.ceil(BLOCK_FLOATS / base.vectors.shape[1])
-    blocks = (as_float32(base.vectors[start : start + step]) for start in range(0, len(base.vectors), step))
-    hashes = np.concatenate([hash_rows(prepare(block, metric)) for block in blocks])
-    return hashes if base.non_null is None else hashes[base.non_null]
+    for start in range(0, len(base.vectors), step):
+        block = base.vectors[start : start + step]
+        if base.non_null is not None:
+            block = block[base.non_null[start : start + step]]
+        if len(block):
+            yield prepare(as_float32(block), metric)

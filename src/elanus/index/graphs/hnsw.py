@@ -62,8 +62,9 @@ from elanus.index.graphs.graph_reuse import ReusedGraph, find_reusable_graph, ha
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
 from elanus.index.graphs.kernel_plans import KernelIndex
+from elanus.index.graphs.link_repair import link_hidden_rows
 from elanus.index.graphs.slack import calibrate_slack, first_ef, slack_for
-from elanus.index.graphs.sq8_fitness import sq8_ranks_well
+from elanus.index.graphs.sq8_fitness import sq8_ranks_well, would_crowd_code
 from elanus.index.graphs.walk_codes import ROW_CHECKSUMS, SQ8_CODES, WALK_BASIS, WALK_CODES, find_walked_ranges
 from elanus.index.native.builder import build_graph
 from elanus.index.native.graph import (
@@ -510,13 +511,18 @@ class HnswType(Declaration):
         with threads_set(threads):
             uses_kernel = _is_kernel_ready_for(values)
             sample = sample_dense(values, _plain(metric))
-            build_quantizer = _choose_build_quantizer(values, sample, _plain(metric), params)
+            is_crowded = len(values) >= KERNEL_ROWS_MIN and would_crowd_code(values, int(params["M"]))
+            build_quantizer = _choose_build_quantizer(values, sample, _plain(metric), params, is_crowded=is_crowded)
             if build_quantizer == BYTES and "code" in params:
                 params = params | {"code": BYTES}
             if metric is Metric.IP:
                 params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
-            trailer = Trailer(resolved.index_type, metric, len(values), values.shape[1], params)
-            link = partial(self._link, values, trailer, sample, build_quantizer, uses_kernel=uses_kernel)
+            trailer = Trailer(resolved.index_type, metric, len(values), values.shape[1], params, avoids_crowding=True)
+            # By inner product, a row need not be its own nearest neighbour.
+            repairs_links = is_crowded and uses_kernel and metric is not Metric.IP
+            link = partial(
+                self._link, values, trailer, sample, build_quantizer, uses_kernel=uses_kernel, repairs=repairs_links
+            )
             reused = find_reusable_graph(resolved.base, values, trailer) if uses_kernel else None
             linked = link(reused)
             if has_lost_recall(linked.trailer):
@@ -533,10 +539,12 @@ class HnswType(Declaration):
         reused: ReusedGraph | None,
         *,
         uses_kernel: bool,
+        repairs: bool,
     ) -> LinkedGraph:
         """Build an HNSW graph over `values`, quantize them if the index type does, and measure the `ef` it needs.
 
-        The work uses as many threads as faiss is set to use for the calling thread.
+        With `repairs`, hidden rows get further links. The work uses as many threads as faiss is set to use for the
+        calling thread.
         """
         metric = trailer.metric
         params = trailer.params
@@ -549,6 +557,8 @@ class HnswType(Declaration):
             copies = build_graph(graph, values, metric, thread_limit())
         elif len(values):
             fill_graph(graph, values)
+        if repairs:
+            link_hidden_rows(graph, values, _plain(metric), copies)
         codes = run_build_step(partial(self.storage, values, faiss_metric(metric), params), values)
         if codes is not None:
             graph = with_storage(graph, codes, trailer)
@@ -702,11 +712,11 @@ def create_empty_graph(values: Floats, metric: int, params: Mapping[str, Setting
 
 
 def _choose_build_quantizer(
-    values: Floats, sample: Sample, metric: Metric, params: Mapping[str, Setting]
+    values: Floats, sample: Sample, metric: Metric, params: Mapping[str, Setting], *, is_crowded: bool
 ) -> str | None:
     """Return the quantization to build the graph on, or None for the raw vectors."""
     if len(values) < KERNEL_ROWS_MIN:
         return None
     if params.get("code") == "INT8":
         return "INT8"
-    return BYTES if sq8_ranks_well(values, sample, metric) else None
+    return BYTES if not is_crowded and sq8_ranks_well(values, sample, metric) else None

@@ -11,7 +11,8 @@ Invariants:
 - The slack of a walk is calibrated like that of a stored graph, again whenever the linked rows have grown by a
   quarter. Fixed parameters had a recall of only 0.83 for inner products of unnormalized rows. Half of the sample
   queries come from the newest rows, whose source may have changed.
-- A graph that fails its calibration, or needs wide walks as on noise, is given up. The column is then scanned.
+- A graph that fails its calibration, or needs wide walks as on noise, is given up. So is one with a crowded code
+  (`sq8_fitness`). The column is then scanned.
 """
 
 from __future__ import annotations
@@ -180,7 +181,8 @@ def move_graph(candidates: Sequence[InterimGraph], vectors: Vectors, non_null: B
             moved = graph._with_codes(GrowingCodes.of(vectors, metric))
             if moved is None:
                 return None
-            return replace(moved, links=move_links(graph.links, new_rows, moved.codes, vectors, identities))
+            links = move_links(graph.links, new_rows, moved.codes, vectors, identities)
+            return None if links.has_crowded_code() else replace(moved, links=links)
     return None
 
 

@@ -10,7 +10,7 @@ many copies lost 7 % of its hits. The other rows are chained to their original. 
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -21,7 +21,8 @@ from elanus.base.chunked_numpy import distinct
 from elanus.base.native.language import address_of
 from elanus.index.calibrate import SPREAD_ROWS, offset_of
 from elanus.index.contract import Bools, Floats, Rows
-from elanus.index.duplicates import hash_rows
+from elanus.index.duplicates import Hashes, hash_rows
+from elanus.index.graphs.sq8_fitness import has_crowded_code
 from elanus.index.native.builder import CHUNK_ROWS, LEVEL_SEED, Links, chain_copies, pack_bitmap, run_insertion
 from elanus.index.native.graph import KERNEL, KERNEL_METRICS
 from elanus.index.native.structs import BYTES, Graph, Insertion
@@ -42,10 +43,9 @@ LEVELS_MAX: Final = 6
 
 The entry point gets all of them from the start, so it never has to change.
 """
-ROW_BYTES: Final = 8 * DEGREE + 40
-"""The approximate bytes per linked row, for its links, its hash, and its entries in `offsets`, `levels` and `terms`."""
+ROW_BYTES: Final = 8 * DEGREE + 48
+"""The approximate bytes per linked row, for its links and hashes, and its `offsets`, `levels` and `terms`."""
 
-Hashes = npt.NDArray[np.uint64]
 Levels = npt.NDArray[np.int32]
 
 
@@ -112,7 +112,9 @@ class InterimLinks:
     terms: Floats
     """A precomputed part of each row's distances to other rows, such as its squared norm for L2, with shape (n,)."""
     grid: tuple[float, float]
-    """The SQ8 quantizer's midpoint and step size with which `terms` were computed."""
+    """The SQ8 quantizer's midpoint and step size with which `terms` and `code_hashes` were computed."""
+    code_hashes: Hashes = field(default_factory=lambda: np.empty(0, np.uint64))
+    """The hash of each row's SQ8 code."""
 
     def __len__(self) -> int:
         return len(self.levels)
@@ -121,6 +123,11 @@ class InterimLinks:
     def size_bytes(self) -> int:
         chained_bytes = 0 if self.walked_slots is self.slots else self.walked_slots.nbytes
         return ROW_BYTES * len(self) + chained_bytes
+
+    def has_crowded_code(self) -> bool:
+        """Return whether so many different vectors share an SQ8 code that some would get no incoming link."""
+        hashes, non_null = self.identities
+        return has_crowded_code(self.code_hashes[non_null], hashes[non_null], DEGREE)
 
     def describe_walk(self, row_count: int) -> tuple[dict[str, float], object]:
         """Return the `structs.Graph` fields that let the compiled code search these links, and an object to keep alive.
@@ -150,9 +157,9 @@ class InterimLinks:
 def extend_links(
     before: InterimLinks | None, codes: GrowingCodes, vectors: Vectors, non_null: Bools | None
 ) -> InterimLinks | None:
-    """Return a copy of the links `before` (None: no links) that covers all `vectors`, or None if all rows are null.
+    """Return a copy of the links `before` (None: no links) that covers all `vectors`.
 
-    `codes` must cover the vectors, and the graph kernel must be ready.
+    Returns None if all rows are null, or if a code is crowded. `codes` must cover the vectors, and the graph kernel must be ready.
     """
     start = 0 if before is None else len(before)
     identities = RowIdentities.of(vectors, non_null, codes.metric, None if before is None else before.identities.hashes)
@@ -169,6 +176,8 @@ def extend_links(
         links = _lay_out(identities, levels, int(new_rows[0]), codes, _choose_origin(vectors, is_linked, codes.metric))
         new_rows = new_rows[1:]
     else:
+        return None
+    if links.has_crowded_code():
         return None
     _run_kernel(links, codes, vectors, {"rows": new_rows}, EF_CONSTRUCTION)
     return _chain(links, originals, is_linked)
@@ -231,18 +240,21 @@ def _lay_out(
 ) -> InterimLinks:
     """Return an `InterimLinks` in which no row has a link yet. `levels` has each row's number of HNSW levels.
 
-    The precomputed parts of distances (`terms`) are filled in. They are copied from `before` for the rows that it has,
-    unless the quantizer has changed since.
+    The precomputed parts of distances (`terms`) and the hashes of the codes are filled in. They are copied from
+    `before` for the rows that it has, unless the quantizer has changed since.
     """
     levels[entry] = LEVELS_MAX
     offsets = np.concatenate(([0], np.cumsum((levels + 1) * DEGREE, dtype=np.int64)))
     slots = np.full(int(offsets[-1]), -1, np.int32)
     grid = codes.middle, codes.step
     terms = np.empty(len(levels), np.float32)
+    code_hashes = np.empty(len(levels), np.uint64)
     start = 0
     if before is not None and before.grid == grid:
         start = len(before)
         terms[:start] = before.terms
+        code_hashes[:start] = before.code_hashes
+    code_hashes[start:] = hash_rows(codes.buffer[start : len(levels)])
     new_terms = terms[start:]
     packed_graph = Graph.packed(**_describe_codes(codes, start), row_count=len(new_terms), terms=address_of(new_terms))
     KERNEL.entries["fill_terms"](packed_graph, origin)
@@ -256,6 +268,7 @@ def _lay_out(
         origin=origin,
         terms=terms,
         grid=grid,
+        code_hashes=code_hashes,
     )
 
 

@@ -1,16 +1,24 @@
-"""Decides whether uniform SQ8 codes rank the near neighbours of sample queries well enough to walk a graph on them.
+"""Decides whether a graph may be linked and walked on uniform SQ8 codes.
 
-The codes rank badly if a few outliers stretch the range, or if dimensions of a small scale decide the order.
+The codes rank badly if a few outliers stretch the range, or if dimensions of a small scale decide the order. Sample
+queries show that (`sq8_ranks_well`).
+
+A code is *crowded* if more different vectors share it than the graph's degree, HNSW's M. Such vectors have the distance
+0, so they fill each other's link slots, and no link leads to the later ones. They may be too few for any sample to
+show, so they are counted (`has_crowded_code`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import numpy as np
 
 from elanus.index.calibrate import Sample
 from elanus.index.contract import Floats
+from elanus.index.duplicates import Hashes, hash_rows
+from elanus.index.vectors import BLOCK_FLOATS
 from elanus.model.types import Metric
 
 RANKS: Final = (10, 50)
@@ -25,6 +33,38 @@ RECALL_MIN: Final = 0.99
 
 Below it, the graph is built and searched on the raw vectors.
 """
+
+
+def has_crowded_code(code_hashes: Hashes, vector_hashes: Hashes, degree: int) -> bool:
+    """Return whether more than `degree` different vectors share a code, given both hashes (n,) of each row."""
+    is_in_crowd = np.isin(code_hashes, _find_frequent(code_hashes, degree))
+    _, originals = np.unique(vector_hashes[is_in_crowd], return_index=True)
+    return len(_find_frequent(code_hashes[is_in_crowd][originals], degree)) > 0
+
+
+def would_crowd_code(values: Floats, degree: int) -> bool:
+    """Return whether more than `degree` different rows of `values` (n, dim) would get the same SQ8 code from faiss."""
+    blocks = np.array_split(values, min(len(values), values.size // BLOCK_FLOATS + 1))
+    return would_blocks_crowd_code(lambda: blocks, degree)
+
+
+def would_blocks_crowd_code(read_blocks: Callable[[], Iterable[Floats]], degree: int) -> bool:
+    """Like `would_crowd_code`, for rows that `read_blocks` yields in non-empty blocks, each time that it is called."""
+    ranges = np.array([(block.min(), block.max()) for block in read_blocks()])
+    low = ranges.min()
+    width = ranges.max() - low
+    if not width:
+        return False
+    hashes = [(hash_rows(np.floor((block - low) / width * 255)), hash_rows(block)) for block in read_blocks()]
+    code_hashes, vector_hashes = np.concatenate(hashes, axis=1)
+    return has_crowded_code(code_hashes, vector_hashes, degree)
+
+
+def _find_frequent(hashes: Hashes, count_max: int) -> Hashes:
+    """Return the hashes that occur more than `count_max` times. One may be returned several times."""
+    ascending = np.sort(hashes)
+    later = ascending[count_max:]
+    return later[later == ascending[: len(later)]]
 
 
 def sq8_ranks_well(values: Floats, sample: Sample, metric: Metric) -> bool:

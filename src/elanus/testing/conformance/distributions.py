@@ -2,11 +2,13 @@
 
 `CORPUS` is synthetic. `EMBEDDING_CORPUS` is for real embeddings, which the caller supplies: synthetic ones lie near a
 small subspace, where a graph finds its way despite near-copies, a second model or queries from another modality.
+In `MINORITY_CORPUS`, all queries are among a few unusual rows, whose recall a mean over all rows would hide.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -17,6 +19,8 @@ from elanus.testing.conformance.datasets import Data
 TOPICS: Final = 30
 COPIES: Final = 20
 NEAR_COPY_SHARE, ZERO_SHARE, SECOND_MODEL_SHARE = 0.15, 0.1, 0.2
+MINORITY_SHARE: Final = 0.04
+REWRITES: Final = 60
 
 _Pair: TypeAlias = tuple[np.ndarray, np.ndarray]
 """Rows (n, dim) and queries (q, dim)."""
@@ -178,6 +182,28 @@ def _one_outlier(source: Source) -> _Pair:
     return rows, queries
 
 
+def draw_dense_minority(source: Source, spread: float) -> _Pair:
+    """Draw embeddings of which a few lie within `spread` of one point, as the readings of an idle machine do.
+
+    The queries are some of those few.
+    """
+    rows = source.embeddings(source.row_count)
+    minority = source.rng.choice(len(rows), round(MINORITY_SHARE * len(rows)), replace=False)
+    rows[minority] = rows[minority[0]] + spread * source.embeddings(len(minority))
+    rows /= spread  # Otherwise their distances would count as ties.
+    return rows, rows[np.resize(minority, source.query_count)]
+
+
+def _rewritten_rows(source: Source) -> _Pair:
+    """A few texts were embedded `REWRITES` times, by a model whose rounding varies. The queries are their versions."""
+    rows = source.embeddings(source.row_count)
+    text_count = max(1, round(MINORITY_SHARE * len(rows) / REWRITES))
+    versions = np.tile(rows[:text_count], (REWRITES, 1))
+    rows[-len(versions) :] = versions + 1e-5 * source.noise(len(versions))
+    rows *= 1e4  # Otherwise their distances would count as ties.
+    return rows, np.resize(rows[-len(versions) :][::-1], (source.query_count, source.dimension))
+
+
 class Distribution(NamedTuple):
     """Rows and queries for one metric.
 
@@ -232,4 +258,10 @@ EMBEDDING_CORPUS: Final = (
     Distribution("unequal norms", Metric.IP, _norm_spread),
     Distribution("another modality", Metric.COSINE, _other_modality),
     Distribution("one outlier", Metric.L2, _one_outlier),
+)
+MINORITY_CORPUS: Final = (
+    Distribution("dense minority", Metric.L2, partial(draw_dense_minority, spread=0.001)),
+    Distribution("less dense minority", Metric.L2, partial(draw_dense_minority, spread=0.01)),
+    Distribution("dense minority", Metric.COSINE, partial(draw_dense_minority, spread=0.01)),
+    Distribution("rewritten rows", Metric.L2, _rewritten_rows),
 )

@@ -27,7 +27,7 @@ from importlib import import_module
 from inspect import Parameter
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 import elanus
 
@@ -174,11 +174,26 @@ def signatures() -> Iterator[str]:
 
 
 def top_level_names() -> Iterator[str]:
-    """Yield one line per module: its name, then its public functions and classes."""
+    """Yield a line with each module's name and its public functions and classes, and one with its constants, if any."""
     for module in map(import_module, module_names()):
         body = ast.parse(Path(inspect.getfile(module)).read_text(encoding="utf-8")).body
         defined = [one.name for one in body if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
         yield " ".join([module.__name__, *dict.fromkeys(name for name in defined if not name.startswith("_"))])
+        constants = [
+            name for name in assigned_names(body) if not isinstance(getattr(module, name), TypeVar | ParamSpec)
+        ]
+        if constants:
+            yield " ".join([module.__name__, *dict.fromkeys(constants)])
+
+
+def assigned_names(body: Iterable[ast.stmt]) -> Iterator[str]:
+    """Yield the public upper-case names to which these statements assign a value."""
+    for statement in body:
+        targets = statement.targets if isinstance(statement, ast.Assign) else []
+        if isinstance(statement, ast.AnnAssign) and statement.value is not None:
+            targets = [statement.target]
+        names = (node.id for target in targets for node in ast.walk(target) if isinstance(node, ast.Name))
+        yield from (name for name in names if name.isupper() and not name.startswith("_"))
 
 
 def extend(file: Path, lines: Iterable[str]) -> None:

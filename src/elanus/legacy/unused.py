@@ -1,4 +1,4 @@
-"""Small released functions and methods that Elanus no longer calls."""
+"""Small released functions, methods and constants that Elanus no longer calls."""
 
 from __future__ import annotations
 
@@ -18,6 +18,9 @@ from elanus.nodes.coordinator.leader import Leader
 from elanus.segment.deletes import DeleteLog
 from elanus.wire.telemetry.observer import RequestObserver
 from elanus.wire.telemetry.shape import ReadRequest
+
+MOVES_MAX: Final = 4
+"""The most moves for each shard in one plan of 0.6.0."""
 
 
 def _average_entries(self: PostingsIndex) -> float:

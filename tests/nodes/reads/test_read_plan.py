@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
@@ -135,10 +135,8 @@ class Player:
         self.turn = 0
         self.written = 0
         self.has_partition, self.has_extra = False, False
-        self.keys = set(range(6))
-        self.repeated_keys: set[int] = set()
-        """The keys that were inserted twice, and have not been deleted since."""
-        self.has_placement_mattered = False
+        self.groups = {key: [row(key)["value"]] for key in range(6)}
+        """By key, the `value` of each of its rows. A key that was inserted twice has several."""
 
     async def step(self, what: Any) -> None:
         client = self.client
@@ -147,12 +145,12 @@ class Player:
                 write = client.insert if kind == "insert" else client.upsert
                 reply = await write(rows(keys, self.turn), partition=partition if self.has_partition else "")
                 self.written = reply.timestamp
-                if kind == "insert" or self.has_partition:  # An upsert replaces only the rows of its partition.
-                    self.repeated_keys |= self.keys & set(keys)
-                self.keys |= set(keys)
+                for key in keys:
+                    # An upsert replaces only the rows of its partition.
+                    earlier = self.groups.get(key, []) if kind == "insert" or self.has_partition else []
+                    self.groups[key] = [*earlier, row(key, self.turn)["value"]]
             case "delete", keys:
-                self.keys -= set(keys)
-                self.repeated_keys -= set(keys)
+                self.groups = {key: groups for key, groups in self.groups.items() if key not in keys}
                 self.written = (await client.delete_ids(keys)).timestamp
             case "seal":
                 await client.flush()
@@ -202,35 +200,61 @@ class Player:
         cached = await read(**shape)
         with awaiting(self.world):
             fresh = await read(**shape)
-        if cached[0] != fresh[0] and self.repeated_keys and "group_by_field" in shape.get("params", ()):
-            self.has_placement_mattered = True
+        if cached[0] != fresh[0] and "group_by_field" in shape.get("params", ()):
+            together = await grouped_hits(read, shape)
+            with awaiting(self.world):
+                apart = await grouped_hits(read, shape)
+            check_only_groups_of_farther_rows_differ(together, apart, self.groups)
             return
         drivers = Drivers()
         assert cached[0] == fresh[0] and fresh == await read(**shape), (read, shape)
         assert drivers.counts[1] == 0, "a repeated small read is inline"
 
 
-def play(seed: int, steps: list[Any] | None = None) -> bool:
-    """Play a history, and return whether the drivers differed in a grouped search of repeated keys."""
+class GroupedHit(NamedTuple):
+    key: int
+    distance: float
+    group: int
+
+
+async def grouped_hits(read: Any, shape: dict[str, Any]) -> list[GroupedHit]:
+    """Repeat the search of `read`, a partial call of `outcome`, and return its hits."""
+    client, vector = read.args
+    reply = await client.search_reply(vector, 4, consistency=BOUNDED, **shape)
+    columns = reply.keys.values, reply.scores, reply.groups[0].column.values
+    return [GroupedHit(*hit) for hit in zip(*(column.tolist() for column in columns), strict=True)]
+
+
+def check_only_groups_of_farther_rows_differ(
+    together: list[GroupedHit], apart: list[GroupedHit], groups_by_key: dict[int, list[int]]
+) -> None:
+    """Check the manual's exception: the group of a repeated key's farther row may show that row, or be missing."""
+    assert len({hit.key for hit in together}) == len(together) and len({hit.key for hit in apart}) == len(apart)
+    excused = set()
+    for key, groups in groups_by_key.items():
+        if len(groups) > 1:
+            excused |= set(groups) - {hit.group for hit in together if hit.key == key}
+    expected, found = ([hit for hit in hits if hit.group not in excused] for hits in (together, apart))
+    # Either list may be cut off earlier, since an excused group takes one of the four places.
+    assert found[: len(expected)] == expected[: len(found)], (together, apart)
+    assert len(found) >= len(expected) or len(apart) == 4, (together, apart)
+    assert all(
+        len(groups_by_key[hit.key]) > 1 or hit.distance >= together[-1].distance for hit in {*apart} - {*together}
+    )
+
+
+def play(seed: int, steps: list[Any] | None = None) -> None:
     rng = random.Random(seed)
     steps = steps or draw_steps(rng)
-    players = []
-
-    async def scenario(world: World) -> None:
-        players.append(Player(world))
-        await players[0].play(steps, rng.randint(1, 3), rng)
-
-    run(scenario, Options(), seed=seed)
-    return players[0].has_placement_mattered
+    run(lambda world: Player(world).play(steps, rng.randint(1, 3), rng), Options(), seed=seed)
 
 
 @pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("first", [0, *[pytest.param(one, marks=pytest.mark.extended) for one in range(4, 204, 4)]])
 def test_drivers_agree_on_random_histories(first: int) -> None:
-    differences = [play(seed) for seed in range(first, first + 4)]
-    if any(differences):
-        pytest.xfail("a key that is in two groups counts once, at its best row, only among segments searched together")
+    for seed in range(first, first + 4):
+        play(seed)
 
 
 @pytest.mark.parametrize("shard_count", [1, 2])

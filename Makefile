@@ -109,9 +109,11 @@ ci: ## What CI runs after `make test`: the other short tests, extended tests, a 
 		summary="$$summary== $$target: $$outcome after $$((($$(date +%s) - started + 30) / 60)) min\n"; \
 	done; printf "$$summary"; exit $$status
 
-test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, the short tests on the newest Python: hours
+test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, the newest Python, other people's packages, Wine: hours
 	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
-	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-workers test-older-client test-bare test-newest-python
+	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-workers test-older-client test-bare test-newest-python \
+		test-versions test-integrations
+	@if command -v wine >/dev/null && command -v micromamba >/dev/null; then $(MAKE) test-windows; else echo "Skipped: test-windows needs wine and micromamba."; fi
 	@CI=1 $(PY) tools/test_brokers.py --clusters
 	@$(PY) tools/check_wheel.py --all
 	@$(PY) tools/check_environments.py pipelines
@@ -119,7 +121,7 @@ test-long: $(READY_DEV) ## Every extended test with all its cases, the soak test
 
 # Each of these uses one core.
 test-single-core: $(READY_DEV)
-	@$(MAKE) -j 2 lint types test-versions check-console docs test-integrations
+	@$(MAKE) -j 2 lint types check-console docs
 
 test-extended: $(READY_DEV) $(READY_NODE)
 	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS)
@@ -162,10 +164,10 @@ test-older-client: $(READY_OLDER) ## Client-facing tests with pymilvus 2.6 in th
 	@ELANUS_OTHER_CLIENT=$(OLDER) $(PY) -m pytest $(WORKERS) $(REPEATS) -m "not extended" tests/clients
 	@ELANUS_OTHER_CLIENT=$(PY) $(OLDER) -m pytest $(WORKERS) $(REPEATS) -m "not extended" tests/client tests/clients tests/wire tests/bad_input tests/reads tests/access/test_authorization_matrix.py
 
-test-versions: $(READY_DEV) ## Smoke-test every feature with the lowest and the newest versions of all dependencies; part of `make ci`
+test-versions: $(READY_DEV) ## Smoke-test every feature with the lowest and the newest versions of all dependencies; part of `make test-long`
 	@$(PY) tools/check_environments.py lowest newest
 
-test-integrations: $(READY_DEV) ## Run the examples for LangChain, LlamaIndex, Haystack and mem0 with their newest versions; part of `make ci`
+test-integrations: $(READY_DEV) ## Run the examples for LangChain, LlamaIndex, Haystack and mem0 with their newest versions; part of `make test-long`
 	@$(PY) tools/check_environments.py integrations
 
 test-windows: $(READY_DEV) ## The portable tests on Windows's Python under Wine, from the wheel; needs Wine, ld and micromamba

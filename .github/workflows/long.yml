@@ -14,6 +14,9 @@ jobs:
     timeout-minutes: 350
     steps:
       - uses: actions/checkout@v4
-      - run: sudo apt-get update && sudo apt-get install -y debootstrap strace
-      - run: sudo sh tools/cluster_services.sh
+        with:
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends debootstrap strace wine wine64 binutils
+      - run: sudo env "PATH=$PATH" sh tools/cluster_services.sh
       - run: sudo --preserve-env env "PATH=$PATH" make test-long

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -23,10 +24,14 @@ RELEASE_COMMITS = (*EARLY_COMMITS, COMMIT_0_4, COMMIT_0_5, COMMIT_0_6, COMMIT_0_
 
 
 def previous_release(directory: Path, parent: str = "src", commit: str = PREVIOUS_COMMIT) -> Path:
-    """Return the previous release's directory `parent`/elanus, or skip the test if the clone lacks its commit."""
+    """Return the previous release's directory `parent`/elanus, which needs its commit.
+
+    In a shallow clone the test is skipped, or fails if the variable CI is set.
+    """
     done = subprocess.run(["git", "-C", ROOT, "archive", f"{commit}:{parent}"], capture_output=True)
     if done.returncode:
-        pytest.skip(f"needs the commit {commit}: git fetch --unshallow")
+        end_test = pytest.fail if os.environ.get("CI") else pytest.skip
+        end_test(f"needs the commit {commit}: git fetch --unshallow")
     directory.mkdir()
     subprocess.run(["tar", "-xC", directory], input=done.stdout, check=True)
     return directory / "elanus"

@@ -11,6 +11,9 @@ continues as long as it makes progress.
 A read's timeout restarts with every chunk received, which distinguishes a slow link from a dead one. A put reports no
 progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_MinimumThroughput`).
 
+The first attempt at a small range is sent once more if it is late, since a search waits for its slowest request.
+That never happens while the store is busy or failing, and only as often as a `HedgeBudget` allows.
+
 After a timeout, the idle connections are dropped together. A NAT or load balancer that lost its state has silenced them
 all, and each would cost a timeout of its own.
 
@@ -39,6 +42,9 @@ from elanus.base.errors import ElanusError, StorageError
 from elanus.base.limits import GIB, KIB, MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.race import LATE, HedgeBudget, hedge
+from elanus.base.telemetry.metrics import METRICS
+from elanus.base.telemetry.profile import count_in_stage
 from elanus.model.segment import FileRef
 from elanus.objects import paths
 from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, MultipartUploader
@@ -79,6 +85,14 @@ UPLOAD_IDLE_S_MAX: Final = 4.0
 CREDENTIALS_READ_S: Final = 60.0
 """Credentials are read from their file this often, and after each refusal."""
 LEARNING_ROUNDS: Final = 3
+HEDGED_BYTES_MAX: Final = 512 * KIB
+"""The largest range that is hedged. A larger one is late because of its bytes."""
+HEDGE_DELAY_S_MIN: Final = 0.2
+HEDGE_PAUSE_S: Final = 5.0
+"""No request is hedged for this long after one has failed, since the store may be throttling."""
+_HEDGES: Final = METRICS.counter(
+    "elanus_hedged_gets_total", "Requests to the object store that were late, and were sent once more."
+)
 _KEY_OPTIONS: Final = ("access_key_id", "secret_access_key", "session_token")
 _COMPARE_BYTES: Final = 4 * MIB
 _LIST_ENTRIES: Final = 1000
@@ -193,6 +207,8 @@ class RemoteObjectStore:
         """Of the store's own 404, if it is known."""
         self._credentials_read_s = runtime.clock.monotonic_s()
         self._listener: RequestListener = ignore_request
+        self._hedge_budget = HedgeBudget()
+        self._failed_s = -math.inf
 
     def watch_requests(self, listener: RequestListener) -> None:
         self._listener = listener
@@ -475,22 +491,67 @@ class RemoteObjectStore:
     async def _read(self, key: str, received: _ResumableRead) -> bytes:
         """Read the requested bytes, resuming as often as needed."""
 
+        is_first = True
+
         async def attempt() -> None:
-            options = received.options()
-            found = await self._in_time(key, self._library.get_async(self._store, key, options=options))
-            received.tag = found.meta["e_tag"]
-            chunks = found.stream(min_chunk_size=READ_CHUNK_BYTES)
-            while received.offset < found.range[1]:
-                chunk = await self._in_time(key, _next(chunks))
-                if not chunk:
-                    raise _TransientFailure(
-                        f"{self._name}: the download of {key} was interrupted at byte {received.offset}"
-                    )
-                received.chunks.append(chunk)
-                received.offset += len(chunk)
+            nonlocal is_first
+            is_small = received.stop is not None and received.stop - received.offset <= HEDGED_BYTES_MAX
+            download = self._download_hedged if is_first and is_small else self._download
+            is_first = False
+            count_in_stage("store_requests", 1)
+            await download(key, received)
 
         await self._retry(key, attempt, lambda: received.offset)
-        return b"".join(received.chunks)
+        data = b"".join(received.chunks)
+        count_in_stage("store_bytes", len(data))
+        return data
+
+    async def _download(self, key: str, received: _ResumableRead) -> None:
+        """Request the bytes that `received` lacks, and add them to it."""
+        found = await self._in_time(key, self._library.get_async(self._store, key, options=received.options()))
+        received.tag = found.meta["e_tag"]
+        chunks = found.stream(min_chunk_size=READ_CHUNK_BYTES)
+        while received.offset < found.range[1]:
+            chunk = await self._in_time(key, _next(chunks))
+            if not chunk:
+                raise _TransientFailure(
+                    f"{self._name}: the download of {key} was interrupted at byte {received.offset}"
+                )
+            received.chunks.append(chunk)
+            received.offset += len(chunk)
+
+    async def _download_hedged(self, key: str, received: _ResumableRead) -> None:
+        """Like `_download` for a read that has no bytes yet, with a second request if the first is late."""
+        clock, budget = self._runtime.clock, self._hedge_budget
+        spare = _ResumableRead(received.offset, received.stop)
+
+        async def download_first() -> _ResumableRead:
+            await self._download(key, received)
+            return received
+
+        async def download_again() -> _ResumableRead:
+            count_in_stage("store_hedges", 1)
+            try:
+                await self._call_once(key, partial(self._download, key, spare))
+            except ElanusError as error:
+                self._failed_s = clock.monotonic_s()
+                raise _FailedHedge(error.message) from None
+            return spare
+
+        budget.note_call()
+        begun_s = clock.monotonic_s()
+        delay_s = max(HEDGE_DELAY_S_MIN, LATE * budget.usual_s)
+        attempts = download_first, download_again
+        complete = await hedge(self._runtime.tasks, attempts, delay_s, (_FailedHedge,), self._may_hedge)
+        budget.note_latency(clock.monotonic_s() - begun_s)
+        received.chunks, received.offset = complete.chunks, complete.offset
+
+    def _may_hedge(self) -> bool:
+        has_failed = self._runtime.clock.monotonic_s() - self._failed_s < HEDGE_PAUSE_S
+        if has_failed or self._request_slots.locked() or not self._hedge_budget.try_spend():
+            return False
+        _HEDGES.of().inc()
+        return True
 
     async def _retry(
         self,
@@ -550,6 +611,7 @@ class RemoteObjectStore:
             result = await self._call_with_credentials(key, attempt)
         except StorageError as error:
             if not isinstance(error, _RangeError | _UnexplainedNotFound):  # Those may be the store's answers.
+                self._failed_s = self._runtime.clock.monotonic_s()
                 self._listener(is_write=is_write, has_failed=True)
             raise
         self._listener(is_write=is_write, has_failed=False)
@@ -650,6 +712,10 @@ async def _next(stream: Any) -> Any:
 
 class _TransientFailure(StorageError):
     """A transient store or network failure. The call may or may not have taken effect, and can be retried."""
+
+
+class _FailedHedge(StorageError):
+    """A hedge has failed. The first request decides."""
 
 
 class _TimeOut(_TransientFailure):

@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.nodes.cluster.replica_choice import HEDGE_BURST, HEDGE_SHARE, Parts, ReplicaChooser
+from elanus.base.runtime.race import HEDGE_BURST, HEDGE_SHARE
+from elanus.nodes.cluster.replica_choice import Parts, ReplicaChooser
 from elanus.testing.fakes.virtual_time import run
 
 NODES = (1, 2)

@@ -7,13 +7,22 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Generic, Self, TypeVar
+from typing import Final, Generic, Self, TypeVar
 
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
 from elanus.base.runtime.tasks import create_detached_future, settle_by
 
 T = TypeVar("T")
+
+LATE: Final = 3.0
+"""A call is late once it has taken this many times the usual latency."""
+SMOOTHING: Final = 0.125
+"""The weight of the newest latency in the usual one."""
+HEDGE_SHARE: Final = 0.05
+"""The largest share of the calls that are hedged, so that an overloaded service gets little extra work."""
+HEDGE_BURST: Final = 10.0
+"""The most hedges that may be saved up."""
 
 
 class Race(Generic[T]):
@@ -48,6 +57,34 @@ class Race(Generic[T]):
         if len(self._outcomes) == 1:
             self._has_outcome.clear()
         return self._outcomes.popleft().result()
+
+
+class HedgeBudget:
+    """Decides when one kind of call is late, and how many of those calls may be hedged."""
+
+    def __init__(self) -> None:
+        self.usual_s = 0.0
+        """The smoothed latency; 0 until one is measured."""
+        self._hedges_left = HEDGE_BURST
+
+    def note_call(self) -> None:
+        """Earn the share of a hedge that each call is worth."""
+        self._hedges_left = min(HEDGE_BURST, self._hedges_left + HEDGE_SHARE)
+
+    def note_latency(self, latency_s: float) -> None:
+        self.usual_s = smooth(self.usual_s, latency_s)
+
+    def try_spend(self) -> bool:
+        """Take one hedge from the budget. Return False if none is left."""
+        if self._hedges_left < 1:
+            return False
+        self._hedges_left -= 1
+        return True
+
+
+def smooth(average: float, sample: float) -> float:
+    """Return the moving average after one more sample. An average of 0 has had none."""
+    return average + SMOOTHING * (sample - average) if average else sample
 
 
 async def hedge(

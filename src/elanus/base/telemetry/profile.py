@@ -214,6 +214,12 @@ def note(**details: Any) -> None:
         span.note(**details)
 
 
+def count_in_stage(name: str, amount: int) -> None:
+    """Add to a numeric detail of the open stage, if any."""
+    if (span := open_span()) is not None:
+        span.count(name, amount)
+
+
 def leave_profile() -> None:
     """Keep the current task, which a profiled request has started for other work, out of that profile."""
     _OPEN.set(None)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from html import escape
 from typing import Any, Final, NamedTuple
 
+from elanus.base.limits import MIB
 from elanus.base.telemetry.profile import Stage, breakdown
 
 SIBLINGS_MAX: Final = 8
@@ -70,7 +71,19 @@ def _detail(name: str, value: Any) -> str:
 def _summary(profile: Stage) -> str:
     shares = {name: own_ms / profile.duration_ms for name, own_ms in breakdown(profile).items() if own_ms}
     parts = ", ".join(f"{name} {share:.0%}" for name, share in shares.items() if share >= SHARE_MIN)
-    return f"Total {profile.duration_ms:.2f} ms" + (f": {parts}" if parts else "")
+    return f"Total {profile.duration_ms:.2f} ms" + (f": {parts}" if parts else "") + _summarize_store(profile)
+
+
+def _summarize_store(profile: Stage) -> str:
+    """Return a sentence on what all stages have fetched from the object store, or nothing."""
+    request_count, size_bytes, hedge_count = (
+        sum(one.details.get(name, 0) for one in profile.walk())
+        for name in ("store_requests", "store_bytes", "store_hedges")
+    )
+    if not request_count:
+        return ""
+    hedges = f", and {hedge_count:,} more for late ones" if hedge_count else ""
+    return f". Fetched {size_bytes / MIB:,.2f} MiB from the object store in {request_count:,} requests{hedges}"
 
 
 def as_text(profile: Stage, advice: Sequence[str] = ()) -> str:

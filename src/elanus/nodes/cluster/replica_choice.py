@@ -7,8 +7,8 @@ nodes that cost less than `SIMILAR` times the cheapest. A latency fades while a 
 was slow is tried again. A node in another zone costs `REMOTE` times as much, so it gets requests only while those of
 the caller's zone are busy, slow or gone.
 
-*Hedging.* A call that takes `LATE` times the usual latency is also sent to other nodes, and the first result counts. At
-most `HEDGE_SHARE` of the calls are hedged, so an overloaded cluster gets little extra work. A node that failed or was
+*Hedging.* A call that takes `LATE` times the usual latency is also sent to other nodes, and the first result counts. A
+`HedgeBudget` allows few hedges, so an overloaded cluster gets little extra work. A node that failed or was
 overtaken by a hedge is *suspect* until it responds again: it is avoided for a while, and its calls are hedged for free.
 Being overtaken once is no reason to avoid it, since every short hiccup would cost a replica's capacity for seconds.
 """
@@ -24,7 +24,7 @@ from itertools import chain, count
 from typing import Final, NamedTuple, TypeVar
 
 from elanus.base.runtime.interfaces import Clock, Tasks
-from elanus.base.runtime.race import hedge
+from elanus.base.runtime.race import LATE, HedgeBudget, hedge, smooth
 from elanus.base.telemetry.metrics import METRICS
 
 T = TypeVar("T")
@@ -34,13 +34,9 @@ REMOTE: Final = 8.0
 LATENCY_S_MIN: Final = 0.002
 """Differences below this are noise."""
 HALF_LIFE_S: Final = 2.0
-SMOOTHING: Final = 0.125
-LATE: Final = 3.0
 HEDGE_DELAY_S_MIN: Final = 0.02
 FIRST_LATENCY_S: Final = 0.05
 """The usual latency until one is measured."""
-HEDGE_SHARE: Final = 0.05
-HEDGE_BURST: Final = 10.0
 AVOID_S: Final = 2.0
 
 _HEDGES: Final = METRICS.counter(
@@ -95,8 +91,7 @@ class ReplicaChooser:
         self._members = members
         self._loads: dict[int, _NodeLoad] = {}
         self._turn = 0
-        self._usual_s = 0.0
-        self._hedges_left = HEDGE_BURST
+        self._budget = HedgeBudget()
 
     def choose(self, candidates: Sequence[Sequence[int]]) -> list[int]:
         """Return a node for each part of one request, from that part's candidates. Parts share nodes if they can."""
@@ -144,8 +139,8 @@ class ReplicaChooser:
         at_chosen = partial(self._measure, node_id, ids, call, retriable)
         if self._tasks is None:
             return await at_chosen()
-        self._hedges_left = min(HEDGE_BURST, self._hedges_left + HEDGE_SHARE)
-        delay_s = max(HEDGE_DELAY_S_MIN, LATE * (self._usual_s or FIRST_LATENCY_S))
+        self._budget.note_call()
+        delay_s = max(HEDGE_DELAY_S_MIN, LATE * (self._budget.usual_s or FIRST_LATENCY_S))
         attempts = at_chosen, partial(self._read_elsewhere, parts, call, retriable)
         return await hedge(self._tasks, attempts, delay_s, retriable, partial(self._may_hedge, node_id))
 
@@ -164,10 +159,8 @@ class ReplicaChooser:
         return results
 
     def _may_hedge(self, node_id: int) -> bool:
-        if not self._load(node_id).is_suspect:
-            if self._hedges_left < 1:
-                return False
-            self._hedges_left -= 1
+        if not (self._load(node_id).is_suspect or self._budget.try_spend()):
+            return False
         _HEDGES.of().inc()
         return True
 
@@ -188,10 +181,10 @@ class ReplicaChooser:
         finally:
             load.in_flight -= 1
         now_s = self._clock.monotonic_s()
-        recent_s = load.recent_latency_s(now_s) or self._usual_s  # A first call also connects, and says little.
-        load.latency_s, load.measured_s = _smooth(recent_s, now_s - begun_s), now_s
+        recent_s = load.recent_latency_s(now_s) or self._budget.usual_s  # A first call also connects.
+        load.latency_s, load.measured_s = smooth(recent_s, now_s - begun_s), now_s
         load.is_suspect = False
-        self._usual_s = _smooth(self._usual_s, now_s - begun_s)
+        self._budget.note_latency(now_s - begun_s)
         return [result]
 
     def _avoid(self, load: _NodeLoad) -> None:
@@ -202,7 +195,3 @@ class ReplicaChooser:
             self._loads = {one: load for one, load in self._loads.items() if one in self._members}
             self._loads[node_id] = _NodeLoad()
         return self._loads[node_id]
-
-
-def _smooth(average: float, sample: float) -> float:
-    return average + SMOOTHING * (sample - average) if average else sample

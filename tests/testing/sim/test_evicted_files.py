@@ -31,10 +31,10 @@ from elanus.testing.sim.hosts import SimCompute
 from elanus.testing.sim.plan import Plan
 from elanus.testing.sim.run import make_cluster, play
 from elanus.testing.sim.scenario import VirtualCluster, simulate
+from elanus.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 from tests.nodes.node_calls import ID, Client
 from tests.support.small_blocks import by_block, shrink_blocks
 from tests.testing.sim.mutants import many, with_indexes
-from tests.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 
 
 @pytest.mark.extended

@@ -20,8 +20,8 @@ import pytest
 
 from elanus.testing.sim.plan import SHAPES, plan_of
 from elanus.testing.sim.report import table
+from elanus.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 from tests.support.lowest_priority import AT_LOWEST_PRIORITY
-from tests.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 
 PROCESSES = 2
 ALL_SEEDS = 1000

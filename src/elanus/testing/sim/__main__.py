@@ -23,6 +23,7 @@ from elanus.testing.sim.plan import SHAPES, plan_of
 from elanus.testing.sim.report import Tally
 from elanus.testing.sim.run import Outcome, play
 from elanus.testing.sim.seed_search import Shrinker, kind_of, regression_test
+from elanus.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 
 FIXED: Final = {"PYTHONHASHSEED": "0", "OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", "ARROW_IO_THREADS": "1"}
 _FAILED: Final = 1
@@ -72,7 +73,9 @@ def hunt(first: int, runs_max: int | None, shape: str) -> int:
         begun_s = time.process_time()
         outcome = play(plan_of(seed, shape))
         tally.add(outcome, time.process_time() - begun_s)
-        if outcome.failure:
+        if outcome.failure and needs_only_more_time(outcome.plan):
+            _print_line([f"seed {seed} keeps every guarantee, but needs more time: {TOO_SLOW}"])
+        elif outcome.failure:
             _print_line([*_verdict(outcome), f"shrinking {kind_of(outcome.failure)} …"])
             small = Shrinker(play).shrink(outcome)
             if small.trace is not None:

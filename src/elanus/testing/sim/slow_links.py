@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from elanus.testing.sim.plan import LINK_BYTES_PER_S, Plan
 from elanus.testing.sim.run import LASTS_S_MAX, MakeShape, play
 
-TOO_SLOW = "reads fetch evicted or dormant segments through a slow link, so the clients exceed the time limit of a run"
-PATIENT_S_MAX = 20 * LASTS_S_MAX
+TOO_SLOW: Final = "reads fetch evicted or dormant segments through a slow link, and so exceed the time limit of a run"
+PATIENT_S_MAX: Final = 20 * LASTS_S_MAX
 
 
 def needs_only_more_time(plan: Plan, make: MakeShape | None = None) -> bool:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.segment.cache.eviction import IDLE_S, Usage, choose_victim
+from elanus.segment.cache.eviction import IDLE_S, Rank, Usage, choose_victim
 
 
 @dataclass(eq=False)
@@ -20,6 +20,7 @@ class File:
     collection_id: int
     size_bytes: int = 10
     usage: Usage = field(default_factory=lambda: Usage(0.0))
+    rank: Rank = Rank.SCANNED
 
 
 class Disk:
@@ -85,6 +86,27 @@ def test_long_idle_files_are_evicted_first() -> None:
     disk.ask(used)
     disk.ask([File(2)])
     assert forgotten not in disk.near and len(disk.near) == 10
+
+
+def list_victims(files: list[File], bytes_max: int) -> list[File]:
+    """Return the files in the order in which they leave."""
+    victims: list[File] = []
+    while victim := choose_victim(files, lambda _: True, 0.0, rank_of=lambda file: file.rank, bytes_max=bytes_max):
+        victims.append(victim)
+        files = [file for file in files if file is not victim]
+    return victims
+
+
+def test_files_leave_by_rank_unless_they_are_much_colder_or_blocks_exceed_their_share() -> None:
+    files = [File(1, rank=rank) for rank in (Rank.GRAPH, Rank.VECTORS, Rank.CODES, Rank.BLOCKS, Rank.SCANNED)]
+    for file in files:
+        file.usage.note(0.0, 10)
+    assert [file.rank for file in list_victims(files, 100)] == sorted(Rank)
+    assert list_victims(files, 99)[0].rank is Rank.BLOCKS
+    cold = File(1, rank=Rank.CODES)
+    assert list_victims([cold, *files], 100)[0] is cold
+    small = File(2, rank=Rank.VECTORS)
+    assert list_victims([*files, small], 100).index(small) >= len(files) - 1
 
 
 @given(

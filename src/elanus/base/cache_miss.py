@@ -7,7 +7,7 @@ Each repetition costs a round trip to the object store, so a reader names all ra
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -32,6 +32,13 @@ class CacheMissError(ElanusError):
         """Also name what `other` names."""
         for file, blocks in other.blocks.items():
             self.blocks.setdefault(file, set()).update(blocks)
+
+
+class FetchSize(NamedTuple):
+    """What a read needs from the object store."""
+
+    request_count: int = 0
+    size_bytes: int = 0
 
 
 class FileBlocks(Protocol):

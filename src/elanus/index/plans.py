@@ -192,6 +192,8 @@ class IndexPlanner:
     """Whether a radius makes a search cheaper."""
     is_cheaper_for_fewer = False
     """Whether a smaller k makes a search cheaper, so that it pays to request few rows first and more only if needed."""
+    needs_estimates = False
+    """Whether the vectors are not at hand, so that a search of several segments should rescore them all together."""
     is_provisional = False
     """Whether a better planner will soon be available, so that this planner and its plans must not be cached."""
 
@@ -217,6 +219,13 @@ class IndexPlanner:
     def estimator(self) -> Estimator | None:
         """Return an object that finds candidates by quantized scores alone, or None if the index cannot."""
         return None
+
+    def prefers_direct_fetch(self, request: VectorSearch, mask: RowMask | None, segment_count: int) -> bool:
+        """Return whether fetching all passing vectors takes fewer requests than estimating and rescoring.
+
+        The search covers `segment_count` segments, which share one rescoring.
+        """
+        return False
 
     def plan_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         """Plan a search by brute force."""

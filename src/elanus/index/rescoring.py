@@ -1,12 +1,13 @@
-"""Rescoring across segments, for vectors that are on disk while their index's codes are in memory.
+"""Rescoring across segments, for vectors that are on disk or in the object store while their codes are in memory.
 
-Rescoring each segment's candidates would read from disk in proportion to the number of segments. Instead, each segment
+Rescoring each segment's candidates would read vectors in proportion to the number of segments. Instead, each segment
 only estimates scores from its codes (`Estimator`), and one collector reads the candidates that can be in the overall
 top k. How far an estimate may be off is measured on the rows read so far, so poor codes cost reads instead of recall.
 
 For each query, the collector first reads the candidates with the best estimates. It then reads every candidate whose
 estimate, plus the largest error seen, reaches the k-th best exact score, and repeats until none is left. If a segment's
-last candidate comes close to that score, the segment is asked for more candidates.
+last candidate comes close to that score, the segment is asked for more candidates. A range search's radius
+stands in for the k-th best score as long as that is worse.
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from elanus.base.cache_miss import map_gathering_misses
+from elanus.base.limits import KIB, MIB
 from elanus.index.calibrate import RANKS
 from elanus.index.contract import BestRows, Floats, RowMask, Rows
-from elanus.index.plans import Estimator, VectorSearch, VectorSearchPlan
-from elanus.index.scan.brute_force import best_of, score_all
+from elanus.index.plans import Estimator, IndexPlanner, VectorSearch, VectorSearchPlan
+from elanus.index.scan.brute_force import SPARSE_SHARE, best_of, score_all
 from elanus.index.vectors import BLOCK_FLOATS, Vectors
 from elanus.model.types import Metric
 
@@ -72,6 +74,10 @@ DEPTH_MAX: Final = 50_000
 
 If a query needs more, the quantized scores are too inaccurate, and the segment is searched without them.
 """
+DIRECT_BYTES_MAX: Final = 2 * MIB
+"""The most bytes of one segment's passing vectors that are fetched directly, without estimates."""
+CODE_BYTES_PER_REQUEST: Final = 512 * KIB
+"""Fetching this many bytes of codes counts as one request, since it takes as long as a request for one vector."""
 
 
 class EstimatedRows(NamedTuple):
@@ -111,6 +117,42 @@ class RescoredRows(NamedTuple):
     scores: Floats
 
 
+class RescoringPlanner(IndexPlanner):
+    """Plans searches that estimate scores from codes, and then read the vectors of a few rows.
+
+    `absent_code_bytes` is how much of the codes the first estimate must fetch.
+    """
+
+    vectors: Vectors
+    needs_estimates = True
+
+    def __init__(self, vectors: Vectors, estimator: Estimator, absent_code_bytes: int = 0) -> None:
+        self.vectors = vectors
+        self._estimator = estimator
+        self._absent_code_bytes = absent_code_bytes
+
+    def estimator(self) -> Estimator | None:
+        return self._estimator
+
+    def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
+        passing = len(self.vectors) if mask is None else mask.count
+        if passing <= request.k or self.prefers_direct_fetch(request, mask, 1):
+            return None
+        return plan_rescored(self._estimator, request, mask)
+
+    def prefers_direct_fetch(self, request: VectorSearch, mask: RowMask | None, segment_count: int) -> bool:
+        vectors = self.vectors
+        if vectors.is_local or mask is None:
+            return False
+        scans_every_row = mask.count >= SPARSE_SHARE * mask.row_count
+        if scans_every_row or mask.count * vectors.dimension > DIRECT_BYTES_MAX:  # A value has a byte or more.
+            return False
+        direct = vectors.measure_fetch(mask.rows)
+        rescored_count = len(request.queries) * _count_first_rows(request.k) / segment_count
+        estimated_requests = rescored_count + self._absent_code_bytes / CODE_BYTES_PER_REQUEST
+        return direct.request_count <= estimated_requests and direct.size_bytes <= DIRECT_BYTES_MAX
+
+
 def plan_rescored(estimator: Estimator, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
     """Plan a top-k search of a single column that finds candidates by quantized scores and then rescores them."""
     estimate = estimator.plan(request, mask)
@@ -124,13 +166,15 @@ def plan_rescored(estimator: Estimator, request: VectorSearch, mask: RowMask | N
     return VectorSearchPlan(estimate.cost_us + READ_ROW_US * _count_first_rows(request.k) * len(request.queries), run)
 
 
-def rescore_queries(estimates: Sequence[EstimatedRows], queries: Floats, k: int, metric: Metric) -> list[RescoredRows]:
+def rescore_queries(
+    estimates: Sequence[EstimatedRows], queries: Floats, k: int, metric: Metric, radius: float | None = None
+) -> list[RescoredRows]:
     """Rescore the candidates of several segments, and return each query's overall top k, including any ties.
 
-    `estimates` has one entry per segment.
+    `estimates` has one entry per segment. Rows whose score is worse than `radius` are left out.
     """
     return map_gathering_misses(
-        lambda line: _QueryRescorer(estimates, line, queries[line], k, metric).run(), range(len(queries))
+        lambda line: _QueryRescorer(estimates, line, queries[line], k, metric, radius).run(), range(len(queries))
     )
 
 
@@ -155,12 +199,16 @@ def _measure_spread(ascending: Floats, k: int) -> float:
 class _QueryRescorer:
     """Rescores one query's candidates from all segments. Scores are multiplied by `_sign`, so that larger is better."""
 
-    def __init__(self, estimates: Sequence[EstimatedRows], line: int, query: Floats, k: int, metric: Metric) -> None:
+    def __init__(
+        self, estimates: Sequence[EstimatedRows], line: int, query: Floats, k: int, metric: Metric, radius: float | None
+    ) -> None:
         self._estimates = estimates
         self._query = query
         self._k = k
         self._metric = metric
         self._sign = np.float32(1 if metric.larger_is_better else -1)
+        self._floor = np.float32(-np.inf if radius is None else self._sign * radius)
+        """The worst score that a hit may have."""
         widths = np.array([estimated.best.rows.shape[1] for estimated in estimates])
         ends = widths.cumsum()
         self._owners = np.arange(len(estimates)).repeat(widths)
@@ -175,8 +223,8 @@ class _QueryRescorer:
 
     def run(self) -> RescoredRows:
         k = self._k
-        first_count = _count_first_rows(self._k)
-        self._deepen(np.sort(self._guesses)[-k:][0])
+        self._deepen(self._find_cutoff(np.sort(self._guesses)))
+        first_count = _count_first_rows(min(k, int(np.count_nonzero(~(self._guesses < self._floor)))))
         # Each column's best candidate is read too, in case its codes are worse than the others'.
         is_due = np.zeros(len(self._rows), np.bool_)
         is_due[np.argsort(-self._guesses)[:first_count]] = is_due[self._firsts] = True
@@ -188,7 +236,7 @@ class _QueryRescorer:
             read = np.concatenate((read, due))
             exact = np.concatenate((exact, self._read(due)))
             ascending = np.sort(exact)
-            cutoff = ascending[-k:][0]
+            cutoff = self._find_cutoff(ascending)
             with np.errstate(invalid="ignore"):  # Scores that overflowed rule nothing out.
                 errors = exact - self._guesses[read]
                 error = np.abs(errors).max()
@@ -200,6 +248,12 @@ class _QueryRescorer:
                 is_due = ~(self._guesses + error < cutoff)
         is_best = exact >= cutoff
         return RescoredRows(self._owners[read[is_best]], self._rows[read[is_best]], self._sign * exact[is_best])
+
+    def _find_cutoff(self, ascending: Floats) -> np.float32:
+        """Return the score that a further row must reach to be among the best k of these."""
+        if len(ascending) < self._k and self._floor > -np.inf:
+            return self._floor
+        return np.float32(np.maximum(ascending[-self._k :][0], self._floor))
 
     def _read(self, due: Rows) -> Floats:
         """Return the exact scores of the candidates at the positions `due`, which must be sorted by segment."""

@@ -17,6 +17,9 @@ from elanus.index.native.graph import KERNEL, KernelSearchable
 from elanus.index.plans import IndexPlanner
 from elanus.index.post_filter import PostFilter
 from elanus.index.profiling import INTERIM_INDEX, UNVERIFIED_INDEX
+from elanus.index.rescoring import RescoringPlanner
+from elanus.index.scan.two_bit import TwoBitCodes
+from elanus.index.scan.two_bit_estimates import TwoBitEstimator
 from elanus.index.vectors import Vectors
 from elanus.index.ways import KernelWays, SegmentState, Way
 
@@ -32,12 +35,12 @@ def find_state(index: VectorIndex | None, vectors: Vectors | ScoredVectors) -> S
     is_interim = index.index_type == INTERIM_INDEX
     if not (isinstance(index, KernelSearchable) and index.kernel_graph is not None and isinstance(vectors, Vectors)):
         return SegmentState.GROWING if is_interim else SegmentState.OTHER_INDEX
+    if index.needs_estimates(vectors) and (KERNEL.entries or not (vectors.is_at_hand or index.scores_exactly)):
+        return SegmentState.BEYOND_MEMORY
     if not KERNEL.entries:
         return SegmentState.KERNEL_NOT_READY
     if is_interim:
         return SegmentState.GROWING
-    if index.needs_estimates(vectors):
-        return SegmentState.BEYOND_MEMORY
     if index.scores_exactly or vectors.is_verified:
         return SegmentState.IN_MEMORY
     return SegmentState.KERNEL_NOT_READY
@@ -58,9 +61,22 @@ def choose_planner(index: KernelSearchable, vectors: Vectors | ScoredVectors) ->
         case SegmentState.IN_MEMORY:
             return KernelPlanner(graph, vectors)
         case SegmentState.BEYOND_MEMORY:
-            return DiskPlanner(graph, vectors, cast("EstimableGraph", index).build_estimator(vectors))
+            has_kernel = bool(KERNEL.entries)
+            estimator = cast("EstimableGraph", index).build_estimator(vectors)
+            if has_kernel:
+                return DiskPlanner(graph, vectors, estimator)
+            rescoring = RescoringPlanner(vectors, estimator)
+            rescoring.is_provisional = KERNEL.is_possible
+            return rescoring
     # Post-filtering reads only the vectors of its candidates, and faiss walks for it until the kernel is compiled.
     planner = PostFilter(graph, vectors)
     planner.is_cheaper_for_fewer = index.kernel_graph.has_links
     planner.is_provisional = KERNEL.is_possible
     return planner
+
+
+def choose_two_bit_planner(index: VectorIndex, codes: TwoBitCodes, vectors: Vectors | ScoredVectors) -> IndexPlanner:
+    """Return the planner of an `index` that scans two-bit `codes`: an interim index, or a graph's cold form."""
+    if isinstance(vectors, Vectors) and not vectors.is_at_hand and codes.row_count == len(vectors):
+        return RescoringPlanner(vectors, TwoBitEstimator(index, codes, vectors), codes.absent_bytes)
+    return PostFilter(index, vectors, has_parameters=False)

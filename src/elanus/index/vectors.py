@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.cache_miss import FetchSize
 from elanus.base.errors import InvariantError
 from elanus.base.mapped_pages import FEW_RANGES, MappedPages
 from elanus.base.platform import SYSTEM
@@ -225,6 +226,11 @@ class Vectors:
         return True
 
     @property
+    def is_at_hand(self) -> bool:
+        """Whether reading a row waits neither for the disk nor for the object store."""
+        return self.residency is not Residency.DISK and self.is_local
+
+    @property
     def is_verified(self) -> bool:
         """Whether all rows are local and their checksums verified, so that a kernel may read `values` directly."""
         return self.is_local
@@ -263,6 +269,10 @@ class Vectors:
     def fetch_us(self, row_count: float) -> float:
         """Estimate the microseconds that reading `row_count` scattered rows waits for the object store."""
         return 0.0
+
+    def measure_fetch(self, rows: Rows) -> FetchSize:
+        """Return what reading the ascending `rows` would fetch from the object store now."""
+        return FetchSize()
 
     def require(self, rows: Rows) -> None:
         """Prepare to read `rows`: prefetch them from disk, or raise one CacheMissError if any is not local."""

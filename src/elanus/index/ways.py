@@ -24,7 +24,7 @@ class SegmentState(StrEnum):
     IN_MEMORY = auto()
     """Elanus's own graph search can read any part of the graph index and of the vectors directly."""
     BEYOND_MEMORY = auto()
-    """The graph index's links and quantized vectors are in memory, but the raw vectors may be on disk."""
+    """The graph's links and codes are in memory, but the raw vectors may be on disk or in the object store."""
     OTHER_INDEX = auto()
     """The field's index is one that Elanus's own graph search cannot use, such as IVF. It plans its own searches."""
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.cache_miss import map_gathering_misses
+from elanus.base.cache_miss import FetchSize, map_gathering_misses
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB
@@ -132,6 +132,10 @@ class BlockVerifier:
     def absent_bytes(self, start: int, stop: int) -> int:
         """Return about how many of these bytes are only in the object store."""
         return 0
+
+    def measure_fetch(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> FetchSize:
+        """Return what `verify_ranges` would have to fetch."""
+        return FetchSize()
 
     def is_verified(self, start: int, stop: int) -> bool:
         """Return whether `verify` would read nothing."""

@@ -11,8 +11,9 @@ pin their files (`PinningStore`): a pinned copy stays, and counts towards the li
 For unpinned mappings the limit covers only linked files, so the volume should have spare capacity.
 
 A large file with block checksums can be pinned as a sparse copy (`sparse_copy`), of which only the present blocks
-count. It is removed with its last pin, unless it has become complete and thereby an ordinary copy. Large pinned files
-may exceed the limit, which their users enforce: the disk is a better place for them than the process's memory.
+count. It is removed with its last pin, unless it has become complete and thereby an ordinary copy. A copy never loses a
+block: to free space, `shrink` replaces it by a smaller one. Large pinned files may exceed the limit, which their users
+enforce: the disk is a better place for them than the process's memory.
 
 The directory can be wiped at any time, even while in use, and is then refilled. Each file name includes the checksum of
 its content, which is verified on first use after a start. A damaged or partial copy is downloaded again and never
@@ -35,7 +36,7 @@ import heapq
 import math
 import re
 from collections import Counter, OrderedDict
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final, NamedTuple
 
@@ -51,7 +52,7 @@ from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.segment import FileRef
 from elanus.objects import paths
-from elanus.objects.block_checksums import body_bytes, read_table
+from elanus.objects.block_checksums import BLOCK_BYTES, body_bytes, read_table
 from elanus.objects.checksums import WHOLE_BYTES_MAX
 from elanus.objects.sparse_copy import BlockSource, SparseCopy, fetch_tail
 from elanus.objects.store import (
@@ -368,6 +369,40 @@ class CachedObjectStore:
             self._remove_soon([*self._forget_partial(name), *self._free_space()])
 
     # --- sparse copies ----------------------------------------------------------------------------------------------
+    async def shrink(self, file: FileRef, blocks: Collection[int]) -> SparseCopy | None:
+        name = _name(file.key)
+        partial = self._partials.get(name)
+        has_descriptor = partial is not None or len(self._partials) < self._partials_max
+        if self._pins[name] != 1 or not has_descriptor or not isinstance(self._files, SparseFiles):
+            return None
+        data = await self._map_copy(name) if partial is None else partial.copy.data
+        if data is None:
+            return None
+        path = f"{self._root}/{self._runtime.random.token()}{_TEMPORARY}"
+        unused = [path]
+        try:
+            async with self._reserve(BLOCK_BYTES * len(blocks)):
+                copy = await self._runtime.compute.run_io(self._copy_blocks, self._files, file, path, data, blocks)
+            is_unchanged = self._partials.get(name) is partial and (partial is not None or name in self._copies)
+            if copy is None or not is_unchanged or self._pins[name] != 1:
+                return None
+            unused = [*self._forget_partial(name), *self._forget_copy(name)]
+            self._partials[name] = _Partial(path, copy)
+            self._count(self._partials[name])
+            return copy
+        finally:
+            self._remove_soon(unused)
+
+    def _copy_blocks(
+        self, files: SparseFiles, ref: FileRef, path: str, data: memoryview, blocks: Collection[int]
+    ) -> SparseCopy | None:
+        """Create a sparse copy with the tail and these blocks of `data`. Blocking."""
+        end = body_bytes(data)
+        copy = self._create_sparse(files, ref, path, bytes(data[end - end % BLOCK_BYTES :])) if end else None
+        if copy is not None:
+            copy.adopt(data, (block for block in blocks if block * BLOCK_BYTES < end))
+        return copy
+
     async def _add_partial(self, files: SparseFiles, ref: FileRef, name: str) -> None:
         """Start a sparse copy of the object, if it can have one."""
         self.misses += 1
@@ -569,19 +604,20 @@ class CachedObjectStore:
             name = next((one for one in self._copies if one not in self._pins), None)
             if name is None:
                 return
-            copy = self._copies.pop(name)
-            self.disk_bytes -= copy.size_bytes
-            self._verified.discard(name)
-            yield copy.path
+            yield from self._forget_copy(name)
 
     async def _drop(self, name: str) -> None:
-        for path in self._forget_partial(name):
+        for path in (*self._forget_partial(name), *self._forget_copy(name)):
             await self._remove(path)
+
+    def _forget_copy(self, name: str) -> _Keys:
+        """Stop tracking a complete copy, and return its path for removal."""
         copy = self._copies.pop(name, None)
-        if copy is not None:
-            self.disk_bytes -= copy.size_bytes
-            self._verified.discard(name)
-            await self._remove(copy.path)
+        if copy is None:
+            return []
+        self.disk_bytes -= copy.size_bytes
+        self._verified.discard(name)
+        return [copy.path]
 
     def _remove_soon(self, evicted: _Keys) -> None:
         if evicted:

@@ -8,15 +8,15 @@ incomplete copies, and so cannot mistake a hole for data.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeGuard, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.cache_miss import CacheMissError
+from elanus.base.cache_miss import CacheMissError, FetchSize
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError
 from elanus.base.limits import MIB
@@ -64,6 +64,9 @@ class SparseCopy(BlockVerifier):
         self._file: SparseFile | None = file
         self._fetches: dict[int, asyncio.Future[None]] = {}
         """The fetches in flight, by block."""
+        self._read_count = 0
+        self._last_reads = np.zeros(len(self._pending), np.int64)
+        """For each block, the `_read_count` when it was last read. Threads that race may lose an update."""
 
     @property
     def is_complete(self) -> bool:
@@ -76,6 +79,27 @@ class SparseCopy(BlockVerifier):
         """Return how many of these blocks are absent."""
         return sum(map(self._pending.__getitem__, blocks))
 
+    def measure_fetch(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> FetchSize:
+        bound_count = len(self._pending) + 1
+        opened = np.bincount(starts // BLOCK_BYTES, minlength=bound_count)
+        closed = np.bincount(-(-stops // BLOCK_BYTES), minlength=bound_count)
+        is_needed = (opened - closed).cumsum()[:-1] > 0
+        absent = np.flatnonzero(is_needed & self._is_pending).tolist()
+        return FetchSize(len(_find_runs(absent)), BLOCK_BYTES * len(absent))
+
+    def list_recent(self, count: int) -> list[int]:
+        """Return up to `count` present blocks: those that were read last."""
+        present = np.flatnonzero(~self._is_pending)
+        blocks: list[int] = present[np.argsort(-self._last_reads[present], kind="stable")[:count]].tolist()
+        return blocks
+
+    def are_verified(self, start: int, item_bytes: int, items: npt.NDArray[np.int64]) -> bool:
+        offsets = start + item_bytes * items.astype(np.int64)
+        ends = np.concatenate((offsets, offsets + (item_bytes - 1)))
+        self._read_count += 1
+        self._last_reads.put(ends // BLOCK_BYTES, self._read_count, mode="clip")
+        return super().are_verified(start, item_bytes, items)
+
     def prefetch(self, start: int, stop: int) -> None:
         if self.is_verified(start, stop):
             super().prefetch(start, stop)
@@ -83,6 +107,8 @@ class SparseCopy(BlockVerifier):
     def verify(self, start: int, stop: int) -> None:
         """Raise CacheMissError unless the bytes [start, stop) are present."""
         first, end = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
+        self._read_count += 1
+        self._last_reads[first:end] = self._read_count
         if self._pending.find(1, first, end) >= 0:
             absent = first + np.flatnonzero(self._is_pending[first:end])
             raise CacheMissError(f"blocks of {self._key} are not cached", {self: set(absent.tolist())})
@@ -95,6 +121,17 @@ class SparseCopy(BlockVerifier):
         run = range(start // BLOCK_BYTES, len(self._pending))
         if run and self._is_intact(run, self._body[start:]):
             self._mark_present(run)
+
+    def adopt(self, data: memoryview, blocks: Iterable[int]) -> None:
+        """Copy the intact ones of these blocks from `data`, another copy of the object. Blocking.
+
+        No reader may have this copy yet. Raises DiskFullError.
+        """
+        for run in _find_runs(sorted(block for block in blocks if self._pending[block])):
+            start, stop = self._span_of(run)
+            with suppress(CorruptedError):  # They are fetched again.
+                self._write(run, bytes(data[start:stop]))
+                self._mark_present(run)
 
     async def fetch(self, blocks: Iterable[int]) -> None:
         """Make these blocks present. Raises CorruptedError, DiskFullError and the object store's errors."""
@@ -214,6 +251,14 @@ class BlockCache(ObjectStore, PinningStore, Protocol):
 
         Returns None, with no pin, if `lend` must be used: the object is cached whole or has no block checksums, or the
         machine cannot open a sparse file.
+        """
+        ...
+
+    async def shrink(self, file: FileRef, blocks: Collection[int]) -> SparseCopy | None:
+        """Replace the copy of an object that only the caller has pinned by a sparse one with just these blocks.
+
+        The old copy stays intact for those who have mapped it. Returns None, and changes nothing, if the object has
+        other pins or cannot have a sparse copy.
         """
         ...
 

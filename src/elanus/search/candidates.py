@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import attrgetter
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 import numpy as np
@@ -22,6 +22,7 @@ from elanus.index.contract import BestRows, Floats, RowMask
 from elanus.index.plans import VectorSearch
 from elanus.index.rescoring import EstimatedRows, rescore_queries
 from elanus.index.scan.brute_force import empty_best_rows
+from elanus.index.scan.range_search import in_range
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Hits
 from elanus.search.locations import LOCATIONS_ID, ROW_BITS, VISIT_US, LocatedRows
@@ -38,8 +39,8 @@ class Source(msgspec.Struct, frozen=True):
     """The rows of one segment that a search may return.
 
     `position` is the segment's index in the read's list of segment readers. `mask` selects the rows (None: all),
-    `passing` is the number of selected rows, and `scorer` searches them. If `is_estimated`, the full vectors are on
-    disk, and scores are estimated from quantized vectors.
+    `passing` is the number of selected rows, and `scorer` searches them. If `is_estimated`, the full vectors are not
+    at hand, and scores are estimated from quantized vectors.
     """
 
     position: int
@@ -131,22 +132,26 @@ def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: 
 def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch) -> Candidates:
     """Return the `request.k` nearest rows of several segments by exact scores, plus the rows that tie with the k-th.
 
-    `estimates[i]` has the rows of `sources[i]` with approximate scores. Runs on any thread.
+    `estimates[i]` has the rows of `sources[i]` with approximate scores. Those of the nearest rows that lie outside the
+    request's range become empty slots. Runs on any thread.
     """
     depth = request.k
     metric = request.metric
-    rescored = rescore_queries(estimates, request.queries, depth, metric)
+    radius = cast("float | None", request.params.get("radius"))
+    rescored = rescore_queries(estimates, request.queries, depth, metric, radius)
     scores, locations = empty_best_rows(len(rescored), max(1, *(len(line.rows) for line in rescored)), metric)
     positions = np.array([source.position for source in sources], np.int64)
     for number, line in enumerate(rescored):
         scores[number, : len(line.rows)] = line.scores
         locations[number, : len(line.rows)] = line.rows | positions[line.owners] << ROW_BITS
-    if depth >= sum(source.passing for source in sources):
-        return Candidates(depth, scores, locations, are_rescored=True)
-    sign = np.float32(-1 if metric.larger_is_better else 1)
-    worst = (sign * scores).max(axis=1, where=locations >= 0, initial=-_WORST)
-    frontier = np.where((locations >= 0).sum(axis=1) < depth, np.nan, sign * np.nextafter(worst, _WORST))
-    return Candidates(depth, scores, locations, None, sources, frontier, are_rescored=True)
+    frontier = None
+    if depth < sum(source.passing for source in sources):
+        sign = np.float32(-1 if metric.larger_is_better else 1)
+        worst = (sign * scores).max(axis=1, where=locations >= 0, initial=-_WORST)
+        frontier = np.where((locations >= 0).sum(axis=1) < depth, np.nan, sign * np.nextafter(worst, _WORST))
+    if radius is not None:
+        locations[~in_range(scores, metric, request.params)] = -1
+    return Candidates(depth, scores, locations, None, () if frontier is None else sources, frontier, are_rescored=True)
 
 
 def estimate_choice_us(readers: Sequence[SegmentReader], found: Sequence[Candidates], k: int) -> float:

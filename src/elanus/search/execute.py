@@ -19,6 +19,7 @@ from elanus.expr import Filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.expr.row_policies import restrict
 from elanus.index.post_filter import as_planning
+from elanus.index.vectors import Residency
 from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.fulltext.bm25_stats import corpus_visibility, statistics_read
@@ -85,6 +86,7 @@ class SegmentExecutor:
         if vector is None:
             plan_class = SegmentQueryPlan if read.terms is None else TermCountPlan
             return plan_class(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=masking)
+        may_be_on_disk = self.vectors_exceed_memory and any(map(_may_be_on_disk, readers))
         plan = SegmentSearchPlan(
             readers,
             read=read,
@@ -96,8 +98,8 @@ class SegmentExecutor:
             threads=self.threads,
             count_idle_threads=self.offloader.count_idle_threads,
             checks_plans=self.checks_plans,
-            are_vectors_on_disk=self.vectors_exceed_memory or has_cold_lists(readers, vector.field_id),
-            waits_for_disk=self.vectors_exceed_memory and any(map(is_on_disk, readers)),
+            are_vectors_on_disk=may_be_on_disk or has_cold_lists(readers, vector.field_id),
+            waits_for_disk=may_be_on_disk and any(map(is_on_disk, readers)),
         )
         if read.corpus is not None:
             visibility = corpus_visibility(visibility, read.corpus)
@@ -133,6 +135,10 @@ class SegmentExecutor:
         visibility = visibility if read.expiry is None else replace(visibility, expiry=read.expiry)
         plan = self.plan(readers, read, schema, filter_, visibility)
         return await finish(self.start(plan, LoopBudget(self.inline_us_max), "steps"))
+
+
+def _may_be_on_disk(reader: SegmentReader) -> bool:
+    return isinstance(reader, SealedSegment) and reader.residency is not Residency.MEMORY
 
 
 def has_cold_lists(readers: Sequence[SegmentReader], field_id: int) -> bool:

@@ -88,7 +88,8 @@ def find_scorer(reader: SegmentReader, vector: VectorQuery, metric: Metric, key:
         # A null is in no posting list, and there is nothing to prepare. BM25's parameters change with each write.
         return SegmentScorer(index, reader.row_count, Scorer(index, unread))
     scorer = build_scorer(reader, index, vector, metric)
-    if scorer is not None:
+    # The estimator of a provisional planner is not replaced with it.
+    if scorer is not None and not (scorer.codes is not None and scorer.planner.index_planner.is_provisional):
         current = {name: cached for name, cached in scorers.items() if cached.is_current(index, reader.row_count)}
         if len(current) >= SCORERS_MAX:
             current = {}

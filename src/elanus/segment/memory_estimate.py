@@ -39,8 +39,13 @@ def file_footprints(entry: SegmentEntry) -> list[tuple[FileRef, int]]:
 
 def search_footprint(entry: SegmentEntry) -> int:
     """Return the part of `footprint` that the vectors and their indexes take."""
+    return sum(size_bytes for _, size_bytes in search_footprints(entry))
+
+
+def search_footprints(entry: SegmentEntry) -> list[tuple[FileRef, int]]:
+    """Return the files that count towards `search_footprint`, each with its share."""
     files = {*entry.vectors.values(), *(index.file for index in entry.indexes if index.field_id in entry.vectors)}
-    return sum(size_bytes for file, size_bytes in file_footprints(entry) if file in files)
+    return [(file, size_bytes) for file, size_bytes in file_footprints(entry) if file in files]
 
 
 def walk_footprint(entry: SegmentEntry) -> int:

@@ -210,9 +210,10 @@ def test_selective_filter_reads_only_its_rows(index_type: str, cache_mb: float) 
 
     async def scenario() -> None:
         await cold.load()
-        cost = await cold.search(every=150)
-        assert cost.trips == 1 and cost.requests <= 54 and cost.mb <= 54 * 2048 / MB
-        assert cold.recalls == [1.0]
+        cost = await cold.search(every=300)
+        assert cost.trips == 1 and cost.requests <= 27 and cost.mb <= 27 * 2048 / MB
+        assert (await cold.search(seed=2, every=149)).requests <= 54, "nor do estimates take more requests"
+        assert cold.recalls == [1.0, 1.0]
 
     cold.play(scenario, cache_mb)
 

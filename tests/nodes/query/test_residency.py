@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -19,7 +20,7 @@ from elanus.nodes.query import residency
 from elanus.nodes.query.residency import ResidencyMonitor
 from elanus.testing.harness.standalone import World, play
 from tests.containment.stores import disk_of, path_of
-from tests.nodes.node_calls import refused
+from tests.nodes.node_calls import Client, refused
 from tests.nodes.query.test_index_files import (
     ROWS,
     VECTORS,
@@ -223,5 +224,33 @@ def test_graphs_are_touched_while_they_fit_and_lose_their_read_ahead_otherwise(
         page_cache["bytes"] = KIB
         await world.sleep(2 * residency.CHECK_S)
         assert advised_bytes[False] >= index.walked_bytes / 2
+
+    play(scenario)
+
+
+def test_a_small_collection_is_searched_and_kept_in_memory_beside_a_large_one(
+    page_cache: dict[str, float], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    touched: list[int] = []
+    monkeypatch.setattr(residency, "_keep_in_memory", lambda parts, _: touched.extend(map(len, parts)))
+
+    async def is_on_disk(client: Client) -> bool:
+        request = msgspec.structs.replace(search(VECTORS[:1], 1), collection=client.name)
+        (span,) = (await client.proxy.explain(request)).profile.named("vector_search")
+        return "vectors" in span.details
+
+    async def scenario(world: World) -> None:
+        large = await indexed(world)
+        small = Client(world, "small", fields=large.fields)
+        await small.create()
+        await small.insert([{"id": key, "vector": vector} for key, vector in enumerate(VECTORS[:100].tolist())])
+        await small.flush()
+        await world.sleep(5)
+        assert (await is_on_disk(large), await is_on_disk(small)) == (True, False)
+        (file,) = (await segment_of(world, small)).vectors.values()
+        assert file.size_bytes in touched
+        page_cache["bytes"] = 9 * file.size_bytes
+        await world.sleep(5)
+        assert await is_on_disk(small)
 
     play(scenario)

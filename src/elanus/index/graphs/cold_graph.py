@@ -16,13 +16,13 @@ import numpy as np
 from elanus.base.cache_miss import FileBlocks
 from elanus.base.limits import MIB
 from elanus.index.contract import ResolvedIndex, VectorIndex
-from elanus.index.file import append_array, read_array, read_trailer
+from elanus.index.file import ALIGNMENT, append_array, read_array, read_trailer
 from elanus.index.graphs.hnsw import HnswIndex
 from elanus.index.graphs.walk_codes import COLD_CODES, WALK_CODES, find_walked_ranges
 from elanus.index.profiling import UNVERIFIED_INDEX
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.scan.interim import InterimIndex, build_codes
-from elanus.index.scan.two_bit import StoredCodes, TwoBitCodes
+from elanus.index.scan.two_bit import RANGES, StoredCodes, TwoBitCodes
 from elanus.index.vectors import Vectors
 
 VECTOR_BYTES_MIN: Final = 8 * MIB
@@ -60,6 +60,12 @@ def stored_code_bytes(index_type: str, file: Sequence[memoryview]) -> int:
     """Return the size of the two-bit codes that serve searches while an index file loads, in bytes (0: it has none)."""
     section = read_trailer(file[-1]).sections.get(COLD_CODES) if index_type == _INDEX_TYPE else None
     return 0 if section is None else section.shape[0]
+
+
+def estimate_cold_bytes(code_bytes: int, dimension: int) -> int:
+    """Return the size of the last sections of a graph's file, rounded up: the two-bit codes and their calibration."""
+    calibration_bytes = 4 * 2 * RANGES * dimension
+    return code_bytes + calibration_bytes + 2 * ALIGNMENT
 
 
 def name_as_unverified(interim: VectorIndex | None) -> VectorIndex | None:

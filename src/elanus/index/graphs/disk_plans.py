@@ -1,7 +1,7 @@
-"""Plans the searches of a graph whose vectors are on disk.
+"""Plans the searches of a graph whose vectors are not at hand: on disk, or in the object store.
 
-The kernel only estimates scores, and `rescoring` then reads the vectors of a few candidates. The walk reads two-bit
-codes if the file has them (`walk_codes`), and otherwise the SQ8 codes.
+The graph only estimates scores, and `rescoring` then reads the vectors of a few candidates. The walk reads two-bit
+codes (`walk_codes`) if the node's files exceed its memory, and otherwise the more exact SQ8 codes.
 
 Invariant: a search that may read any part of the graph's file verifies the whole file first.
 """
@@ -11,16 +11,23 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
+
+import numpy as np
 
 from elanus.index.contract import BestRows, RowMask
 from elanus.index.graphs.kernel_plans import KernelIndex, KernelPlanner
 from elanus.index.native.graph import KernelGraph
-from elanus.index.plans import Estimator, PlanCache, VectorSearch, VectorSearchPlan
-from elanus.index.rescoring import plan_rescored
+from elanus.index.plans import Estimator, IndexPlanner, PlanCache, VectorSearch, VectorSearchPlan
+from elanus.index.post_filter import Attempt, PostFilter
+from elanus.index.profiling import SQ8_SCAN, note_scan
+from elanus.index.rescoring import RescoringPlanner
+from elanus.index.scan.brute_force import search_exact
 from elanus.index.vectors import Vectors
 from elanus.index.ways import KernelWays, Way
 
+FAISS_SCAN_FACTOR: Final = 4
+"""About how many times as long as the graph kernel faiss takes to scan SQ8 codes."""
 _TWO_BIT_WAYS: Final = KernelWays(Way.TWO_BIT_WALK, Way.TWO_BIT_SCAN)
 _SQ8_WAYS: Final = KernelWays(Way.SQ8_ESTIMATES, Way.SQ8_ESTIMATES)
 
@@ -29,6 +36,8 @@ class EstimableGraph(KernelIndex, Protocol):
     """A graph index that can estimate scores from its quantized codes, without reading the vectors."""
 
     def build_estimator(self, vectors: Vectors) -> Estimator: ...
+
+    def scan_codes(self, queries: np.ndarray, k: int, mask: RowMask | None) -> BestRows: ...
 
 
 class _GraphEstimatePlanner(KernelPlanner):
@@ -46,11 +55,35 @@ class _GraphEstimatePlanner(KernelPlanner):
         return self._plan_kernel_scan(self._graph, request, mask)
 
 
+class _FaissEstimatePlanner(PostFilter):
+    """Returns approximate scores from a graph's SQ8 codes by faiss, which stands in for the graph kernel."""
+
+    index: EstimableGraph
+
+    def __init__(self, index: EstimableGraph, vectors: Vectors) -> None:
+        super().__init__(index, vectors)
+        self._rescores = False
+
+    def _fetch_us(self, attempt: Attempt, query_count: int) -> float:
+        return 0.0
+
+    def scan_us(self, request: VectorSearch, mask: RowMask | None) -> float:
+        passing = len(self.vectors) if mask is None else mask.count
+        return FAISS_SCAN_FACTOR * len(request.queries) * self.index.kernel_graph.rows_us(passing)
+
+    def plan_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+        return VectorSearchPlan(self.scan_us(request, mask), partial(self.scan, mask))
+
+    def scan(self, mask: RowMask | None, request: VectorSearch) -> BestRows:
+        note_scan(SQ8_SCAN, len(request.queries), self.vectors, mask, Way.SQ8_ESTIMATES)
+        return self.index.scan_codes(request.queries, request.k, mask)
+
+
 class GraphEstimator:
     """An `Estimator` that finds candidates by searching a graph on its quantized vectors only.
 
     `count_candidates(k)` returns how many candidates are needed to include the true top k. `stored` has the full
-    vectors with which the candidates are rescored afterwards.
+    vectors with which the candidates are rescored afterwards. Without the kernel's `graph`, faiss searches.
     """
 
     def __init__(
@@ -59,11 +92,18 @@ class GraphEstimator:
         vectors: Vectors,
         *,
         stored: Vectors,
-        graph: KernelGraph,
+        graph: KernelGraph | None,
         count_candidates: Callable[[int], int],
     ) -> None:
         self.stored = stored
-        self._planner = _GraphEstimatePlanner(index, vectors, graph)
+        self._index = index
+        self._vectors = vectors
+        self._has_kernel = graph is not None
+        self._planner: IndexPlanner
+        if graph is None:
+            self._planner = _FaissEstimatePlanner(cast("EstimableGraph", index), vectors)
+        else:
+            self._planner = _GraphEstimatePlanner(index, vectors, graph)
         self._count_candidates = count_candidates
         self._plans = PlanCache()
 
@@ -74,8 +114,10 @@ class GraphEstimator:
         if depth is not None:
             deeper = request.for_queries(request.queries, depth)
             return self.plan(deeper, mask).run(deeper)
-        index = self._planner.index
-        vectors = self._planner.vectors
+        index = self._index
+        vectors = self._vectors
+        if not (vectors.is_local and self._has_kernel):  # A scan fetches only the passing rows, and a walk all.
+            return search_exact(vectors, request.queries, request.k, request.metric, mask)
         index.verify_all()
         vectors.verify_all()
         planner = KernelPlanner(index, vectors)
@@ -89,29 +131,21 @@ class GraphEstimator:
         return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.for_queries(search.queries, count)))
 
 
-class DiskPlanner(KernelPlanner):
-    """Plans searches that estimate scores from codes, and then rescore a few rows from disk.
+class DiskPlanner(RescoringPlanner, KernelPlanner):
+    """Plans the graph kernel's searches that estimate scores from codes, and then rescore a few rows.
 
     The whole index file is read only for an exact search, or if the codes cannot rank a query's neighbours.
     """
 
     def __init__(self, index: KernelIndex, vectors: Vectors, estimator: Estimator) -> None:
-        super().__init__(index, vectors)
-        self._estimator = estimator
-
-    def estimator(self) -> Estimator | None:
-        return self._estimator
-
-    def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
-        if (len(self.vectors) if mask is None else mask.count) <= request.k:
-            return None
-        return plan_rescored(self._estimator, request, mask)
+        KernelPlanner.__init__(self, index, vectors)
+        RescoringPlanner.__init__(self, vectors, estimator)
 
     def plan_code_scan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan | None:
         if not (self.index.scores_exactly or self.vectors.is_verified):  # The kernel's scan rescores any row.
             self.is_provisional = True
             return None
-        scan = super().plan(request, mask)
+        scan = KernelPlanner.plan(self, request, mask)
         return scan and VectorSearchPlan(scan.cost_us, partial(_verify_and_run, self.index, scan))
 
 

@@ -8,7 +8,7 @@ the new vectors, so nothing of an erased row reaches the new file.
 
 Insertions build a graph as a full build does, but each repair of a removed row's neighbours lowers the recall a little.
 So a graph is built in full once `REMOVED_SHARE_MAX` of its rows were deleted or replaced, or if its calibration shows
-that it has become worse. Links that an earlier release may have chosen on a crowded code (`sq8_fitness`) are not reused.
+that it has become worse. Links that may have been chosen on a crowded code (`sq8_fitness`) are not reused.
 """
 
 from __future__ import annotations

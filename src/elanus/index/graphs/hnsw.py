@@ -181,6 +181,13 @@ class FloatGraph:
         self._index.search_c(len(queries), pointer(queries), k, pointer(scores), pointer(rows), parameters)
         return BestRows(scores, rows)
 
+    def scan(self, queries: np.ndarray, k: int, mask: RowMask | None) -> BestRows:
+        """Return the k nearest of the rows in `mask` (None: all), by faiss's scan of the codes that the graph walks."""
+        faiss = library()
+        graph = faiss.downcast_index(self._index.base_index) if self._is_refined else self._index
+        parameters = None if mask is None else faiss.SearchParameters(sel=selector(mask))
+        return BestRows(*graph.storage.search(prepare(queries, self._metric), k, params=parameters))
+
     def for_kernel(self, norm_max: float = math.inf) -> KernelGraph | None:
         """Return the graph as the kernel sees it, or None if the kernel cannot read the encoding of its vectors."""
         if not self._is_refined:
@@ -231,14 +238,20 @@ class HnswIndex(KernelSearchable, PlanningIndex):
 
     def needs_estimates(self, vectors: Vectors) -> bool:
         assert self.kernel_graph is not None
-        is_verified = self.blocks is None or self.blocks.is_verified(0, self.size_bytes)
+        if not vectors.is_local and not self.scores_exactly:  # Even poor codes save most requests.
+            return True
         can_estimate = WALK_CODES in self._trailer.sections or (self.kernel_graph.has_codes and not self.walks_column)
-        return can_estimate and (vectors.residency is Residency.DISK or not is_verified)
+        return can_estimate and (vectors.residency is Residency.DISK or not self._is_verified)
+
+    @property
+    def _is_verified(self) -> bool:
+        return self.blocks is None or self.blocks.is_verified(0, self.size_bytes)
 
     def build_estimator(self, vectors: Vectors) -> Estimator:
         """Return an object that finds candidates by searching the graph on quantized vectors only.
 
-        It uses the two-bit quantized vectors if the index has them, and otherwise the SQ8 ones.
+        The kernel reads the two-bit codes if the index has them, unless the SQ8 codes are in memory and rank well:
+        their smaller errors save requests to the object store.
         """
         graph = self.kernel_graph
         assert graph is not None
@@ -247,13 +260,22 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         stored = vectors
         if ROW_CHECKSUMS in sections and vectors.is_local and not vectors.is_verified:
             stored = CheckedRows(vectors, read(ROW_CHECKSUMS))
-        if WALK_CODES in sections:
+        prefers_sq8 = vectors.residency is not Residency.DISK and self._is_verified and not self.walks_column
+        if not KERNEL.entries:
+            graph = None
+        elif WALK_CODES in sections and not prefers_sq8:
             graph = graph.on_two_bits(read(WALK_CODES), read(WALK_BASIS))
         else:
             graph = graph.estimating()
         return GraphEstimator(
             cast("KernelIndex", self), vectors, stored=stored, graph=graph, count_candidates=self._count_estimates
         )
+
+    def scan_codes(self, queries: np.ndarray, k: int, mask: RowMask | None) -> BestRows:
+        """Return the top k of the rows in `mask` (None: all) by the scores of their codes, without the graph kernel."""
+        assert isinstance(self._graph, FloatGraph)
+        self.verify_all()
+        return self._graph.scan(queries, k, mask)
 
     def _count_estimates(self, k: int) -> int:
         """Return how many of the best rows by estimated score are needed to include the true best k."""

@@ -159,7 +159,8 @@ def extend_links(
 ) -> InterimLinks | None:
     """Return a copy of the links `before` (None: no links) that covers all `vectors`.
 
-    Returns None if all rows are null, or if a code is crowded. `codes` must cover the vectors, and the graph kernel must be ready.
+    Returns None if all rows are null, or if a code is crowded. `codes` must cover the vectors, and the graph kernel
+    must be ready.
     """
     start = 0 if before is None else len(before)
     identities = RowIdentities.of(vectors, non_null, codes.metric, None if before is None else before.identities.hashes)

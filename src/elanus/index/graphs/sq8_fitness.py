@@ -64,7 +64,7 @@ def _find_frequent(hashes: Hashes, count_max: int) -> Hashes:
     """Return the hashes that occur more than `count_max` times. One may be returned several times."""
     ascending = np.sort(hashes)
     later = ascending[count_max:]
-    return later[later == ascending[: len(later)]]
+    return np.asarray(later[later == ascending[: len(later)]])
 
 
 def sq8_ranks_well(values: Floats, sample: Sample, metric: Metric) -> bool:

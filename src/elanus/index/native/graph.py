@@ -348,7 +348,7 @@ class KernelSearchable:
     def needs_estimates(self, vectors: Vectors) -> bool:
         """Return whether searches should pick candidates by the quantized vectors, and read few of the full `vectors`.
 
-        They should if the full vectors are on disk, or if the index file's checksums are not all verified yet.
+        They should if the full vectors are not at hand, or if the index file's checksums are not all verified yet.
         """
         return False
 

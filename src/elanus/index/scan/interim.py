@@ -19,9 +19,9 @@ from elanus.base.errors import check
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Floats, RowMask, SearchParams
 from elanus.index.plans import IndexPlanner, PlanningIndex
-from elanus.index.post_filter import PostFilter
 from elanus.index.scan.brute_force import best_among, cost_us, rows_near, search_exact
 from elanus.index.scan.two_bit import TYPICAL_K, TwoBitCodes, can_be_coarse
+from elanus.index.states import choose_two_bit_planner
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -129,7 +129,7 @@ class InterimIndex(PlanningIndex):
         return Vectors(self._vectors.values[start:], self._vectors.squares[start:])
 
     def planner(self, vectors: Vectors | ScoredVectors) -> IndexPlanner:
-        return PostFilter(self, vectors, has_parameters=False)
+        return choose_two_bit_planner(self, self._head, vectors)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Return each query's top k, using quantized vectors for the rows that have them and brute force for the rest.

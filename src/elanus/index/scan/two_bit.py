@@ -85,6 +85,14 @@ k-th best approximate score. A search rescores all rows within this multiple of 
 """
 LENGTH_MIN: Final = 1e-30
 """The smallest query norm by which calibration divides score errors, to avoid a division by zero."""
+SHRINKAGE: Final = 0.94
+"""The share of its distance from the mean's score that a near row's score keeps in the codes.
+
+The four levels keep 0.88 of the variance (Max, table I). But candidates are chosen for their high estimates, and
+undoing all of that loss made rescoring read a third more rows.
+"""
+ESTIMATES_PER_HIT_MIN: Final = 3
+"""The fewest candidates for each hit that the codes offer to a rescoring across segments."""
 
 
 class Ranges(NamedTuple):
@@ -180,17 +188,42 @@ class TwoBitCodes:
                 return None
             needed = min(limit, CANDIDATES_STEP * needed)
 
+    def count_estimates(self, k: int) -> int:
+        """Return how many of the best rows by their codes typically include the true best k, by the calibration."""
+        return math.ceil(max(k, TYPICAL_K) * max(self._candidates_for_one, ESTIMATES_PER_HIT_MIN))
+
+    def estimate(self, query: Floats, count: int) -> BestRows:
+        """Return the `count` best rows for one query (1, dim), with estimates that compare with exact scores.
+
+        A code's vector lies nearer to the mean than its row, so its score lies nearer to the mean's. That is undone.
+        """
+        query = self._prepare(query)
+        keys, rows = self._search(query, count)
+        mean = self._ranges.mean
+        mean_key = -(query[0] @ mean) if self.metric.larger_is_better else np.square(query[0] - mean).sum()
+        keys = mean_key + (keys - mean_key) / np.float32(SHRINKAGE)
+        return BestRows(-keys if self.metric.larger_is_better else keys, rows)
+
     def cost_us(self, vectors: Vectors, k: int) -> float:
         """Estimate the microseconds of one query on one core; infinite if the codes leave too many rows to rescore."""
         count = max(k * self._candidates_for_one, k)
         if count >= self._limit(k):
             return math.inf
-        scanned = self.row_count * (vectors.dimension * SCANNED_FLOAT_NS + SCANNED_ROW_NS) / 1000
-        return CALL_US + scanned + pairs_cost_us(vectors, math.ceil(count))
+        return self.scan_us(vectors.dimension) + pairs_cost_us(vectors, math.ceil(count))
+
+    def scan_us(self, dimension: int) -> float:
+        """Estimate the microseconds of one query's scan of the codes."""
+        return CALL_US + self.row_count * (dimension * SCANNED_FLOAT_NS + SCANNED_ROW_NS) / 1000
+
+    @property
+    def absent_bytes(self) -> int:
+        """How much of the codes a search must first fetch from the object store."""
+        return 0
 
     def fetch_us(self, vectors: Vectors, k: int, query_count: int) -> float:
         """Estimate the microseconds that `query_count` top-k queries wait for the object store."""
-        return vectors.fetch_us(query_count * k * max(self._candidates_for_one, 1))
+        rescoring_us = vectors.fetch_us(query_count * k * max(self._candidates_for_one, 1))
+        return rescoring_us + FETCHED_BYTE_US * self.absent_bytes
 
     def serialize(self) -> tuple[Bytes, Floats]:
         """Return (the serialized faiss index, the quantizer's parameters), from which `StoredCodes` restores the codes.
@@ -297,11 +330,12 @@ class StoredCodes(TwoBitCodes):
         """Free faiss's copy of the codes. The next search copies them from the file again."""
         self._scan = None
 
-    def cost_us(self, vectors: Vectors, k: int) -> float:
-        return super().cost_us(vectors, k) + DECODED_BYTE_US * (self.size_bytes - self.decoded_bytes)
+    def scan_us(self, dimension: int) -> float:
+        return super().scan_us(dimension) + DECODED_BYTE_US * (self.size_bytes - self.decoded_bytes)
 
-    def fetch_us(self, vectors: Vectors, k: int, query_count: int) -> float:
-        return super().fetch_us(vectors, k, query_count) + FETCHED_BYTE_US * self._blocks.absent_bytes(*self._span)
+    @property
+    def absent_bytes(self) -> int:
+        return self._blocks.absent_bytes(*self._span)
 
     def _scanner(self) -> Any:
         scan = self._scan

@@ -697,6 +697,10 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the files that warmup is to keep in the disk cache."""
     cache_bytes_max: int = 0
     """How much of its disk cache the node can fill with those; 0 if it has none."""
+    code_bytes: int = 0
+    """The cache in which the two-bit codes of the node's graphs stay, beside the blocks that searches read."""
+    graph_bytes: int = 0
+    """The cache in which those graphs stay whole."""
 
     @property
     def resident_bytes(self) -> int:

@@ -6,7 +6,7 @@ that it opens. Those that a search opens, as after a restart, are verified just 
 a block verifies it, so none of this is needed.
 
 If the loaded files exceed memory, only a graph's links and the quantized vectors that a walk reads are verified when it
-is opened. The rest is verified once the files fit.
+is opened. The rest is verified once the files fit, or at once in one of the smallest collections (`residency`).
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ class IndexFiles:
                 self._failures.put(segment_id, error.message)
                 return stand_in
             if reads_whole_column(opened) and not self._loaded.file_cache.is_limited:
-                if self._loaded.is_beyond_memory:
+                if self._loaded.is_on_disk(files.collection_id):
                     await self._open_for_walks(opened)
                 for file in (
                     cached for cached in files.all if cached.ref == index.file
@@ -170,7 +170,7 @@ class IndexFiles:
     async def verify(self, files: Iterable[CachedFile[Any]]) -> None:
         """Verify the open graphs among these files now. Raises CorruptedError and the object store's errors."""
         for file in files:
-            if (graph := self._unverified.get(file)) is not None and not self._loaded.is_beyond_memory:
+            if (graph := self._unverified.get(file)) is not None and not self._loaded.is_on_disk(file.collection_id):
                 await self._verify(file, graph)
 
     async def _verify_soon(self, file: CachedFile[Any], graph: _UnverifiedGraph, damage: list[ElanusError]) -> None:
@@ -181,7 +181,7 @@ class IndexFiles:
         """
         try:
             await self._runtime.clock.sleep(VERIFY_DELAY_S)
-            while self._loaded.is_beyond_memory and file in file.files.all:
+            while self._loaded.is_on_disk(file.collection_id) and file in file.files.all:
                 with isolate_errors(self._runtime.tasks, f"verification of {file.ref.key}"):
                     await self._open_for_walks(graph.index)
                 await self._runtime.clock.sleep(POSTPONED_S)

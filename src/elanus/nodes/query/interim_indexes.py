@@ -15,6 +15,7 @@ from elanus.base.errors import CorruptedError, UnforeseenError, suppress_transie
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.telemetry.profile import leave_profile
 from elanus.index.contract import ColdForm
 from elanus.index.graphs.interim_graph import estimate_graph_bytes, move_graph
 from elanus.index.scan.interim import build_codes
@@ -131,6 +132,7 @@ class InterimIndexes:
 
     async def _improve(self) -> None:
         """Keep quantized vectors in memory for indexes with repeated cache misses, and fetch the most used files."""
+        leave_profile()
         optional_files = []
         for segment_id, segment in list(self._loaded.segments.items()):
             for index in segment.entry.indexes:

@@ -10,10 +10,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
+from elanus.index.contract import Bytes
 from elanus.index.vectors import Residency
 from elanus.model.errors import DeletesBehindError, SchemaChangedError, SegmentNotFoundError
 from elanus.model.segment import FileRef, SegmentEntry
@@ -24,6 +26,7 @@ from elanus.nodes.query.residency import ResidencyMonitor
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
 from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
+from elanus.segment.memory_estimate import search_footprints
 from elanus.segment.sealed import SealedSegment
 
 RAW_VECTORS_SHARE: Final = 3
@@ -55,6 +58,7 @@ class LoadedSegments:
             process_bytes_max=process_bytes_max,
             disk_cache_bytes=lambda: self.file_cache.bytes_max,
             on_change=self._apply_residency,
+            list_small_parts=self._list_small_parts,
         )
         execution.masks.set_budget(process_bytes_max)
         runtime.memory.track(Consumer.INDEXES, lambda: self.file_cache.copied_bytes + self.interims.total_bytes)
@@ -63,8 +67,9 @@ class LoadedSegments:
         """Make a loaded segment available to reads, and record the version of the manifest that it was loaded from."""
         segment_id = segment.entry.segment_id
         if segment_id not in self.segments:
-            self.page_cache.replace_entry(None, segment.entry)
-            segment.residency = self.page_cache.residency
+            collection_id = self.files[segment_id].collection_id
+            self.page_cache.replace_entry(None, segment.entry, collection_id)
+            segment.residency = self.page_cache.residency_of(collection_id)
         self.segments[segment_id] = segment
         self.manifest_versions[segment_id] = manifest_version
         self.update_plan_caching(segment)
@@ -73,7 +78,7 @@ class LoadedSegments:
         """Record that the segment now uses the index, vector and text files that the manifest's `entry` lists."""
         if self.segments.get(entry.segment_id) is segment:
             self.forget_plans(segment)
-            self.page_cache.replace_entry(segment.entry, entry)
+            self.page_cache.replace_entry(segment.entry, entry, self.files[entry.segment_id].collection_id)
         segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
 
     def unload(self, *segment_ids: int) -> None:
@@ -84,8 +89,8 @@ class LoadedSegments:
             files = self.files.pop(segment_id, None)
             self.manifest_versions.pop(segment_id, None)
             self.interims.forget(segment_id)
-            if segment is not None:
-                self.page_cache.replace_entry(segment.entry, None)
+            if segment is not None and files is not None:
+                self.page_cache.replace_entry(segment.entry, None, files.collection_id)
                 segment.is_resident = False
                 segment.prepared = {}
                 self.bundles.forget(segment)
@@ -152,13 +157,32 @@ class LoadedSegments:
         """Whether the vectors and their indexes exceed the page cache."""
         return self.page_cache.residency is Residency.DISK
 
+    def is_on_disk(self, collection_id: int) -> bool:
+        """Return whether a collection's vectors are left on disk. Those of the smallest ones never are."""
+        return self.page_cache.residency_of(collection_id) is Residency.DISK
+
     def _apply_residency(self) -> None:
-        """Tell all segments whether their vectors now fit into memory, and drop their cached search plans."""
-        residency = self.page_cache.residency
-        self._execution.vectors_exceed_memory = residency is not Residency.MEMORY
-        for segment in self.segments.values():
-            segment.residency = residency
-            self.forget_plans(segment)
+        """Tell each segment whether its vectors now fit into memory, and drop its cached plans if that has changed."""
+        self._execution.vectors_exceed_memory = self.page_cache.residency is not Residency.MEMORY
+        for segment_id, segment in self.segments.items():
+            residency = self.page_cache.residency_of(self.files[segment_id].collection_id)
+            if segment.residency is not residency:
+                segment.residency = residency
+                self.forget_plans(segment)
+
+    def _list_small_parts(self) -> list[Bytes]:
+        """Return the complete, open files of the small collections' vectors and their indexes."""
+        parts = []
+        for segment_id, segment in self.segments.items():
+            files = self.files[segment_id]
+            if files.collection_id in self.page_cache.small_collection_ids:
+                # A DISKANN file counts only with its codes.
+                searched = {
+                    ref for ref, size_bytes in search_footprints(segment.entry) if 2 * size_bytes > ref.size_bytes
+                }
+                complete = (file for file in files.all if file.ref in searched and not file.absent_bytes)
+                parts += [np.frombuffer(file.data, np.uint8) for file in complete if file.data is not None]
+        return parts
 
     def has_memory(self, file: FileRef | None) -> bool:
         """Return whether the file fits in the budget for files read into memory."""

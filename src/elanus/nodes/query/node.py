@@ -51,6 +51,7 @@ from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import StartedRead
 from elanus.segment.cache.file_cache import CachedSegmentFiles
+from elanus.segment.cache.file_uses import describe_uses
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
 from elanus.segment.growing import GrowingReader
@@ -227,6 +228,7 @@ class QueryNode(LocalSegments):
         self._loaded.adopt_files(segment, entry)
         needed = {*entry.data_files, *(index.file for index in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in needed])
+        describe_uses(files.all, entry, load.schema)
 
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
         files = self._loaded.files.get(segment_id)
@@ -334,6 +336,7 @@ class QueryNode(LocalSegments):
 
     async def status(self) -> NodeStatus:
         file_cache = self._loaded.file_cache
+        code_bytes, graph_bytes = self._warmer.graph_bytes() if file_cache.is_limited else (0, 0)
         return NodeStatus(
             segments={segment_id: segment.deletes_through for segment_id, segment in self._loaded.segments.items()},
             indexes={segment_id: segment.index_ids for segment_id, segment in self._loaded.segments.items()},
@@ -350,6 +353,8 @@ class QueryNode(LocalSegments):
             is_beyond_memory=self._loaded.is_beyond_memory,
             fetched_cold_bytes=self._warmer.fetched_cold_bytes(),
             warm_bytes=self._warmer.warm_bytes(),
+            code_bytes=code_bytes,
+            graph_bytes=graph_bytes,
             cache_bytes_max=int(file_cache.bytes_max) if file_cache.is_limited else 0,
         )
 

@@ -7,13 +7,17 @@ once they are well below the size at which they stopped fitting.
 The operating system evicts the pages that were used least recently, and a walk uses few. So while the files do not
 fit, the node periodically touches the links and quantized vectors of its graphs. Whatever else streams through the page
 cache, such as the scrubber, a compaction or a backup, then displaces only full vectors.
+
+The smallest collections are searched as in memory whatever the others take, so the node touches all their vectors too.
 """
 
 from __future__ import annotations
 
 import math
-from collections import deque
+from bisect import bisect_right
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate
 from typing import Final
 
 from elanus.base.errors import suppress_transient
@@ -32,6 +36,8 @@ FULL_SHARE: Final = 0.9
 """
 RETURN_SHARE: Final = 0.75
 """The fraction of the page cache below which vectors and indexes must shrink to count as fitting into memory again."""
+SMALL_SHARE: Final = 0.1
+"""The fraction of the page cache that the smallest collections keep for themselves."""
 CHECK_S: Final = 2.0
 """The shortest interval between two measurements of the page cache, in seconds."""
 REMEMBERED_CHECKS: Final = 300
@@ -47,7 +53,8 @@ TOUCHED_BYTES_PER_S: Final = 2 * GIB
 class ResidencyMonitor:
     """Decides whether the vectors and indexes of the loaded `segments` fit into the page cache.
 
-    The answer is `residency`, and `on_change` is called whenever it changes.
+    The answer is `residency`, except for the `small_collection_ids`. `on_change` is called whenever either changes.
+    `list_small_parts` returns the mapped files that searches of those collections read.
     """
 
     def __init__(
@@ -58,13 +65,18 @@ class ResidencyMonitor:
         process_bytes_max: int,
         disk_cache_bytes: Callable[[], float],
         on_change: Callable[[], None],
+        list_small_parts: Callable[[], Sequence[Bytes]] = tuple,
     ) -> None:
         self._runtime = runtime
         self._segments = segments
         self._process_bytes_max = process_bytes_max or math.inf
         self._disk_cache_bytes = disk_cache_bytes
         self._on_change = on_change
+        self._list_small_parts = list_small_parts
         self.residency = Residency.MEMORY
+        self.small_collection_ids: frozenset[int] = frozenset()
+        """The smallest collections, whose vectors stay in memory. It is empty unless `residency` is DISK."""
+        self._collection_bytes = Counter[int]()
         self.vector_bytes = 0
         """The total size of the loaded segments' vector files, in bytes."""
         self._searched_bytes = 0
@@ -72,12 +84,20 @@ class ResidencyMonitor:
         self._page_cache_sizes: deque[int] = deque(maxlen=REMEMBERED_CHECKS)
         self._watching: Job | None = None
 
-    def replace_entry(self, old: SegmentEntry | None, new: SegmentEntry | None) -> None:
+    def residency_of(self, collection_id: int) -> Residency:
+        """Return where the vectors of one collection are."""
+        return Residency.MEMORY if collection_id in self.small_collection_ids else self.residency
+
+    def replace_entry(self, old: SegmentEntry | None, new: SegmentEntry | None, collection_id: int = 0) -> None:
         """Account for a segment that was loaded (`old` is None), was released (`new` is None), or has changed files."""
         for entry, sign in ((old, -1), (new, 1)):
             if entry is not None:
                 self.vector_bytes += sign * sum(file.size_bytes for file in entry.vectors.values())
-                self._searched_bytes += sign * search_footprint(entry)
+                searched_bytes = sign * search_footprint(entry)
+                self._searched_bytes += searched_bytes
+                self._collection_bytes[collection_id] += searched_bytes
+                if not self._collection_bytes[collection_id]:
+                    del self._collection_bytes[collection_id]
                 self._walked_bytes += sign * walk_footprint(entry)
         measure = self._runtime.memory.measure_page_cache
         if measure is not None and self._watching is None and self._searched_bytes >= MEASURED_BYTES_MIN:
@@ -112,21 +132,35 @@ class ResidencyMonitor:
             residency = Residency.DISK
         elif self.vector_bytes > min(self._process_bytes_max, disk_cache_bytes, room_bytes):
             residency = Residency.UNCERTAIN
-        if residency is not self.residency:
+        small_ids = frozenset[int]()
+        if residency is Residency.DISK:
+            small_ids = self._find_smallest(SMALL_SHARE * room_bytes)
+        if (residency, small_ids) != (self.residency, self.small_collection_ids):
             self.residency = residency
+            self.small_collection_ids = small_ids
             self._on_change()
+
+    def _find_smallest(self, bytes_max: float) -> frozenset[int]:
+        """Return the ids of the smallest collections whose vectors and indexes take up to `bytes_max` together."""
+        sizes = self._collection_bytes
+        ascending = sorted(sizes, key=sizes.__getitem__)
+        totals = list(accumulate(map(sizes.__getitem__, ascending)))
+        return frozenset(ascending[: bisect_right(totals, bytes_max)])
 
     async def _watch(self, measure: Callable[[], int]) -> None:
         runtime = self._runtime
         did_fit = True
         while self._searched_bytes >= MEASURED_BYTES_MIN:
-            await runtime.clock.sleep(max(CHECK_S, self._walked_bytes / TOUCHED_BYTES_PER_S))
+            small_bytes = sum(map(self._collection_bytes.__getitem__, self.small_collection_ids))
+            await runtime.clock.sleep(max(CHECK_S, (self._walked_bytes + small_bytes) / TOUCHED_BYTES_PER_S))
             with suppress_transient():  # The thread pool may be full.
                 self._page_cache_sizes.append(await runtime.compute.run_io(measure))
                 self._decide()
                 if self.residency is Residency.DISK or not did_fit:
                     did_fit = self._do_graphs_fit()
                     await runtime.compute.run_io(_keep_in_memory, self._list_walked_parts(), did_fit)
+                if self.small_collection_ids:
+                    await runtime.compute.run_io(_keep_in_memory, self._list_small_parts(), True)
         self._watching = None
         self._page_cache_sizes.clear()
         self._decide()

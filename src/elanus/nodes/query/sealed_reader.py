@@ -1,7 +1,8 @@
 """Reads a query node's sealed segments, for a delegator in this process or in another.
 
 A read normally runs as one plan over all its segments, whose cache misses are fetched together. If the file cache
-cannot hold what the plan needs, the read starts again and takes a few segments at a time, so that few files are pinned.
+cannot hold what the plan needs even after it has shrunk files, the read starts again and takes a few segments at a
+time, so that few files are pinned. Each of those rescores its own candidates, which takes more requests.
 """
 
 from __future__ import annotations
@@ -48,6 +49,8 @@ READS_AT_ONCE: Final = 4
 
 The limit is shared by all such requests. A request that runs alone reads one segment more.
 """
+TOGETHER_ATTEMPTS_MAX: Final = 4
+"""How often a read of all its segments at once starts again, if the file cache is shrinking files to make space."""
 THREADED_US_MIN: Final = 150.0
 """The cost above which a busy node moves a read to a thread, in microseconds.
 
@@ -176,9 +179,12 @@ class SealedReader:
         no caller keeps the plan's files mapped.
         """
         try:
-            with suppress(_NoSpaceError):
-                new_plan = partial(plan_of, [*segments, *growing], read)
-                return await self._read_together(segments, new_plan, stage_name, started)
+            new_plan = partial(plan_of, [*segments, *growing], read)
+            for _ in range(TOGETHER_ATTEMPTS_MAX):
+                with suppress(_NoSpaceError):
+                    return await self._read_together(segments, new_plan, stage_name, started)
+                if not await self._loaded.file_cache.wait_for_shrinks():
+                    break
             result: StartedRead = await self._read_in_turn([*segments, *growing], read, plan_of, stage_name)
             return result
         except ObjectNotFoundError as error:

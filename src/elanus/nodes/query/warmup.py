@@ -26,7 +26,7 @@ from elanus.nodes.protocols.contracts import SegmentLoad
 from elanus.nodes.query.index_files import IndexFiles
 from elanus.nodes.query.interim_indexes import InterimIndexes, try_prefetch
 from elanus.nodes.query.loaded_segments import LoadedSegments
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.cache.file_cache import RESERVED_SHARE, CachedFile, CachedSegmentFiles
 from elanus.segment.cache.file_warmup import default_index_files, file_warmups
 from elanus.segment.memory_estimate import file_footprints
 from elanus.segment.sealed import SealedSegment
@@ -152,6 +152,13 @@ class Warmer:
                 total_bytes += sum(file.size_bytes for file in files if file.may_leave and file not in cold_files)
         return total_bytes
 
+    def graph_bytes(self) -> tuple[int, int]:
+        """Return the cache that the loaded graphs need to be searched by (their codes alone, their whole files)."""
+        graphs = [file for files in self._loaded.files.values() for file in files.all if file.code_bytes]
+        code_bytes = sum(min(file.code_bytes, file.size_bytes) for file in graphs)
+        graph_bytes = sum(file.size_bytes for file in graphs)
+        return round(code_bytes / (1 - RESERVED_SHARE)), round(graph_bytes / (1 - RESERVED_SHARE))
+
     def _measure_cold_files(self) -> Iterator[tuple[int, float, float]]:
         """Yield (segment id, unfetched bytes, fetched bytes) for each file that is configured not to be prefetched.
 
@@ -237,7 +244,10 @@ class Warmer:
         if not load.field_warmup:
             return []
         warm_index_fields = load.metrics.keys() - set(load.cold_fields)
-        warmups = file_warmups(entry, load.schema, load.field_warmup, load.index_warmup, warm_index_fields)
+        is_move = load.is_move and when is Warmup.SYNC
+        warmups = file_warmups(
+            entry, load.schema, load.field_warmup, load.index_warmup, warm_index_fields, is_move=is_move
+        )
         return [file for file in files.all if warmups.get(file.ref) == when]
 
     def _deferred_indexes(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> list[FileRef]:

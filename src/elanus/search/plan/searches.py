@@ -23,6 +23,7 @@ from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
 from elanus.index.contract import RowMask
 from elanus.index.planner import VectorSearch
+from elanus.index.plans import IndexPlanner
 from elanus.index.post_filter import as_planning
 from elanus.model.columns import Column
 from elanus.model.read_shape import check_plan
@@ -60,9 +61,9 @@ _UNSET: Final[Any] = None
 class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     """Finds the top k hits, or groups, of each query over all segments, with each primary key at most once.
 
-    `vector` is the read's vector query. One segment's search may be split among `threads` threads. If
-    `are_vectors_on_disk`, segments with quantized vectors only estimate scores, and full vectors are read only for the
-    rows that can be among the top k of all segments.
+    `vector` is the read's vector query. One segment's search may be split among `threads` threads. A segment whose
+    vectors are not at hand only estimates scores, and full vectors are read only for the rows that can be among the top
+    k of all segments. With `are_vectors_on_disk`, so does one with a quantized IVF index.
     """
 
     vector: VectorQuery
@@ -107,9 +108,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         self.shape = f"{vector.metric}{self.params}"
         k = vector.k if vector.grouping is None else choose_first_k(vector.k, vector.grouping)
         request = VectorSearch(vector.queries, k, Metric(vector.metric), self.params)
-        if self.are_vectors_on_disk:
-            ranks_by_distance = vector.is_plain or vector.grouping is not None
-            self.are_vectors_on_disk = ranks_by_distance and vector.radius is None and not request.is_exact
         self._searcher = SourceSearcher(
             readers=self.readers,
             vector=vector,
@@ -173,8 +171,18 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         passing = scorer.planner.row_count if mask is None else mask.count
         if not passing:
             return None
-        is_estimated = self.are_vectors_on_disk and scorer.codes is not None
+        is_estimated = scorer.codes is not None and self._should_estimate(scorer.planner.index_planner, mask)
         return Source(position, scorer, mask, passing, is_estimated)
+
+    def _should_estimate(self, planner: IndexPlanner, mask: RowMask | None) -> bool:
+        """Return whether a segment that can estimate its scores should leave their rescoring to the collector."""
+        vector = self.vector
+        request = self._searcher.request
+        is_range = vector.radius is not None
+        if not (planner.needs_estimates or (self.are_vectors_on_disk and not is_range)) or request.is_exact:
+            return False
+        ranks_by_distance = vector.is_plain or (vector.grouping is not None and not is_range)
+        return ranks_by_distance and not planner.prefers_direct_fetch(request, mask, len(self.readers))
 
     def _hold_top_k(self, source: Source, budget: LoopBudget) -> Steps[bool]:
         """Search one segment, and keep its candidates for the merge. Return False if none of them can be a hit."""

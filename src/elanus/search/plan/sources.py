@@ -1,7 +1,7 @@
 """The steps that search sources, which are the passing rows of one segment each.
 
-A source in memory gives exact scores. One whose vectors are on disk only estimates them from its codes, and the
-estimates of all such sources are rescored together (`index.rescoring`). Rescoring each alone would read the disk in
+A source in memory gives exact scores. One whose vectors are not at hand only estimates them from its codes, and the
+estimates of all such sources are rescored together (`index.rescoring`). Rescoring each alone would read vectors in
 proportion to the number of segments.
 """
 
@@ -21,6 +21,7 @@ from elanus.base.telemetry.profile import stage
 from elanus.index.contract import BestRows
 from elanus.index.effort import apply_effort, plan_with_effort
 from elanus.index.planner import VectorSearch
+from elanus.index.range_plans import RANGE_FACTORS, SHALLOW_DEPTHS
 from elanus.index.rescoring import READ_ROW_US, EstimatedRows
 from elanus.index.splitting import split_search
 from elanus.model.reads import VectorQuery
@@ -136,6 +137,12 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         """Return the rows that may be among the source's k nearest, with scores estimated from quantized vectors."""
         codes = source.scorer.codes
         assert codes is not None
+        if self.vector.radius is not None:
+            if request.k > RANGE_FACTORS[-1] * self.vector.k:  # Most near rows are outside the `range_filter`.
+                in_range = yield from self.score(source, request, _NO_BUDGET)
+                return EstimatedRows(codes.stored, in_range)
+            # A range often has far fewer rows than its limit. Rescoring asks for more if not.
+            request = request.for_queries(request.queries, min(request.k, SHALLOW_DEPTHS[0]))
         request = apply_effort(source.scorer.planner.index, request)
         with stage("vector_search", k=request.k) as span:
             if span is not None:

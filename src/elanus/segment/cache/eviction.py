@@ -2,9 +2,10 @@
 
 1. Files idle for longer than `IDLE_S` go first, least recently used first.
 2. Otherwise the collection with the most cached bytes loses a file, so a large collection never pushes out small ones.
-3. Within that collection, evict a file that is used much less often than the newest file, or else the newest file
-   itself. A search scans all segments of a collection in turn. If they do not all fit, LRU would evict each one just
-   before its next use. With this rule most files stay resident and the rest share one slot.
+3. Within that collection, recently read blocks go first if the cache holds more of them than their share.
+4. Then a file that is used much less often than the one that would go next.
+5. Then the newest file of the lowest `Rank`. A search scans all segments of a collection in turn. If they do not all
+   fit, LRU would evict each one just before its next use. With this rule most files stay and the rest share one slot.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence
+from enum import IntEnum
 from typing import Final, Protocol, TypeVar
 
 IDLE_S: Final = 600.0
@@ -22,6 +24,23 @@ COLDNESS_RATIO: Final = 4.0
 
 Files that are always used together differ by a smaller factor at any time.
 """
+BLOCKS_SHARE: Final = 0.1
+"""The share of the cache in which recently read blocks (`Rank.BLOCKS`) are kept even at the cost of whole files."""
+
+
+class Rank(IntEnum):
+    """The order in which files leave, by the requests that their bytes save."""
+
+    VECTORS = 0
+    """A whole file of which a search reads a few rows: vectors that only rescore, or texts."""
+    GRAPH = 1
+    """A graph's whole file. Without it a search reads more vectors, but still few."""
+    SCANNED = 2
+    """What filters read, vectors that searches scan, and indexes that have no smaller form."""
+    BLOCKS = 3
+    """The recently read blocks of a file that has the rank `VECTORS` when it is whole."""
+    CODES = 4
+    """The two-bit codes of a graph's file, which every search of its segment needs."""
 
 
 class Usage:
@@ -62,8 +81,13 @@ def choose_victim(
     may_leave: Callable[[T], bool],
     now_s: float,
     size_of: Callable[[T], int] = lambda file: file.size_bytes,
+    rank_of: Callable[[T], Rank] = lambda file: Rank.SCANNED,
+    bytes_max: float = math.inf,
 ) -> T | None:
-    """Return the file to evict, or None if no file is evictable. `tenants` must be in insertion order."""
+    """Return the file to evict, or None if no file is evictable.
+
+    `tenants` must be in insertion order. `bytes_max` is the capacity of the cache.
+    """
     free = [one for one in tenants if may_leave(one)]
     if not free:
         return None
@@ -75,5 +99,15 @@ def choose_victim(
         held[one.collection_id] += size_of(one)
     most = max((held[one.collection_id], one.collection_id) for one in free)[1]
     own = [one for one in free if one.collection_id == most]
-    coldest, last = min(own, key=lambda one: one.usage.count(now_s)), own[-1]
-    return coldest if COLDNESS_RATIO * coldest.usage.count(now_s) < last.usage.count(now_s) else last
+    blocks = [one for one in own if rank_of(one) is Rank.BLOCKS]
+    if blocks and sum(size_of(one) for one in tenants if rank_of(one) is Rank.BLOCKS) > BLOCKS_SHARE * bytes_max:
+        return max(blocks, key=size_of)
+    lowest = min(map(rank_of, own))
+    last = max(blocks, key=size_of) if lowest is Rank.BLOCKS else [one for one in own if rank_of(one) is lowest][-1]
+    coldest = min(own, key=lambda one: one.usage.count(now_s))
+    return coldest if is_much_colder(coldest.usage, last.usage, now_s) else last
+
+
+def is_much_colder(usage: Usage, other: Usage, now_s: float) -> bool:
+    """Return whether a file is used so much less often than another that it leaves first, whatever their ranks."""
+    return COLDNESS_RATIO * usage.count(now_s) < other.count(now_s)

@@ -5,12 +5,14 @@ Search code assumes that everything is resident. A file that is not open, or an 
 an opener that verifies what it reads; any other is fetched whole.
 
 With a local object store nothing is evicted, files close with their segment, and large ones are verified by block. With
-a size-limited disk cache (`store.PinningStore`), a file is charged for its present blocks, and evicted whole as
-`eviction` chooses. `FileCache.try_fetch` serves the misses of a read that goes on viewing its segments, and never waits
-for space. `CachedSegmentFiles.read` does wait, and starts its work again. The rules:
+a size-limited disk cache (`store.PinningStore`), a file is charged for its present blocks, and evicted as `eviction`
+chooses. A file of which a part is worth keeping is *shrunk* instead: a sparse copy of that part replaces it.
+`FileCache.try_fetch` serves the misses of a read that goes on viewing its segments, and never waits for space.
+`CachedSegmentFiles.read` does wait, and starts its work again. The rules:
 
 1. An evicted file is a miss for new reads at once. Its copy is removed and its space freed only when all reads that
-   were in flight at that time, and may still view it, have ended.
+   were in flight at that time, and may still view it, have ended. The same goes for the old copy of a shrunk
+   file, for which a *retired* entry stands. Those reads may still fetch blocks into it.
 2. A read that waits for space holds no view of any segment. So every read in flight finishes.
 3. All that such a read has missed so far is fetched together and pinned until the attempt ends. Each retry adds a
    file or a block, so the retries end however many other reads compete for space.
@@ -23,32 +25,46 @@ from __future__ import annotations
 import asyncio
 import traceback
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from elanus.base.cache_miss import CacheMissError
-from elanus.base.errors import CorruptedError, DiskFullError, OutcomeUnknownError
+from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import create_detached_future, run_concurrently, settle
+from elanus.base.telemetry.profile import leave_profile
 from elanus.model.segment import FileRef
-from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier
+from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier, body_bytes
 from elanus.objects.checksums import map_lazily, map_verified, verify_file
-from elanus.objects.sparse_copy import SparseCopy, is_block_cache, tail_start
+from elanus.objects.sparse_copy import SparseCopy, is_block_cache, retry_after_misses, tail_start
 from elanus.objects.store import ObjectStore, PinningStore
-from elanus.segment.cache.eviction import Usage, choose_victim
+from elanus.segment.cache.eviction import BLOCKS_SHARE, IDLE_S, Rank, Usage, choose_victim, is_much_colder
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 PREFETCH_USES_MIN: Final = 2.0
 """An optional file is fetched once its decayed use count reaches this value."""
+PREFETCH_ROUNDS_MAX: Final = 8
+"""How often a prefetch halves the cached blocks of other files to get its space, while reads fetch new ones."""
+PREFETCH_USES_RATIO_MAX: Final = 2.0
+"""A prefetch displaces no file of its collection that is used this many times as often.
+
+It is below `eviction.COLDNESS_RATIO`, so that two files do not keep displacing each other.
+"""
 OVERDRAFT_SHARE: Final = 1 / 20
 """Reads in flight may exceed the capacity by this share of it, which the disk cache leaves unpinned."""
+HEADROOM_SHARE: Final = 1 / 20
+"""Files are shrunk once less than this share of the capacity is free, unless all open files fit."""
+RESERVED_SHARE: Final = BLOCKS_SHARE + HEADROOM_SHARE
+"""The share of the capacity that whole files leave free while the files in use do not fit."""
 FILES_AT_ONCE: Final = 64
 """Files that one read fetches concurrently."""
 _CHARGED_BYTES: Final = attrgetter("charged_bytes")
+_RANK: Final = attrgetter("rank")
 
 Opener = Callable[[memoryview], Awaitable[T]]
 LazyOpener = Callable[[memoryview, BlockVerifier], Awaitable[T]]
@@ -80,6 +96,7 @@ class CachedFile(Generic[T]):
         *("coming", "files", "holder_count", "is_lent", "is_used", "miss_count"),
         *("open", "open_lazily", "ref", "stays", "usage", "value"),
         *("charged_bytes", "fetch_count", "may_be_sparse", "may_leave", "opening_blocks", "sparse"),
+        *("_tail_bytes", "code_bytes", "data", "is_read_by_row", "successor"),
     )
 
     def __init__(self, files: CachedSegmentFiles, ref: FileRef, open: Opener[T], *, stays: bool) -> None:
@@ -106,10 +123,27 @@ class CachedFile(Generic[T]):
         self.charged_bytes = 0
         """The cache space that the file occupies, or has reserved while `fetch_count` is above 0."""
         self.fetch_count = 0
+        self.is_read_by_row = False
+        """Whether searches read only a few rows of the file."""
+        self.code_bytes = 0
+        """The size of the part before a graph's footer that can serve its searches alone; 0 if there is none."""
+        self.data: memoryview | None = None
+        """The bytes that `value` views."""
+        self._tail_bytes = 0
+        """The size of the block checksums and the footer, or of all of a file that has no block checksums."""
+        self.successor: CachedFile[T] | None = None
+        """If this is the retired entry of a shrunk file's old copy, the file's own entry."""
+
+    def publish(self, value: T, data: memoryview) -> None:
+        """Give readers the opened file, which was made from `data`."""
+        self.value = value
+        self.data = None if self.stays else data
+        if self.may_leave and self.open_lazily is not None:
+            self._tail_bytes = self.size_bytes - body_bytes(data)
 
     def close(self) -> None:
         """Have the next read open a file of a local store again. Reads in flight keep what they have."""
-        self.value = None
+        self.value = self.data = None
 
     def request(self) -> None:
         """Count a use by a reader that can proceed without the file if it is not resident."""
@@ -139,6 +173,53 @@ class CachedFile(Generic[T]):
         if self.value is None:
             return self.size_bytes
         return 0 if sparse is None else self.size_bytes - sparse.present_bytes
+
+    @property
+    def has_useful_part(self) -> bool:
+        """Whether searches can do with a part of the file."""
+        return self.may_be_sparse and self.open_lazily is not None and bool(self.is_read_by_row or self.code_bytes)
+
+    @property
+    def whole_rank(self) -> Rank:
+        """The file's rank once it is complete."""
+        if not self.has_useful_part or self.code_bytes >= self.size_bytes:
+            return Rank.SCANNED
+        return Rank.VECTORS if self.is_read_by_row else Rank.GRAPH
+
+    @property
+    def rank(self) -> Rank:
+        """The rank of what the cache holds of the file."""
+        whole_rank = self.whole_rank
+        if whole_rank is Rank.VECTORS and self.charged_bytes < self.size_bytes:
+            return Rank.BLOCKS
+        if whole_rank is Rank.GRAPH and not self.spare_bytes:
+            return Rank.CODES
+        return whole_rank
+
+    @property
+    def spare_bytes(self) -> int:
+        """About how much space shrinking the file would free; 0 if it can only leave whole."""
+        if not self.has_useful_part:
+            return 0
+        if not self.is_read_by_row:
+            return max(0, self.charged_bytes - self._overhead_bytes - self.code_bytes)
+        spare_bytes = self.charged_bytes - self._overhead_bytes
+        return max(0, spare_bytes if self.charged_bytes == self.size_bytes else spare_bytes // 2)
+
+    @property
+    def _overhead_bytes(self) -> int:
+        """An upper bound on what a sparse copy needs besides its codes or rows."""
+        return self._tail_bytes + BLOCK_BYTES * (len(self.opening_blocks) + 2)
+
+    def choose_kept_blocks(self) -> set[int]:
+        """Return the blocks that stay if the file is shrunk: its codes, or the more recently read half."""
+        sparse = self.sparse
+        if self.is_read_by_row:
+            is_partial = sparse is not None and not sparse.is_complete
+            count = self.spare_bytes // BLOCK_BYTES
+            return self.opening_blocks.union(sparse.list_recent(count) if sparse is not None and is_partial else ())
+        end = self.size_bytes - self._tail_bytes
+        return self.opening_blocks.union(range(max(0, end - self.code_bytes) // BLOCK_BYTES, end // BLOCK_BYTES))
 
 
 class CachedSegmentFiles:
@@ -202,7 +283,7 @@ class CachedSegmentFiles:
             finally:
                 cache.end(self, attempt)
             for file, blocks in own.items():
-                missed.setdefault(file, set()).update(blocks)
+                missed.setdefault(file.successor or file, set()).update(blocks)
             retained += [await source.fetch(sorted(blocks)) for source, blocks in foreign.items()]
 
     async def warm(self, files: Sequence[CachedFile[Any]]) -> None:
@@ -220,7 +301,7 @@ def _split_miss(
     miss: CacheMissError, segments: Sequence[CachedSegmentFiles]
 ) -> tuple[dict[CachedFile[Any], set[int]], dict[Any, set[int]]]:
     """Return the missed blocks by cached file, and those of other sources, such as a copy that has been evicted."""
-    owners = {file.sparse: file for files in segments for file in (*files.dropped, *files.all)}
+    owners = {file.sparse: file for files in segments for file in (*files.leaving, *files.dropped, *files.all)}
     own: dict[CachedFile[Any], set[int]] = {}
     foreign = {}
     for source, blocks in miss.blocks.items():
@@ -253,6 +334,10 @@ class FileCache:
         self._near: dict[CachedFile[Any], None] = {}
         """Files that occupy cache space (resident, being fetched or being evicted), in insertion order."""
         self._block_cache = objects if is_block_cache(objects) else None
+        self._shrinking: dict[CachedFile[Any], int] = {}
+        """The files that are being shrunk, and their retired entries, each with the space that it is about to free."""
+        self._fetch_count = 0
+        """How often `try_fetch` has fetched."""
         self._admission_lock = asyncio.Lock()
         self._changed = asyncio.Event()
 
@@ -300,13 +385,23 @@ class FileCache:
         """Register a read of these segments, which may call `try_fetch`. Its overdraft is repaid when it ends."""
         attempts = [self.begin(files) for files in segments]
         before_bytes = self.resident_bytes
+        fetches_before = self._fetch_count
         try:
             yield
         finally:
             for files, attempt in zip(segments, attempts, strict=True):
                 self.end(files, attempt)
-            if before_bytes <= self.bytes_max < self.resident_bytes:
+            if self.resident_bytes > max(self.bytes_max, before_bytes):
                 self._evict_bytes(0, {})
+            if self._fetch_count > fetches_before:
+                self._trim()
+
+    def _trim(self) -> None:
+        """Shrink files ahead of need, since a shrink takes space for its new copy before it frees any."""
+        headroom_bytes = HEADROOM_SHARE * self.bytes_max
+        is_nearly_full = self.is_limited and self.resident_bytes + headroom_bytes > self.bytes_max
+        if is_nearly_full and sum(file.size_bytes for file in self._near) > self.bytes_max:
+            self._evict_bytes(int(headroom_bytes), {}, only_shrinks=True)
 
     async def scrub(self, file: CachedFile[Any], bytes_per_s: int) -> None:
         """Verify what this machine has of an open file. Raises CorruptedError, and then removes a cached copy."""
@@ -324,15 +419,32 @@ class FileCache:
     async def try_fetch(self, segments: Sequence[CachedSegmentFiles], miss: CacheMissError) -> bool:
         """Fetch what a read inside `reading` has missed. Return False instead of waiting for space."""
         demand, foreign = _split_miss(miss, segments)
-        if foreign or self._admission_lock.locked() or any(map(self._is_leaving, demand)):
+        if foreign or self._admission_lock.locked() or any(map(self._is_evicted, demand)):
             return False
         needed_bytes = self._total_growth(demand)
         if needed_bytes <= self.bytes_max:
             self._evict_bytes(needed_bytes, demand, spared=segments)
         if not self._can_overdraw(needed_bytes):
             return False
+        self._fetch_count += 1
         await self._fetch_all(demand)
         return True
+
+    async def wait_for_shrinks(self) -> bool:
+        """Wait until the files that are being shrunk now have freed their space. Return False if there are none.
+
+        The caller must not be inside `reading`.
+        """
+        awaited = set(self._shrinking)
+        if not awaited:
+            return False
+        while any(file in awaited or file.successor in awaited for file in self._shrinking):
+            await self._wait_for_change()
+        return True
+
+    async def _wait_for_change(self) -> None:
+        self._changed.clear()
+        await self._changed.wait()
 
     async def bring(
         self,
@@ -375,7 +487,7 @@ class FileCache:
         for file, blocks in demand.items():
             self._charge(file, self._growth(file, blocks))
             file.fetch_count += 1
-            if file not in file.files.all and file not in file.files.dropped:
+            if file.successor is None and file not in file.files.all and file not in file.files.dropped:
                 file.files.dropped.append(file)  # It is evicted again when the read ends.
         try:
             fetches = [partial(self._fetch, file, blocks) for file, blocks in demand.items()]
@@ -399,6 +511,7 @@ class FileCache:
         except DiskFullError:
             if not file.may_be_sparse and file.sparse is None:
                 raise
+            file = file.successor or file
             file.may_be_sparse = False  # The disk cache serves a whole file from memory.
             self._on_full()
             self._remove(file)
@@ -434,16 +547,16 @@ class FileCache:
         else:
             data, verifier = await map_lazily(self._runtime, self._objects, file.ref)
             if verifier is not None:
-                file.value = await file.open_lazily(data, verifier)
+                file.publish(await file.open_lazily(data, verifier), data)
                 return
-        file.value = await file.open(data)
+        file.publish(await file.open(data), data)
 
     async def _open_sparse(self, file: CachedFile[Any], sparse: SparseCopy) -> None:
         assert file.open_lazily is not None
         while file.value is None:
             await sparse.fetch(file.opening_blocks)
             try:
-                file.value = await file.open_lazily(sparse.data, sparse)
+                file.publish(await file.open_lazily(sparse.data, sparse), sparse.data)
             except CacheMissError as miss:
                 file.opening_blocks |= miss.blocks[sparse]
                 needed_bytes = self._growth(file, miss.blocks[sparse])
@@ -452,28 +565,70 @@ class FileCache:
                 self._charge(file, needed_bytes)
 
     async def prefetch_hottest(self, done_without: Iterable[CachedFile[Any]]) -> bool:
-        """Fill the most requested optional file if it fits or the policy prefers it. Return whether it was filled."""
+        """Fill one optional file that fits, or that the policy prefers. Return whether one was filled.
+
+        The most requested file of each rank is tried, from the highest rank down.
+        """
         now_s = self._runtime.clock.monotonic_s()
         incomplete = [file for file in done_without if file.absent_bytes and file.size_bytes <= self.bytes_max]
-        idle = [file for file in incomplete if not file.fetch_count and not self._is_leaving(file)]
-        hottest = max(idle, key=lambda file: file.usage.count(now_s), default=None)
-        if hottest is None or hottest.usage.count(now_s) < PREFETCH_USES_MIN:
-            return False
-        staying = [*(file for file in self._near if file is not hottest), hottest]
-        lacking_bytes = self.resident_bytes + self._growth(hottest, None) - self.bytes_max
+        due = [file for file in incomplete if file.usage.count(now_s) >= PREFETCH_USES_MIN]
+        due = [file for file in due if not self._is_leaving(file) and file not in self._shrinking]
+        for rank in sorted({file.whole_rank for file in due}, reverse=True):
+            ranked = (file for file in due if file.whole_rank is rank)
+            hottest = max(ranked, key=lambda file: file.usage.count(now_s))
+            victims = self._choose_displaced(hottest, incomplete, now_s)
+            if victims is not None:
+                return await self._prefetch(hottest, victims)
+        return False
+
+    def _choose_displaced(
+        self, hottest: CachedFile[Any], incomplete: Sequence[CachedFile[Any]], now_s: float
+    ) -> list[CachedFile[Any]] | None:
+        """Return the files that must leave if `hottest` is filled, or None if the policy prefers them.
+
+        Recently read blocks keep their share of the cache, unless all files in use fit.
+        """
+        others = [file for file in self._near if file is not hottest and file.rank is not Rank.BLOCKS]
+        others = [file for file in others if not self._is_leaving(file)]
+        in_use = {file for file in (*self._near, *incomplete) if file.successor is None}
+        in_use = {file for file in in_use if now_s - file.usage.last_s <= IDLE_S}
+        used_bytes = sum(file.size_bytes for file in in_use if not is_much_colder(file.usage, hottest.usage, now_s))
+        reserved_bytes = RESERVED_SHARE * self.bytes_max if used_bytes > self.bytes_max else 0
+        lacking_bytes = sum(map(_CHARGED_BYTES, others)) + hottest.size_bytes + reserved_bytes - self.bytes_max
+        staying = [*others, hottest]
+        victims = []
         while lacking_bytes > 0:
             victim = choose_victim(
                 staying,
                 lambda file: file is hottest or self._is_evictable(file),
                 now_s,
                 lambda file: file.size_bytes if file is hottest else file.charged_bytes,
+                lambda file: file.whole_rank if file is hottest else file.rank,
             )
             if victim is None or victim is hottest:
-                return False
+                return None
+            is_hotter = victim.usage.count(now_s) > PREFETCH_USES_RATIO_MAX * hottest.usage.count(now_s)
+            if is_hotter and victim.collection_id == hottest.collection_id and now_s - victim.usage.last_s <= IDLE_S:
+                return None
             staying.remove(victim)
-            lacking_bytes -= victim.charged_bytes
-        self.end(hottest.files, await self.bring(hottest.files, [hottest]))
-        return True
+            victims.append(victim)
+            lacking_bytes -= victim.spare_bytes or victim.charged_bytes
+        return victims
+
+    async def _prefetch(self, file: CachedFile[Any], victims: Sequence[CachedFile[Any]]) -> bool:
+        """Evict the victims and some blocks, and fill the file. No read waits or fails for lack of space meanwhile."""
+        for victim in victims:
+            self._displace(victim)
+        for _ in range(PREFETCH_ROUNDS_MAX):
+            self._evict_bytes(self._growth(file, None), {file: None}, only_blocks=True)
+            awaited = {one for one in self._near if self._is_leaving(one)}
+            await self.wait_for_shrinks()
+            while any(map(self._is_leaving, awaited)):
+                await self._wait_for_change()
+            if self._fitting({file: None}):
+                self.end(file.files, await self.bring(file.files, [file], only_if_free=True))
+                break
+        return not file.absent_bytes
 
     # --- space ------------------------------------------------------------------------------------------------------
     def _growth(self, file: CachedFile[Any], blocks: set[int] | None) -> int:
@@ -538,31 +693,112 @@ class FileCache:
                     self._on_full()
                     self._remove(bloated)
                     continue
-            self._changed.clear()
-            await self._changed.wait()
+            await self._wait_for_change()
 
-    def _evict_bytes(self, needed_bytes: int, demand: _Demand, spared: Sequence[CachedSegmentFiles] = ()) -> None:
-        """Evict files outside `demand` until this much will be free, or the policy chooses a `spared` segment's."""
+    def _evict_bytes(
+        self,
+        needed_bytes: int,
+        demand: _Demand,
+        spared: Sequence[CachedSegmentFiles] = (),
+        *,
+        only_blocks: bool = False,
+        only_shrinks: bool = False,
+    ) -> None:
+        """Evict or shrink files until this much will be free. A file in `demand` at most loses its older blocks.
+
+        Stop if the policy chooses a file of a `spared` segment, which its read would hold on to. That file is shrunk
+        only if the read cannot overdraw the space, and so has to start again. With `only_shrinks`, also stop at a file
+        that would leave whole.
+        """
 
         def may_leave(file: CachedFile[Any]) -> bool:
-            return self._is_evictable(file) and file not in demand
+            if file.rank is Rank.BLOCKS and demand.get(file, ()) is not None and self._may_shrink(file):
+                return True
+            return self._is_evictable(file) and file not in demand and not only_blocks
 
         lacking_bytes = self.resident_bytes + needed_bytes - self.bytes_max
         if lacking_bytes > 0:
-            lacking_bytes -= sum(file.charged_bytes for file in self._near if self._is_leaving(file))
+            lacking_bytes -= sum(file.charged_bytes for file in self._near if self._is_evicted(file))
+            lacking_bytes -= sum(self._shrinking.values())
+        now_s = self._runtime.clock.monotonic_s()
         while lacking_bytes > 0:
-            victim = choose_victim(list(self._near), may_leave, self._runtime.clock.monotonic_s(), _CHARGED_BYTES)
-            if victim is None or victim.files in spared:
+            victim = choose_victim(list(self._near), may_leave, now_s, _CHARGED_BYTES, _RANK, self.bytes_max)
+            if victim is None or (only_shrinks and not self._may_shrink(victim)):
                 return
-            lacking_bytes -= victim.charged_bytes
-            self._on_full()
-            self._remove(victim)
+            if victim.rank is not Rank.BLOCKS and any(file.rank is Rank.BLOCKS for file in self._shrinking):
+                return  # More blocks can go once these have.
+            if victim.files in spared and (self._can_overdraw(needed_bytes) or not self._may_shrink(victim)):
+                return
+            lacking_bytes -= self._displace(victim)
 
     def _is_leaving(self, file: CachedFile[Any]) -> bool:
         return file in self._near and file in file.files.leaving
 
+    def _is_evicted(self, file: CachedFile[Any]) -> bool:
+        """Return whether the file cannot be opened again before its readers have ended."""
+        return self._is_leaving(file) and file.successor is None
+
+    def _is_open(self, file: CachedFile[Any]) -> bool:
+        """Return whether new reads get the file's present copy, and none has pinned it."""
+        return file.value is not None and not file.holder_count and file not in self._shrinking
+
     def _is_evictable(self, file: CachedFile[Any]) -> bool:
-        return file.value is not None and not file.holder_count and not file.fetch_count
+        return self._is_open(file) and not file.fetch_count
+
+    def _may_shrink(self, file: CachedFile[Any]) -> bool:
+        is_filling = file.fetch_count and file.charged_bytes == file.size_bytes
+        return self._block_cache is not None and self._is_open(file) and not is_filling and file.spare_bytes > 0
+
+    # --- shrinking --------------------------------------------------------------------------------------------------
+    def _displace(self, file: CachedFile[Any]) -> int:
+        """Start to shrink a file, or else evict it. Return how much space that will free."""
+        self._on_full()
+        is_idle = self._runtime.clock.monotonic_s() - file.usage.last_s > IDLE_S
+        if not self._may_shrink(file) or (is_idle and not file.fetch_count):
+            freed_bytes = file.charged_bytes
+            self._remove(file)
+            return freed_bytes
+        self._shrinking[file] = file.spare_bytes
+        self._runtime.tasks.spawn(self._shrink_or_evict(file), name=f"shrink {file.ref.key}")
+        return self._shrinking[file]
+
+    async def _shrink_or_evict(self, file: CachedFile[Any]) -> None:
+        leave_profile()
+        old_value = file.value
+        try:
+            # A read that needs the file reports what is wrong with it.
+            with suppress(ElanusError), isolate_errors(self._runtime.tasks, f"shrinking {file.ref.key}"):
+                await self._shrink(file)
+        finally:
+            del self._shrinking[file]
+            if file.value is old_value:
+                self._remove(file)
+            self._changed.set()
+
+    async def _shrink(self, file: CachedFile[Any]) -> None:
+        """Give new reads a copy with the file's most useful blocks if possible, and retire the old one."""
+        assert self._block_cache is not None and file.open_lazily is not None
+        old_value = file.value
+        sparse = None if old_value is None else await self._block_cache.shrink(file.ref, file.choose_kept_blocks())
+        if sparse is None:
+            return
+        value = await retry_after_misses(partial(file.open_lazily, sparse.data, sparse))
+        while file.holder_count:  # Rule 3.
+            await self._wait_for_change()
+        if file.value is not old_value or sparse.present_bytes >= file.charged_bytes:  # It was dropped, or must be.
+            return
+        self._on_full()
+        retired = CachedFile(file.files, file.ref, file.open, stays=False)
+        retired.successor, retired.value, retired.sparse = file, file.value, file.sparse
+        retired.open_lazily, retired.is_read_by_row = file.open_lazily, file.is_read_by_row
+        file.publish(value, sparse.data)
+        file.sparse = sparse
+        old_bytes = file.charged_bytes
+        self._charge(file, sparse.present_bytes - old_bytes)
+        if file.files.works:
+            self._charge(retired, old_bytes)
+            self._shrinking[retired] = old_bytes
+            file.files.leaving[retired] = set(file.files.works)
 
     # --- eviction ---------------------------------------------------------------------------------------------------
     def evict(self, file: CachedFile[Any]) -> None:
@@ -587,7 +823,7 @@ class FileCache:
         if file.value is None or file not in self._near:
             return
         if self._lender is not None:
-            file.value = None
+            file.value = file.data = None
             if file.files.works:
                 file.files.leaving[file] = set(file.files.works)
                 return
@@ -595,6 +831,9 @@ class FileCache:
 
     def _free(self, file: CachedFile[Any]) -> None:
         del self._near[file]
+        if file.successor is not None:
+            del self._shrinking[file]
+            file.value = None
         self.resident_bytes -= file.charged_bytes
         file.charged_bytes = 0
         self._unpin(file)

@@ -17,11 +17,14 @@ def file_warmups(
     by_field: Mapping[int, Warmup],
     by_index: Mapping[int, Warmup],
     warm_index_fields: Collection[int],
+    *,
+    is_move: bool = False,
 ) -> dict[FileRef, Warmup]:
     """Return the warmup policy of each of the segment's files. Scalar fields, except texts, share one file.
 
     `warm_index_fields` are the vector fields whose index has warmup. In a segment that is too small to get that index,
-    every search scans their vectors, so those are warmed in its place.
+    every search scans their vectors, so those are warmed in its place. A planned move (`is_move`) does so for a segment
+    of any size that lacks the index, because the node that it leaves has those vectors.
     """
     sharing = (field for field in schema.fields if not field.data_type.is_vector)
     scalars = [field.field_id for field in sharing if field.field_id not in entry.texts]
@@ -34,7 +37,7 @@ def file_warmups(
     for index in entry.indexes:
         if (vectors := entry.rescoring_file(index)) is not None:
             warmups[vectors] = min(warmups[vectors], warmups[index.file], key=list(Warmup).index)
-    if entry.row_count < INDEX_ROWS_MIN:
+    if is_move or entry.row_count < INDEX_ROWS_MIN:
         scanned_ids = set(warm_index_fields) - {index.field_id for index in entry.indexes}
         warmups |= {file: Warmup.SYNC for field_id, file in entry.vectors.items() if field_id in scanned_ids}
     return warmups | dict.fromkeys(default_index_files(entry), Warmup.DISABLE)

@@ -12,7 +12,7 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.cache_miss import map_gathering_misses
+from elanus.base.cache_miss import FetchSize, map_gathering_misses
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.index.contract import Floats
 from elanus.index.vectors import FETCHED_BYTE_US, WIDENING_NS, Stored, Vectors, as_float32, cache_once
@@ -221,6 +221,11 @@ class MappedVectors(Vectors):
         column = self.column
         rows_per_block = row_count * (BLOCK_BYTES + column.row_bytes) / column.nbytes
         return FETCHED_BYTE_US * column.absent_bytes * (1 - math.exp(-rows_per_block))
+
+    def measure_fetch(self, rows: Rows) -> FetchSize:
+        column = self.column
+        starts = column.start + rows.astype(np.int64) * column.row_bytes
+        return column.verifier.measure_fetch(starts, starts + column.row_bytes)
 
     def verify_all(self) -> None:
         self.column.verify_all()

@@ -140,10 +140,19 @@ def warn_of_caches(statuses: Mapping[int, NodeStatus]) -> Iterator[StatusWarning
             yield StatusWarning(
                 kind="cache_too_small",
                 message=f"query {node_id} is to keep {_format_size(status.warm_bytes)} warm, but its cache holds "
-                f"{_format_size(status.cache_bytes_max)}, so reads fetch from the object store",
+                f"{_format_size(status.cache_bytes_max)}, so reads fetch from the object store"
+                + _describe_graphs(status),
                 advice="Raise cluster.cache_bytes_max, give the cache a larger volume, add query nodes, or disable "
                 "the warmup of collections that are seldom read.",
             )
+
+
+def _describe_graphs(status: NodeStatus) -> str:
+    """Return the end of a message that says which smaller caches keep searches cheap."""
+    if not status.graph_bytes:
+        return ""
+    codes, graphs = _format_size(status.code_bytes), _format_size(status.graph_bytes)
+    return f"; searches need a cache of {codes} for the codes of its graphs, and make fewer requests from {graphs} on"
 
 
 def _format_size(size_bytes: int) -> str:

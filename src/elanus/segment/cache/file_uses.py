@@ -1,0 +1,29 @@
+"""Tells the file cache how searches use each of a segment's files, which decides their `eviction.Rank`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from elanus.index.declaration import DENSE_TYPES
+from elanus.index.graphs.cold_graph import estimate_cold_bytes
+from elanus.index.registry import is_readable
+from elanus.model.schema import CollectionSchema
+from elanus.model.segment import SegmentEntry
+from elanus.segment.cache.file_cache import CachedFile
+
+
+def describe_uses(files: Iterable[CachedFile[Any]], entry: SegmentEntry, schema: CollectionSchema) -> None:
+    """Mark the files of which a search reads a few rows, and those of graphs that have a cold form."""
+    read_by_row = set(entry.text_files)
+    code_bytes = {}
+    for index in filter(is_readable, entry.indexes):
+        field = schema.field_by_id(index.field_id)
+        if field is None or field.data_type not in DENSE_TYPES or index.field_id not in entry.vectors:
+            continue
+        read_by_row.add(entry.vectors[index.field_id])
+        if index.code_bytes:
+            code_bytes[index.file] = estimate_cold_bytes(index.code_bytes, field.dimension)
+    for file in files:
+        file.is_read_by_row = file.ref in read_by_row
+        file.code_bytes = code_bytes.get(file.ref, 0)
